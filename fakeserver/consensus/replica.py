@@ -315,7 +315,15 @@ class Replica:
     def _on_table_ask(self, ask: TableAsk, now: float) -> Reply:
         if self.replication and ask.has.term == self.ballot.term:
             self.replication.caught_up(ask.sender, ask.has.op)
+        # Only after a piece has arrived there: a link that fails in one direction must not keep
+        # this node in its barrier.
+        if ask.start and ask.term == self.ballot.term:
+            self._extend_barrier(now)
         return self._source.reply(ask, now)
+
+    def _extend_barrier(self, now: float) -> None:
+        """Wait for a transfer that advances (E3). Another election would begin it anew."""
+        self._barrier_until = now + self.failover_s
 
     def _on_piece(self, fetch: TableFetch, reply: TableReply, now: float) -> None:
         if not fetch.is_answered_by(reply):
@@ -328,7 +336,7 @@ class Replica:
                 after_s = self._config.heartbeat_s
                 self._start_fetch(fetch.source, fetch.lineage, now, after_s=after_s)
             return
-        self._barrier_until = now + self.failover_s
+        self._extend_barrier(now)
         if fetch.take(reply, now):
             # Tell the other node that it is done.
             self.out.append(fetch.ask(again_at=NEVER))

@@ -16,6 +16,7 @@ from tests.proof.simulation.clients import VirtualClient
 from tests.proof.simulation.directed_desk import QUEUE_AND_RECORDS
 from tests.proof.simulation.history import FEATURE, HEARTBEAT_S
 from tests.proof.simulation.nodes import Disk, VirtualNode, book, may_serve
+from tests.proof.simulation.profiles import Profile
 from tests.proof.simulation.stage import Stage, apart_for, ask_often, found_on, whatever
 
 AfterTurn = Callable[[VirtualNode, tuple[Effect, ...]], None]
@@ -124,6 +125,22 @@ def apart() -> tuple[str, ...]:
     if ended != [None] or not may_serve(secondary):
         return ("liveness: the secondary does not serve",)
     return tuple(violation.checker for violation in stage.checks.violations)
+
+
+def long_transfer() -> tuple[str, ...]:
+    """Elect a node whose only partner needs several times E to fetch the table (E3)."""
+    seats = 1_500
+    stage = Stage(profile=Profile(seats=seats, piece_records=1))
+    primary, secondary, tertiary = stage.nodes
+    stage.checks.last_fault_at = float("inf")
+    tertiary.crash()
+    _, ended = stage.checkout(stage.clients[0], count=seats, timeout_s=30.0)
+    primary.crash()
+    tertiary.start()
+    stage.world.run_until(stage.world.now + 10 * failover_s(HEARTBEAT_S))
+    if ended != [None] or not may_serve(secondary):
+        return ("liveness: the secondary does not serve",)
+    return found_on(stage)
 
 
 def own_records() -> tuple[str, ...]:
@@ -529,6 +546,7 @@ DIRECTED: dict[str, Callable[[], tuple[str, ...]]] = {
     "full pool": full_pool,
     "stale master": stale_master,
     "apart": apart,
+    "long transfer": long_transfer,
     "own records": own_records,
     "asleep": asleep,
     "duel": duel,

@@ -571,6 +571,11 @@ _ALL = (
         off=_voters_tables_ignored,
         directed="apart",
     ),
+    Mutation(
+        rule="E3 the barrier lasts as long as a transfer advances",
+        off=_attribute(Replica, "_extend_barrier", lambda *_: None),
+        directed="long transfer",
+    ),
     Mutation(rule="E3 every held seat gets a full ttl", off=_no_full_ttl),
     Mutation(
         rule='G2 a new master knows the leases (grants="flexnet")',

@@ -9,14 +9,14 @@ from palclient.core.flow import Call
 from palclient.errors import PalError
 from tests.proof.simulation.clients import VirtualClient
 from tests.proof.simulation.history import FEATURE, History
-from tests.proof.simulation.profiles import PROFILES
+from tests.proof.simulation.profiles import PROFILES, Profile
 
 
 class Stage(History):
     """A triad that serves without faults, and clients that do only what a scenario orders."""
 
-    def __init__(self, seed: int = 1) -> None:
-        calm = replace(PROFILES["mixed"], faults=0, loss=0.0, double=0.0, slow_share=0.0, drift=0.0)
+    def __init__(self, seed: int = 1, profile: Profile = PROFILES["mixed"]) -> None:
+        calm = replace(profile, faults=0, loss=0.0, double=0.0, slow_share=0.0, drift=0.0)
         super().__init__(seed, calm, keeps_trace=True, uses_wire=True)
         self.asked: list[tuple[str, Call]] = []
         for node in self.nodes:
