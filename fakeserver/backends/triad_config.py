@@ -11,6 +11,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from fakeserver.backends.memory import describe_shortage
 from fakeserver.model.config import GRANTS, REPLICATED, Settings, check_loopback
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.roles import Role
@@ -19,10 +20,6 @@ from fakeserver.model.timing import DEFAULT_INTERVAL_S, check_ttl, default_ttl_s
 if TYPE_CHECKING:
     from palclient.formats.license.model import LicenseFile
     from palclient.formats.license.server_lines import ServerLine
-
-# Own limit, for all pools together: a held seat takes about 1 KiB of memory in each node, so these
-# take 200 MB.
-SEATS_LIMIT = 200_000
 
 StrPath = str | os.PathLike[str]
 LicenseFiles = StrPath | Sequence[StrPath]
@@ -168,10 +165,8 @@ def checked_features(features: Mapping[str, int] | None) -> dict[str, int]:
         if not number >= 1 or number != int(number):
             raise ValueError(f"features[{feature!r}] must be a number of seats, not {seats!r:.60}.")
         pools[feature] = int(number)
-    if sum(pools.values()) > SEATS_LIMIT:
-        raise ValueError(
-            f"features name {sum(pools.values())} seats; a fake triad holds {SEATS_LIMIT} at most."
-        )
+    if shortage := describe_shortage(sum(pools.values())):
+        raise ValueError(f"features name {shortage}.")
     return pools
 
 
@@ -205,11 +200,8 @@ def _by_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfi
         raise ValueError(f"A triad has three host IDs, not {len(hostids)}.")
     pools = licensed_lines(files[0])
     features = {feature: sum(line.seats for line in lines) for feature, lines in pools.items()}
-    if sum(features.values()) > SEATS_LIMIT:
-        raise FakeTriadError(
-            f"{files[0].path} licenses {sum(features.values())} seats; a fake triad holds"
-            f" {SEATS_LIMIT} at most."
-        )
+    if shortage := describe_shortage(sum(features.values())):
+        raise FakeTriadError(f"{files[0].path} licenses {shortage}.")
     return TriadConfig(
         features=features,
         addresses=tuple(addresses[index] for index in at),

@@ -387,6 +387,7 @@ class Replica:
             cluster=self.ballot.cluster,
             lineage=self.durable.lineage,
             resend_s=RESEND_INTERVALS * self._config.heartbeat_s,
+            piece_records=self._config.piece_records,
         )
 
     def _end_barrier(self, now: float) -> None:

@@ -20,6 +20,9 @@ from fakeserver.model.seats import Record, Version
 RECENT_LIMIT = 2_000
 """Operations kept to fill a gap: a second of full load."""
 
+APPEND_PIECES = 20
+"""The most that one append contains, in pieces of a table: some 2 MB. More is fetched in pieces."""
+
 
 class Follower:
     """The state of another node, as the master knows it.
@@ -44,6 +47,7 @@ class Replication:
         cluster: The triad's id.
         lineage: That of the master's table, which has just begun the term.
         resend_s: Seconds after which an unanswered message is sent again.
+        piece_records: The records in one piece of a table.
 
     Attributes:
         committed: The last operation that is on two nodes (E4).
@@ -51,7 +55,9 @@ class Replication:
         newest_acked_sent_at: When the newest acknowledged message was sent (E5).
     """
 
-    def __init__(self, *, role: Role, cluster: str, lineage: Lineage, resend_s: float) -> None:
+    def __init__(
+        self, *, role: Role, cluster: str, lineage: Lineage, resend_s: float, piece_records: int
+    ) -> None:
         self.term = lineage[-1].term
         self.op = BARRIER_OP
         self.next_version = Version(self.term, BARRIER_OP + 1)
@@ -62,6 +68,7 @@ class Replication:
         self._cluster = cluster
         self._lineage = lineage
         self._resend_s = resend_s
+        self._records_limit = APPEND_PIECES * piece_records
         self._recent: deque[tuple[int, tuple[Record, ...]]] = deque(maxlen=RECENT_LIMIT)
 
     def add(self, records: tuple[Record, ...]) -> None:
@@ -127,8 +134,9 @@ class Replication:
         if acked is not None and is_kept:
             # From the end, since a follower rarely lacks more than a few of the recent operations.
             missing = [self._recent[index][1] for index in range(acked - self.op, 0)]
-            records = tuple(chain.from_iterable(missing))
-            return self._append(now, base_op=acked, records=records, lineage=())
+            if sum(map(len, missing)) <= self._records_limit:
+                records = tuple(chain.from_iterable(missing))
+                return self._append(now, base_op=acked, records=records, lineage=())
         base_op = 0 if self.op == BARRIER_OP else self.op
         lineage = extended(self._lineage, Version(self.term, self.op))
         return self._append(now, base_op=base_op, records=(), lineage=lineage)

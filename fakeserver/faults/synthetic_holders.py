@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any
 
@@ -17,6 +17,7 @@ from fakeserver.model.limits import IDS_LIMIT
 
 HOLDER = {"user": "synthetic", "host": "fakeserver"}
 RENEWALS = 4  # in one lease time: two may come late
+FILLED_AT_ONCE = 1_000  # seats of one checkout, so that no heartbeat is late
 
 
 class SyntheticHolders:
@@ -51,10 +52,13 @@ class SyntheticHolders:
         """Give back what ``fill`` took of a feature; None: what ``double`` took."""
         if feature is None:
             ids, self._doubles = tuple(self._doubles), []
-        else:
-            ids = (self._fillers.pop(feature),) if feature in self._fillers else ()
-        if ids:
-            await self._ask(Return(ids=ids))
+            if ids:
+                await self._ask(Return(ids=ids))
+        elif feature in self._fillers:
+            checkout_id = self._fillers.pop(feature)
+            total, _ = await self._count(feature)
+            for part_id in _part_ids(checkout_id, total):
+                await self._ask(Return(ids=(part_id,)))
 
     def forget(self) -> None:
         """Drop all holders: the lease table is new."""
@@ -67,17 +71,31 @@ class SyntheticHolders:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    async def _take(self, feature: str, checkout_id: str) -> None:
+    async def _count(self, feature: str) -> tuple[int, int]:
+        """Return all seats of a pool and the free ones; none while this node does not serve."""
         usage = await self._ask(Usage())
         pools: Any = usage.body["features"] if usage is not None and usage.status == 200 else ()
         for pool in pools:
-            free = pool["total"] - pool["in_use"]
-            if pool["feature"] == feature and free > 0:
+            if pool["feature"] == feature:
+                return pool["total"], pool["total"] - pool["in_use"]
+        return 0, 0
+
+    async def _take(self, feature: str, checkout_id: str) -> None:
+        """Renew the checkouts that fill a pool, and make those that this master does not know."""
+        total, free = await self._count(feature)
+        for part_id in _part_ids(checkout_id, total):
+            if await self._renew((part_id,)) and free > 0 and feature in self._fillers:
+                count = min(free, FILLED_AT_ONCE)
+                free -= count
                 await self._ask(
-                    Checkout(
-                        id=checkout_id, feature=feature, version="0", count=free, holder=HOLDER
-                    )
+                    Checkout(id=part_id, feature=feature, version="0", count=count, holder=HOLDER)
                 )
+
+    async def _renew(self, ids: tuple[str, ...]) -> set[str]:
+        """Renew leases. Return those that the master does not know."""
+        answer = await self._ask(Renew(ids=ids))
+        results: Any = answer.body["results"] if answer is not None and answer.status == 200 else {}
+        return {checkout_id for checkout_id, result in results.items() if "ttl_s" not in result}
 
     def _work(self) -> None:
         if self._task is None or self._task.done():
@@ -86,16 +104,13 @@ class SyntheticHolders:
     async def _keep(self) -> None:
         while self._fillers or self._doubles:
             await asyncio.sleep(self._ttl_s / RENEWALS)
-            ids = (*self._fillers.values(), *self._doubles)
-            answer = await self._ask(Renew(ids=ids)) if ids else None
-            if answer is not None and answer.status == 200:
-                await self._settle(answer.body["results"])
-
-    async def _settle(self, results: object) -> None:
-        """Take again for a pool what this master does not know; a double that is gone is gone."""
-        assert isinstance(results, Mapping)
-        gone = {checkout_id for checkout_id, result in results.items() if "ttl_s" not in result}
-        self._doubles = [each for each in self._doubles if each not in gone]
-        for feature, checkout_id in tuple(self._fillers.items()):
-            if checkout_id in gone:
+            gone = await self._renew(tuple(self._doubles))
+            self._doubles = [each for each in self._doubles if each not in gone]
+            for feature, checkout_id in tuple(self._fillers.items()):
                 await self._take(feature, checkout_id)
+
+
+def _part_ids(checkout_id: str, total: int) -> list[str]:
+    """Return the ids of the checkouts that fill ``total`` seats; the same at each node."""
+    firsts = range(FILLED_AT_ONCE, total, FILLED_AT_ONCE)
+    return [checkout_id, *[f"{checkout_id}+{first}" for first in firsts]]

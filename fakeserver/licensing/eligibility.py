@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from fakeserver.licensing.borrowing import borrowable_seats
 from fakeserver.model import license_lines
 from fakeserver.model.events import Checkout, NodeConfig
+from fakeserver.model.limits import SEATS_LIMIT
 from fakeserver.model.problems import ProblemReply, problem
 
 if TYPE_CHECKING:
@@ -51,7 +52,10 @@ def eligible_seats(
         seats &= borrowable
     if lines:
         total = seats.bit_count()
-    if refused is None and request.count > total:
-        detail = f"{request.count} seats of {feature!r} were requested; the pool has {total}."
+    if refused is None and request.count > min(total, SEATS_LIMIT):
+        limit = f"the pool has {total}"
+        if request.count <= total:
+            limit = f"one checkout takes at most {SEATS_LIMIT}"
+        detail = f"{request.count} seats of {feature!r} were requested; {limit}."
         refused = problem("too-many-asked", detail, feature=feature, total=total)
     return refused or seats

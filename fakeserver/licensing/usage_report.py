@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 PAGE_LIMIT = 500
 """Entries on one page: 10 ms of a master's time, so that no heartbeat is late."""
 
-POSITIONS = 1_000_000
-"""Of each pool, for ``after``: more than any license has seats."""
+POSITIONS = 10**10
+"""Of each pool, for ``after``: more seats than any memory holds."""
 
 SKIPPED_AS_ONE = 20
 """Further seats of a checkout that cost as much time as one entry."""

@@ -8,6 +8,9 @@ from __future__ import annotations
 IDS_LIMIT = 1_000
 """Ids in one renewal or return."""
 
+SEATS_LIMIT = 10_000
+"""Ours: seats of one checkout. A master writes them between two heartbeats."""
+
 PARK_LIMIT_S = 30
 """The longest `Prefer: wait`, in seconds."""
 

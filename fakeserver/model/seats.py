@@ -8,7 +8,7 @@ arrives late must not revive a returned checkout.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import lru_cache
 from itertools import chain
 from typing import Any, NamedTuple
@@ -254,7 +254,8 @@ class Table:
                 del copy._seats[record.feature][record.index]
         copy._update_held({seat.grant.id: [] for seat in seats if seat.grant is not None})
         for seat in seats:
-            copy._update_free({seat.feature: [seat.index]})
+            if seat.grant is not None:
+                copy._flip(seat.feature, [seat.index])
         return copy
 
     # --- reading ----------------------------------------------------------------------------------
@@ -316,31 +317,36 @@ class Table:
         self, grant: Grant, feature: str, version: Version, *, free: int
     ) -> tuple[SeatRecord, ...]:
         """The lowest seats of ``free`` (as bits), taken. There must be enough of them."""
-        taken: list[SeatRecord] = []
-        for _ in range(grant.count):
-            if taken:
-                free ^= 1 << taken[-1].index
-            index = (free & -free).bit_length() - 1
-            taken.append(
-                SeatRecord(
-                    feature=feature, index=index, version=version, seq=self.seq + 1, grant=grant
-                )
-            )
-        return tuple(taken)
+        seq = self.seq + 1
+        return tuple(
+            [
+                SeatRecord(feature=feature, index=index, version=version, seq=seq, grant=grant)
+                for index in _lowest(free, grant.count)
+            ]
+        )
 
     def freed(
         self, checkout_id: str, version: Version, grant: Grant | None = None
     ) -> tuple[SeatRecord, ...]:
         """All seats of this id, free, or held under another ``grant`` from now on."""
         return tuple(
-            replace(seat, version=version, grant=grant) for seat in self._held.get(checkout_id, ())
+            [
+                SeatRecord(
+                    feature=seat.feature,
+                    index=seat.index,
+                    version=version,
+                    seq=seat.seq,
+                    grant=grant,
+                )
+                for seat in self._held.get(checkout_id, ())
+            ]
         )
 
     # --- writing ----------------------------------------------------------------------------------
 
     def apply(self, records: Iterable[Record], now: float) -> None:
         """Take over each record that is newer than the one here."""
-        changed: dict[str, list[int]] = {}
+        flipped: dict[str, list[int]] = {}
         # The checkouts whose seats must be collected anew, and what they gained.
         touched: dict[str, list[SeatRecord]] = {}
         for record in records:
@@ -349,13 +355,14 @@ class Table:
                 continue
             seats = self._seats.setdefault(record.feature, {})
             known, grant = seats.get(record.index), record.grant
-            if known is not None:
-                if record.version <= known.version:
-                    continue
-                if known.grant is not None:
-                    touched.setdefault(known.grant.id, [])
+            if known is not None and record.version <= known.version:
+                continue
+            before = known.grant if known else None
+            if before is not None:
+                touched.setdefault(before.id, [])
             seats[record.index] = record
-            changed.setdefault(record.feature, []).append(record.index)
+            if (before is None) != (grant is None):
+                flipped.setdefault(record.feature, []).append(record.index)
             self.seq = max(self.seq, record.seq)
             if grant is None:
                 continue
@@ -364,7 +371,8 @@ class Table:
             else:
                 touched.setdefault(grant.id, []).append(record)
         self._update_held(touched)
-        self._update_free(changed)
+        for feature, indexes in flipped.items():
+            self._flip(feature, indexes)
 
     def number_from(self, seq: int) -> None:
         """Give the next grants numbers above ``seq``."""
@@ -390,22 +398,18 @@ class Table:
             else:
                 self._held.pop(checkout_id, None)
 
-    def _update_free(self, changed: Mapping[str, list[int]]) -> None:
-        """Correct which seats are free, given those whose records changed."""
-        for feature, indexes in changed.items():
-            total, seats = self._features.get(feature, 0), self._seats[feature]
-            of_pool = [index for index in indexes if index < total]
-            if len(of_pool) < len(indexes) and feature in self._beyond:
-                # They are never granted again.
-                rest = {index: seats.get(index) for index in indexes if index >= total}
-                held = [index for index, seat in rest.items() if seat and seat.grant]
-                self._beyond[feature] = self._beyond[feature] & ~_bits([*rest]) | _bits(held)
-            if not of_pool:
-                continue
-            held = [index for index in of_pool if index in seats and seats[index].grant]
-            self._free[feature] |= _bits(of_pool)
-            # Faster than `& ~bits`, which makes a third integer of the pool's size.
-            self._free[feature] ^= _bits(held)
+    def _flip(self, feature: str, indexes: list[int]) -> None:
+        """Note seats that changed between free and held, once for each change."""
+        total = self._features.get(feature)
+        if total is None:
+            return
+        changed = _bits(indexes)
+        if changed.bit_length() > total:
+            # They are never granted again.
+            beyond = changed >> total << total
+            self._beyond[feature] ^= beyond
+            changed ^= beyond
+        self._free[feature] ^= changed
 
     def _put_dead(self, record: DeadId, now: float) -> None:
         known = self._dead.get(record.id)
@@ -418,12 +422,22 @@ class Table:
             del self._dead[next(iter(self._dead))]
 
 
+def _lowest(bits: int, count: int) -> list[int]:
+    """The numbers of the lowest bits that are set. There must be ``count`` of them."""
+    indexes = [(bits ^ bits - 1).bit_length() - 1]
+    # As text, since removing a bit would copy the whole integer.
+    digits = f"{bits:b}"[::-1] if count > 1 else ""
+    for _ in range(count - 1):
+        indexes.append(digits.index("1", indexes[-1] + 1))
+    return indexes
+
+
 def _bits(indexes: list[int]) -> int:
-    """An integer with these bits."""
+    """An integer with the bits that are named an odd number of times."""
     if len(indexes) < 2:
-        return sum(1 << index for index in indexes)
+        return 1 << indexes[0] if indexes else 0
     # Once for all of them: each operation on an integer of 100,000 bits takes a microsecond.
     content = bytearray(max(indexes) // 8 + 1)
     for index in indexes:
-        content[index // 8] |= 1 << index % 8
+        content[index // 8] ^= 1 << index % 8
     return int.from_bytes(content, "little")

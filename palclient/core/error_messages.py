@@ -31,7 +31,7 @@ ADVICE = {
     ),
     "over-max": "The options file limits how many of these seats this user or group may hold.",
     "reserved": "The options file reserves the rest of the pool for others.",
-    "too-many-asked": "Ask for fewer seats: the pool never has that many.",
+    "too-many-asked": "Ask for fewer seats: one checkout never gets that many.",
     "feature-unknown": (
         "The server's license file has no line for this feature. Check its spelling; palclient"
         " status --usage lists the features."

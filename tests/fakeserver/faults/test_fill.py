@@ -23,3 +23,13 @@ def test_a_pool_that_is_full_stays_full_over_a_failover(triad: FakeTriad) -> Non
     triad.heal()
     assert in_use(triad) == 1
     assert not triad.primary.is_running
+
+
+def test_a_pool_of_more_seats_than_one_checkout_takes_is_filled_and_freed() -> None:
+    """F, fill: in several operations, between which the master sends its heartbeats."""
+    with FakeTriad(features={"X": 10_500}, heartbeat_s=2.0) as triad:
+        triad.wait_until_serving(30)
+        triad.fill("X")
+        assert in_use(triad) == 10_500
+        triad.heal()
+        assert in_use(triad) == 0

@@ -164,6 +164,7 @@ def test_a_wiped_node_gets_the_table_in_pieces_while_the_master_serves() -> None
     """E2: a piece has a bounded size, whatever the table's."""
     triad = ready_triad(piece_records=7)
     returned(triad, 0, RETURNED)
+    triad.run(0.5)
     triad.wipe(TERTIARY)
     sent = MessageLog(triad)
     triad.start(TERTIARY)
@@ -172,6 +173,28 @@ def test_a_wiped_node_gets_the_table_in_pieces_while_the_master_serves() -> None
     assert max(sent.records()) == 7
     assert triad.serving() == [PRIMARY]
     assert_in_step_is_the_same(triad)
+
+
+def test_an_operation_that_is_too_large_for_one_message_travels_in_pieces() -> None:
+    """E2, E4: a node refuses a message above its limit, however often the master repeats it."""
+    triad = ready_triad(piece_records=7)
+    sent = MessageLog(triad)
+    token = triad.ask(PRIMARY, Return(ids=tuple(map(identity, range(200)))))
+    triad.run(0.3)
+    assert triad.answers[token].status == 200
+    assert max(sent.records()) == 7
+    assert not triad.events("deposed")
+    assert_in_step_is_the_same(triad)
+
+
+def test_a_checkout_cannot_take_more_seats_than_a_master_writes_in_time() -> None:
+    """E8: each seat is a record, and all of a checkout are one operation."""
+    triad = VirtualTriad(features={"RISK": 200_000})
+    triad.start(*Role)
+    asked = Checkout(id="a", feature="RISK", version="0", count=10_001, holder=HOLDER)
+    answer = triad.answers[triad.ask(triad.run_until_serving(1.0), asked)]
+    assert (answer.status, answer.body["code"]) == (409, -26)
+    assert "at most 10000" in str(answer.body["detail"])
 
 
 def assert_in_step_is_the_same(triad: VirtualTriad) -> None:
@@ -283,7 +306,7 @@ def test_a_failpoint_of_a_grant_is_not_the_barrier() -> None:
 def replication() -> Replication:
     """Return the log of a master that has just begun term 2."""
     lineage = (Version(1, 5), Version(2, BARRIER_OP))
-    return Replication(role=PRIMARY, cluster="c1", lineage=lineage, resend_s=1.0)
+    return Replication(role=PRIMARY, cluster="c1", lineage=lineage, resend_s=1.0, piece_records=500)
 
 
 def test_a_master_tells_both_nodes_its_lineage_once_and_again_after_a_heartbeat() -> None:
