@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import count, islice
-from typing import Any
 
 from fakeserver.model.events import Checkout
+from fakeserver.model.json_fields import to_json
 from fakeserver.model.seats import Grant, SeatRecord, Version
 
 QUEUE_LIMIT = 10_000
@@ -113,7 +113,7 @@ def place_record(
         version=request.version,
         # A place is one record, however many seats are requested.
         count=1,
-        holder={"count": request.count, "holder": dict(request.holder)},
+        holder_json=to_json({"count": request.count, "holder": request.holder}),
         ttl_s=ttl_s,
         granted_at=joined_at,
         nonce=request.nonce,
@@ -128,7 +128,7 @@ def _request_of(seat: SeatRecord) -> Checkout:
     grant = seat.grant
     if grant is None:
         raise ValueError(f"place {seat.index} of {seat.feature!r} is free")
-    queued: Any = grant.holder
+    queued = grant.holder
     return Checkout(
         id=grant.id.removeprefix(WAITS),
         feature=seat.feature.removeprefix(QUEUE_OF),

@@ -20,6 +20,7 @@ from fakeserver.licensing.usage_log import UsageEvent
 from fakeserver.licensing.usage_report import UsageReport
 from fakeserver.model import license_lines, timing
 from fakeserver.model.events import Checkout, NodeConfig, Renew, Request, Return, Usage
+from fakeserver.model.json_fields import to_json
 from fakeserver.model.limits import IDS_LIMIT
 from fakeserver.model.problems import ProblemReply, problem, utc_text
 from fakeserver.model.seats import DeadId, Grant, Record, SeatRecord, Table, Version, new_grant
@@ -132,7 +133,7 @@ class LicenseService:
                 self._extend(_grant_of(seat), now)
                 continue
             if seat and not _is_internal(seat):
-                usage.append(_seat_event("IN", seat, reason="EXPIRED"))
+                usage.append(_return_event(seat, reason="EXPIRED"))
             if checkout_id.startswith(WAITS):
                 request = self._queue.leave(checkout_id.removeprefix(WAITS))
                 usage += [_request_event("DEQUEUED", request, reason="SILENT")] if request else []
@@ -236,7 +237,7 @@ class LicenseService:
             request.id,
             version=request.version,
             count=request.count,
-            holder=request.holder,
+            holder_json=to_json(request.holder),
             ttl_s=ttl_s,
             granted_at=wall_s,
             nonce=request.nonce,
@@ -250,7 +251,7 @@ class LicenseService:
         return Decision(
             needs_op=version.op,
             records=seats,
-            usage=(_seat_event("OUT", seats[0]),),
+            usage=(_request_event("OUT", request, seq=seats[0].seq),),
             reply=ProblemReply(status=201, body=_lease_body(seats[0], grant, waited_s)),
         )
 
@@ -411,7 +412,7 @@ class LicenseService:
                 continue
             if seat is not None:
                 records += self._free_or_linger(seat, version, now)
-                usage.append(_seat_event("IN", seat))
+                usage.append(_return_event(seat))
             records.append(DeadId(id=checkout_id, version=version))
             self._ends.drop(checkout_id)
         body: dict[str, object] = {"results": results}
@@ -468,22 +469,22 @@ def _grant_of(seat: SeatRecord) -> Grant:
     return seat.grant
 
 
-def _seat_event(word: Literal["OUT", "IN"], seat: SeatRecord, *, reason: str = "") -> UsageEvent:
-    """The event of a checkout that holds seats, or did until now; ``seat`` is its first one."""
+def _return_event(seat: SeatRecord, *, reason: str = "") -> UsageEvent:
+    """The event of a checkout that held seats until now; ``seat`` is its first one."""
     details = {"seq": seat.seq}
     return UsageEvent(
-        word=word, feature=seat.feature, checkout=_grant_of(seat), reason=reason, details=details
+        word="IN", feature=seat.feature, checkout=_grant_of(seat), reason=reason, details=details
     )
 
 
 def _request_event(
-    word: Literal["DENIED", "QUEUED", "DEQUEUED"],
+    word: Literal["OUT", "DENIED", "QUEUED", "DEQUEUED"],
     request: Checkout,
     *,
     reason: str = "",
     **details: object,
 ) -> UsageEvent:
-    """The event of a checkout that holds no seat."""
+    """The event of a checkout that asks for seats."""
     return UsageEvent(
         word=word, feature=request.feature, checkout=request, reason=reason, details=details
     )

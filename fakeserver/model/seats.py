@@ -7,6 +7,7 @@ arrives late must not revive a returned checkout.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
@@ -31,6 +32,7 @@ class Grant:
 
     Attributes:
         count: Seats of the checkout.
+        holder_json: Who has the seats. As text it takes a quarter of the memory of an object.
         ttl_s: Seconds that a renewal lasts.
         granted_at: Wall clock, in seconds since 1970.
         borrowed_until: Wall clock; the seat is kept until then without renewals. 0: a lease.
@@ -39,11 +41,17 @@ class Grant:
     id: str
     version: str
     count: int
-    holder: Mapping[str, object]
+    holder_json: str
     ttl_s: float
     granted_at: float
     nonce: str = ""
     borrowed_until: float = 0.0
+
+    @property
+    def holder(self) -> dict[str, Any]:
+        """The members of the holder that the client sent."""
+        members: dict[str, Any] = json.loads(self.holder_json)
+        return members
 
 
 @dataclass(slots=True, kw_only=True, unsafe_hash=True)
@@ -90,7 +98,7 @@ def has_borrowed(records: Iterable[Record]) -> bool:
 
 _DEAD_TYPES = (str, int, int)
 _FREE_TYPES = (str, int, int, int, int)
-_HELD_TYPES = (*_FREE_TYPES, str, str, int, dict, float, float, str)
+_HELD_TYPES = (*_FREE_TYPES, str, str, int, str, float, float, str)
 _BORROWED_TYPES = (*_HELD_TYPES, float)
 _SEAT_TYPES = {_FREE_TYPES, _HELD_TYPES, _BORROWED_TYPES}
 
@@ -106,7 +114,7 @@ def record_to_json(record: Record) -> list[object]:
     seat: list[object] = [record.feature, record.index, term, op, record.seq]
     grant = record.grant
     if grant is not None:
-        seat += (grant.id, grant.version, grant.count, dict(grant.holder))
+        seat += (grant.id, grant.version, grant.count, grant.holder_json)
         seat += (float(grant.ttl_s), float(grant.granted_at), grant.nonce)
         if grant.borrowed_until:
             seat.append(float(grant.borrowed_until))
@@ -132,12 +140,14 @@ def record_from_json(value: object) -> Record:
 def _seat(feature: str, index: int, term: int, op: int, seq: int, *granted: Any) -> SeatRecord:
     grant = None
     if granted:
-        checkout_id, version, count, holder, ttl_s, granted_at, nonce, *borrowed_until = granted
+        checkout_id, version, count, holder_json, ttl_s, granted_at, nonce, *borrowed_until = (
+            granted
+        )
         grant = new_grant(
             checkout_id,
             version=version,
             count=count,
-            holder=holder,
+            holder_json=holder_json,
             ttl_s=ttl_s,
             granted_at=granted_at,
             nonce=nonce,
@@ -153,7 +163,7 @@ def new_grant(
     *,
     version: str,
     count: int,
-    holder: Mapping[str, object],
+    holder_json: str,
     ttl_s: float,
     granted_at: float,
     nonce: str,
@@ -164,8 +174,8 @@ def new_grant(
         id=checkout_id,
         version=_same(version),
         count=count,
-        holder=shared(holder),
-        ttl_s=ttl_s,
+        holder_json=holder_json,
+        ttl_s=_same(ttl_s),
         granted_at=granted_at,
         # One object: the checkouts of palclient have such a nonce.
         nonce=checkout_id if nonce == checkout_id else nonce,
@@ -173,24 +183,10 @@ def new_grant(
     )
 
 
-def shared(holder: Mapping[str, object]) -> Mapping[str, object]:
-    """Return one object for all equal holders: the leases of a client take a third less memory."""
-    try:
-        return _holder(tuple(holder.items()))
-    except TypeError:
-        # A place in a queue contains another object.
-        return holder
-
-
-@lru_cache(maxsize=1_000)
-def _same(text: str) -> str:
-    """Return one object for all equal texts."""
-    return text
-
-
-@lru_cache(maxsize=10_000)
-def _holder(items: tuple[tuple[str, object], ...]) -> Mapping[str, object]:
-    return dict(items)
+@lru_cache(maxsize=1_000, typed=True)
+def _same(value: str | float) -> Any:
+    """Return one object for all equal values."""
+    return value
 
 
 # --- the table ------------------------------------------------------------------------------------
@@ -229,7 +225,9 @@ class Table:
         self._features = features
         # By feature and index.
         self._seats: dict[str, dict[int, SeatRecord]] = {}
-        self._held: dict[str, tuple[SeatRecord, ...]] = {}
+        # By checkout id: its first seat, and the others of the few that have more.
+        self._held: dict[str, SeatRecord] = {}
+        self._more: dict[str, list[SeatRecord]] = {}
         self._free = {feature: (1 << total) - 1 for feature, total in features.items()}
         # Held seats beyond the size of their pool: a node had more of them in its license file.
         self._beyond = dict.fromkeys(features, 0)
@@ -242,7 +240,7 @@ class Table:
         """A copy that lacks these records: their seats are free, their ids are not dead."""
         copy = Table(self._features, now=0.0)
         copy._seats = {feature: seats.copy() for feature, seats in self._seats.items()}
-        copy._held = self._held.copy()
+        copy._held, copy._more = self._held.copy(), self._more.copy()
         copy._free, copy._dead = self._free.copy(), self._dead.copy()
         copy._beyond = self._beyond.copy()
         copy.seq = self.seq
@@ -280,12 +278,15 @@ class Table:
 
     def held(self) -> Iterator[SeatRecord]:
         """The first seat of every checkout that holds any."""
-        return (seats[0] for seats in self._held.values())
+        return iter(self._held.values())
 
     def holding(self, checkout_id: str) -> SeatRecord | None:
         """The first seat held under this id."""
-        seats = self._held.get(checkout_id)
-        return seats[0] if seats else None
+        return self._held.get(checkout_id)
+
+    def _seats_of(self, checkout_id: str) -> list[SeatRecord]:
+        first = self._held.get(checkout_id)
+        return [first, *self._more.get(checkout_id, ())] if first else []
 
     def dead(self, checkout_id: str) -> DeadId | None:
         """The record that this id was returned."""
@@ -338,7 +339,7 @@ class Table:
                     seq=seat.seq,
                     grant=grant,
                 )
-                for seat in self._held.get(checkout_id, ())
+                for seat in self._seats_of(checkout_id)
             ]
         )
 
@@ -367,7 +368,7 @@ class Table:
             if grant is None:
                 continue
             if grant.count == 1 and grant.id not in self._held:
-                self._held[grant.id] = (record,)
+                self._held[grant.id] = record
             else:
                 touched.setdefault(grant.id, []).append(record)
         self._update_held(touched)
@@ -386,17 +387,14 @@ class Table:
     def _update_held(self, gained: Mapping[str, list[SeatRecord]]) -> None:
         """Correct which seats these checkouts hold. ``gained`` may contain older records."""
         for checkout_id, more in gained.items():
-            held = tuple(
-                [
-                    seat
-                    for seat in (*self._held.get(checkout_id, ()), *more)
-                    if self.known(seat) is seat
-                ]
-            )
+            held = [seat for seat in self._seats_of(checkout_id) + more if self.known(seat) is seat]
+            self._more.pop(checkout_id, None)
             if held:
-                self._held[checkout_id] = held
+                self._held[checkout_id] = held[0]
             else:
                 self._held.pop(checkout_id, None)
+            if len(held) > 1:
+                self._more[checkout_id] = held[1:]
 
     def _flip(self, feature: str, indexes: list[int]) -> None:
         """Note seats that changed between free and held, once for each change."""

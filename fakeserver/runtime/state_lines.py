@@ -12,7 +12,7 @@ from zlib import crc32
 
 from fakeserver.model.json_fields import to_json
 
-FORMAT = 2
+FORMAT = 3
 
 
 class StateRefused(Exception):

@@ -13,7 +13,7 @@ import json
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import groupby, islice
+from itertools import groupby
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -30,8 +30,8 @@ from fakeserver.runtime.state_lines import (
     write_all,
 )
 
-READ_AT_ONCE = 1_000
-"""Lines that are read and parsed together."""
+READ_AT_ONCE_BYTES = 128 * 1024
+"""Of the lines that are read and parsed together."""
 
 COPIED_AT_ONCE = 200
 """Records that one step of a copy writes: a millisecond or two."""
@@ -201,9 +201,9 @@ def _members(entry: Entry) -> dict[str, object]:
 
 
 def _some_lines(path: Path) -> Iterator[list[bytes]]:
-    """Read a file in parts. All lines at once would take half as much memory as the table."""
+    """Read a file in parts. All lines at once would take as much memory as the table."""
     with open(path, "rb") as file:
-        while lines := list(islice(file, READ_AT_ONCE)):
+        while lines := file.readlines(READ_AT_ONCE_BYTES):
             yield lines
 
 

@@ -15,7 +15,7 @@ from fakeserver.model.roles import Role
 from fakeserver.model.seats import FRESH, DeadId, Grant, Record, SeatRecord, Version
 from tests.proof.simulation.virtual_triad import FAILOVER_S, PRIMARY, SECONDARY, VirtualTriad
 
-GRANT = Grant(id="a", version="0", count=1, holder={}, ttl_s=1.0, granted_at=0.0)
+GRANT = Grant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)
 SHARED = SeatRecord(feature="RISK", index=0, version=Version(1, 2), seq=1, grant=GRANT)
 LOST = replace(SHARED, version=Version(1, 4), grant=None)
 """The return of the shared seat, which only a deposed master has written."""

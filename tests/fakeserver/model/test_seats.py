@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
 from dataclasses import replace
 
 import pytest
@@ -18,7 +19,6 @@ from fakeserver.model.seats import (
     new_grant,
     record_from_json,
     record_to_json,
-    shared,
 )
 
 POOL = {"RISK": 3}
@@ -26,7 +26,7 @@ GRANT = Grant(
     id="a",
     version="1.0",
     count=2,
-    holder={"user": "ann", "host": "pc7", "pid": 7},
+    holder_json='{"user":"ann","host":"pc7","pid":7}',
     ttl_s=1.5,
     granted_at=12.25,
     nonce="n",
@@ -137,7 +137,7 @@ def test_a_nonce_that_is_the_id_takes_no_memory() -> None:
         checkout_id,
         version="1.0",
         count=1,
-        holder={"user": "ann"},
+        holder_json="{}",
         ttl_s=1.5,
         granted_at=12.25,
         nonce=nonce,
@@ -150,12 +150,23 @@ def test_a_nonce_that_is_the_id_takes_no_memory() -> None:
         assert kept.nonce is kept.id
 
 
-def test_equal_holders_are_one_object() -> None:
-    """A client with many leases has one holder: it would take a third of their memory."""
-    one, other = (shared({"user": "ann", "pid": 7}) for _ in range(2))
-    assert one is other
-    place = {"count": 2, "holder": {"user": "ann"}}
-    assert shared(place) is place
+def test_a_seat_takes_little_memory_also_if_each_has_another_holder() -> None:
+    """Issue 15: 1 KiB for a lease, of which a master needs a quarter for its end and for peaks."""
+    count, lines = 1_000, []
+    for index in range(count):
+        holder = {"user": f"user{index}", "host": f"pc{index}", "app": "risk", "pid": index}
+        grant = replace(GRANT, id=f"{index:036}", count=1, holder_json=json.dumps(holder))
+        seat = SeatRecord(
+            feature="X", index=index, version=Version(1, index), seq=index, grant=grant
+        )
+        lines.append(json.dumps(record_to_json(seat)))
+    tracemalloc.start()
+    try:
+        made = Table({"X": count}, (record_from_json(json.loads(line)) for line in lines), now=0.0)
+        taken_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert taken_bytes / len(made) < 768
 
 
 def test_the_newest_version_of_a_seat_wins_in_whatever_order_it_comes() -> None:

@@ -26,7 +26,7 @@ from fakeserver.runtime.storage import Storage, cluster_of
 from tests.privileges import room_for
 
 BALLOT = SaveBallot(cluster="c1", term=7, voted_for=Role.SECONDARY, incarnation=3)
-GRANT = Grant(id="i", version="0", count=1, holder={"user": "änn"}, ttl_s=2.0, granted_at=1.0)
+GRANT = Grant(id="i", version="0", count=1, holder_json='{"user":"änn"}', ttl_s=2.0, granted_at=1.0)
 FIRST, SECOND, THIRD = ((Version(7, op),) for op in (1, 2, 3))
 FREE = SeatRecord(feature="X", index=0, version=Version(7, 1), seq=1, grant=None)
 HELD = replace(FREE, index=1, version=Version(7, 2), grant=GRANT)
@@ -282,10 +282,10 @@ def test_state_that_is_in_use_is_refused(folder: Path) -> None:
 
 def test_a_newer_format_is_refused(folder: Path) -> None:
     """Issue "the triad in full", bad input: state from a newer version."""
-    content = b'{"format":3,"anything":"else"}'
+    content = b'{"format":4,"anything":"else"}'
     (folder / "ballot.json").write_bytes(b"%08x %b\n" % (crc32(content), content))
     with pytest.raises(
-        StateRefused, match=r"format 3, of another version; this one reads format 2"
+        StateRefused, match=r"format 4, of another version; this one reads format 3"
     ):
         load(folder)
 
