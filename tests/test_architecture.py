@@ -34,7 +34,7 @@ BUDGETS = {
     "palclient.formats": 3530,
     "palclient.redirect": 2710,
     "palclient.integrations": 890,
-    "fakeserver": 15774,
+    "fakeserver": 15880,
 }
 """Maximum number of lines, at 100 columns."""
 
@@ -174,12 +174,6 @@ FOREIGN_BASES: dict[str, str] = {
     "Coroutine": "asyncio.create_task requires it for type checkers",
 }
 """Base classes that a library requires, with the reason."""
-
-LOOSE_DATACLASSES: dict[str, str] = {
-    "fakeserver.model.seats.Grant": "a node reads 100,000 of them at its start",
-    "fakeserver.model.seats.SeatRecord": "as Grant",
-}
-"""Dataclasses that are not frozen, slotted and keyword-only (``module.Class``), with the reason."""
 
 
 # ---------------------------------------------------------------------------------- reading sources
@@ -532,7 +526,7 @@ def _is_error_or_enum(name: str, bases: dict[str, list[str]]) -> bool:
 
 
 def test_dataclasses_are_frozen_slotted_and_keyword_only() -> None:
-    """Design page "style", rule 3: frozen, slotted, keyword-only, or listed here with a reason."""
+    """Design page "style", rule 3: frozen, slotted, keyword-only. mypy checks `fast_dataclass`."""
     wanted = {"frozen", "slots", "kw_only"}
     loose: dict[str, str] = {}
     for module, node in _classes():
@@ -548,14 +542,7 @@ def test_dataclasses_are_frozen_slotted_and_keyword_only() -> None:
                     loose[f"{module.name}.{node.name}"] = module.at(
                         node, f"{node.name} lacks {', '.join(sorted(wanted - said))}"
                     )
-    _check_none(
-        [place for name, place in loose.items() if name not in LOOSE_DATACLASSES],
-        "A value does not change, and names its parts",
-    )
-    _check_none(
-        sorted(LOOSE_DATACLASSES.keys() - loose.keys()),
-        "Listed although frozen, slotted and keyword-only",
-    )
+    _check_none(list(loose.values()), "A value does not change, and names its parts")
 
 
 def test_no_exception_to_a_rule_is_unused() -> None:

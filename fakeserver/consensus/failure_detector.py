@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from fakeserver.consensus.election_rules import LONG_AGO, NEVER
 from fakeserver.model.peer_messages import Heartbeat, Message
 from fakeserver.model.roles import Role
+from fakeserver.model.values import fast_dataclass
 
 RECENT_INTERVALS = 2.2
 """A message counts as recent for two heartbeat intervals, and 10 % for the way."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Peer:
     """Another node.
 
@@ -32,7 +33,7 @@ class Peer:
     configuration: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class KnownMaster:
     """A serving master, last heard of at ``at``; ``direct``: from itself, not from a third node."""
 
@@ -42,7 +43,7 @@ class KnownMaster:
     direct: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class FailureDetector:
     """What a node knows of the others. Every update returns a new value.
 

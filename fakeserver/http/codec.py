@@ -11,7 +11,7 @@ import json
 import math
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import NoReturn
 
@@ -19,17 +19,18 @@ from fakeserver.model import json_fields
 from fakeserver.model.events import Checkout, ClientCall, Renew, Request, Return, Status, Usage
 from fakeserver.model.limits import IDS_LIMIT, NAME_LIMIT, NUMBER_LIMIT, PARK_LIMIT_S, TEXT_LIMIT
 from fakeserver.model.problems import problem
+from fakeserver.model.values import fast_dataclass
 
 Headers = Iterable[tuple[bytes, bytes]]
 """Names are in lower case, as in ASGI."""
 
 REQUEST_LIMIT_BYTES = 64 * 1024  # limit of the protocol for a client's request
-# Nodes send whole lease tables: 10,000 seats of about 300 bytes each, with a margin.
+# An append has up to 10,000 seats of about 300 bytes each, with a margin.
 PEER_LIMIT_BYTES = 16 * 1024 * 1024
 TTL_LIMIT_S = 24 * 3600.0  # own: the fake server grants shorter leases anyway
 BORROW_LIMIT_S = 10 * 365 * 24 * 3600.0  # own
 
-_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 _WHOLE = re.compile(r"[0-9]{1,16}")
 _VERSION = re.compile(r"v[0-9]+")
 
@@ -54,7 +55,7 @@ class Refused(Exception):
         return {**self._problem.body, "status": self.status}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Reply:
     """An encoded HTTP reply."""
 
@@ -112,10 +113,9 @@ def write_reply(status: int, body: Mapping[str, object], *, allow: str = "") -> 
     """
     content = json_fields.to_json(body).encode("ascii")
     kind = b"application/problem+json" if status >= 400 else b"application/json"
-    headers = [(b"content-type", kind), (b"content-length", str(len(content)).encode("ascii"))]
-    retry_after_s = body.get("retry_after_s") if status >= 400 else None
-    if isinstance(retry_after_s, int | float):
-        headers.append((b"retry-after", str(math.ceil(retry_after_s)).encode("ascii")))
+    headers = [(b"content-type", kind), (b"content-length", b"%d" % len(content))]
+    if status >= 400 and isinstance(retry_after_s := body.get("retry_after_s"), int | float):
+        headers.append((b"retry-after", b"%d" % math.ceil(retry_after_s)))
     if allow:
         headers.append((b"allow", allow.encode("ascii")))
     return Reply(status=status, headers=tuple(headers), body=content)
@@ -159,9 +159,9 @@ def _whole(name: str, text: str, limit: int) -> int:
 # --- the requests, one by one ---------------------------------------------------------------------
 
 
-_NAME = partial(json_fields.read_printable, minimum=1, maximum=NAME_LIMIT)
-_TEXT = partial(json_fields.read_printable, maximum=TEXT_LIMIT)
-_FILLED = partial(_TEXT, minimum=1)
+_NAME = json_fields.printable(minimum=1, maximum=NAME_LIMIT)
+_TEXT = json_fields.printable(maximum=TEXT_LIMIT)
+_FILLED = json_fields.printable(minimum=1, maximum=TEXT_LIMIT)
 _TTL = partial(json_fields.read_number, minimum=0, maximum=TTL_LIMIT_S, is_open=True)
 
 _HOLDER = partial(
@@ -211,7 +211,8 @@ _BORROW = partial(
 def _read_checkout(checkout_id: str, body: bytes) -> Checkout:
     checkout_id, members = _checkout_id(checkout_id), read_object(body)
     given = _CHECKOUT(members, "")
-    return Checkout(id=checkout_id, **{**given, "nonce": given.get("nonce") or ""})
+    given["id"], given["nonce"] = checkout_id, given.get("nonce") or ""
+    return Checkout(**given)
 
 
 def _read_borrow(checkout_id: str, body: bytes) -> Checkout:

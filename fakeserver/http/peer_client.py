@@ -18,7 +18,7 @@ from collections.abc import Callable
 
 from fakeserver.model.config import DEFAULT_PORTS
 
-# same as codec.PEER_LIMIT_BYTES: a vote contains a whole lease table
+# same as codec.PEER_LIMIT_BYTES
 REPLY_LIMIT_BYTES = 16 * 1024 * 1024
 HEAD_LIMIT_BYTES = 64 * 1024
 JSON_HEAD = b"content-type: application/json\r\ncontent-length: %d\r\n\r\n"

@@ -14,7 +14,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from email.utils import formatdate
 from functools import cache, lru_cache, partial
 from http import HTTPStatus
@@ -29,6 +28,7 @@ from fakeserver.http.listener import Listener
 from fakeserver.model import peer_messages
 from fakeserver.model.events import Answer, ClientCall
 from fakeserver.model.problems import problem
+from fakeserver.model.values import fast_dataclass
 
 if TYPE_CHECKING:
     import ssl
@@ -77,7 +77,7 @@ class Endpoint(Protocol):
         """Return the members that every reply contains."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Request:
     """A complete request: header names in lower case, path and query without escapes."""
 
@@ -95,10 +95,9 @@ class Request:
 # --- the fast path --------------------------------------------------------------------------------
 
 # No escape, query or fragment in the path; names and values of printable ASCII. No name may repeat.
-_HEAD = re.compile(
-    rb"(GET|PUT|POST|DELETE) (/[!\"$&->@-~]*) HTTP/1\.1\r\n"
-    rb"((?:[!#$%&'*+.^_`|~0-9A-Za-z-]+:[\t -~]*\r\n)+)\r\n"
-)
+_REQUEST_LINE = re.compile(rb"(GET|PUT|POST|DELETE) (/[!\"$&->@-~]*) HTTP/1\.1\r\n")
+_FIELDS = re.compile(rb"(?:[!#$%&'*+.^_`|~0-9A-Za-z-]+:[\t -~]*\r\n)+")
+_HEAD_LIMIT_BYTES = 4096  # own: it bounds the cache of `_read_fields`
 _LENGTH = re.compile(rb"[0-9]{1,9}")
 
 # Header fields that change where a request ends, or whether its connection stays open. The value of
@@ -110,34 +109,46 @@ _FRAMING = frozenset(
 
 def read_plain(data: bytes) -> Request | None:
     """Return the plain request in ``data``, or None if ``data`` is anything else."""
-    head = _HEAD.match(data)
-    if head is None:
+    line, end = _REQUEST_LINE.match(data), data.find(b"\r\n\r\n", 0, _HEAD_LIMIT_BYTES)
+    if line is None or end < 0:
         return None
-    lines = [line.partition(b":") for line in head[3].split(b"\r\n")[:-1]]
+    headers, length = _read_fields(data[line.end() : end + 2])
+    body = data[end + 4 :]
+    if length != len(body):
+        return None
+    return Request(method=line[1].decode(), path=line[2].decode(), headers=headers, body=body)
+
+
+# All clients of a kind send the same few sets of fields.
+@lru_cache(maxsize=256)
+def _read_fields(block: bytes) -> tuple[tuple[tuple[bytes, bytes], ...], int | None]:
+    """Return the header fields and the length of the body; no length if they are not plain."""
+    lines = [line.partition(b":") for line in block.split(b"\r\n")[:-1]]
     headers = tuple([(name.lower(), value.strip(b" \t")) for name, _, value in lines])
     fields = dict(headers)
-    if len(fields) < len(headers) or b"host" not in fields or not _FRAMING.isdisjoint(fields):
-        return None
     length = fields.get(b"content-length", b"0")
-    if not _LENGTH.fullmatch(length) or int(length) != len(data) - head.end():
-        return None
-    if fields.get(b"connection", b"keep-alive").lower() != b"keep-alive":
-        return None
-    return Request(
-        method=head[1].decode("ascii"),
-        path=head[2].decode("ascii"),
-        headers=headers,
-        body=data[head.end() :],
+    is_plain = (
+        _FIELDS.fullmatch(block)
+        and len(fields) == len(headers)
+        and b"host" in fields
+        and _FRAMING.isdisjoint(fields)
+        and _LENGTH.fullmatch(length)
+        and fields.get(b"connection", b"keep-alive").lower() == b"keep-alive"
     )
+    return headers, int(length) if is_plain else None
 
 
 def encode_plain(reply: codec.Reply, *, is_last: bool = False) -> bytes:
     """Encode the reply to a plain request. ``is_last`` adds ``connection: close``."""
-    lines = [b"HTTP/1.1 %d %b" % (reply.status, _PHRASES.get(reply.status, b""))]
-    lines += [b"%b: %b" % field for field in (_date(int(time.time())), *reply.headers)]
-    if is_last:
-        lines.append(b"connection: close")
-    return b"\r\n".join(lines) + b"\r\n\r\n" + reply.body
+    closing = ((b"connection", b"close"),) if is_last else ()
+    return _encode_head(reply.status, reply.headers + closing, int(time.time())) + reply.body
+
+
+@lru_cache(maxsize=64)
+def _encode_head(status: int, headers: tuple[tuple[bytes, bytes], ...], epoch_s: int) -> bytes:
+    lines = [b"HTTP/1.1 %d %b" % (status, _PHRASES.get(status, b""))]
+    lines += [b"%b: %b" % field for field in (_date(epoch_s), *headers)]
+    return b"\r\n".join(lines) + b"\r\n\r\n"
 
 
 _PHRASES = {status.value: status.phrase.encode("ascii") for status in HTTPStatus}

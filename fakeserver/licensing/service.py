@@ -7,7 +7,7 @@ node may serve; the caller does.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Literal
 
 from fakeserver.consensus.replication import Replication
@@ -24,6 +24,7 @@ from fakeserver.model.json_fields import to_json
 from fakeserver.model.limits import IDS_LIMIT
 from fakeserver.model.problems import ProblemReply, problem, utc_text
 from fakeserver.model.seats import DeadId, Grant, Record, SeatRecord, Table, Version, new_grant
+from fakeserver.model.values import fast_dataclass
 
 if TYPE_CHECKING:
     from fakeserver.licensing.option_rules import OptionRules
@@ -32,7 +33,7 @@ RENEWALS_PER_TTL = 3
 """A client should renew so often that three tries fit into one ttl."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Decision:
     """The result of a request.
 

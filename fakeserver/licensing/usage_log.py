@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Literal
 
 from fakeserver.model.events import Checkout
 from fakeserver.model.seats import Grant
+from fakeserver.model.values import fast_dataclass
 from palclient.formats.excerpt import as_word
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class UsageEvent:
     """Something that happened to a checkout.
 

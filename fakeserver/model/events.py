@@ -17,6 +17,7 @@ from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import Message
 from fakeserver.model.roles import Role
 from fakeserver.model.seats import Record, Version
+from fakeserver.model.values import fast_dataclass
 
 if TYPE_CHECKING:
     # At run time only a node with an options file loads this.
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 # --- requests of a client -------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Checkout:
     """``PUT /v1/checkouts/{id}``, or (``for_s``) ``PUT /v1/borrows/{id}``.
 
@@ -45,14 +46,14 @@ class Checkout:
     for_s: float = 0.0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Renew:
     """``POST /v1/renewals``."""
 
     ids: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Return:
     """``POST /v1/returns``, or (``single``) ``DELETE /v1/checkouts/{id}``, whose reply differs."""
 
@@ -60,12 +61,12 @@ class Return:
     single: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Status:
     """``GET /v1/status``. Every node answers it, in every state."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Usage:
     """``GET /v1/usage``. ``after`` says which page; None if the client knows no pages.
 
@@ -81,7 +82,7 @@ Request = Checkout | Renew | Return | Status | Usage
 # --- events ---------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class ClientCall:
     """A client's request.
 
@@ -98,21 +99,21 @@ class ClientCall:
     after_term: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class ClientCalls:
     """Requests that arrived together. Their records travel to the other nodes in one message."""
 
     calls: tuple[ClientCall, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class ClientGone:
     """The client closed the connection of an unanswered request: never serve it."""
 
     token: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class PeerCall:
     """A request of another node. The same ``handle`` returns exactly one `PeerAnswer`."""
 
@@ -120,38 +121,38 @@ class PeerCall:
     message: Message
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class PeerReply:
     """A peer's reply to a `PeerSend`. It may come late, twice or never."""
 
     message: Message
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Tick:
     """The time ``wake_at`` has come."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Stop:
     """Stop in good order: a master hands over first (E6). The node then returns `Halt`."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Expired:
     """Treat the licenses of exactly these features as expired: grant nothing, keep what is held."""
 
     features: frozenset[str]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class ReloadOptions:
     """Apply the options file as it was read again (G7)."""
 
     options: OptionsFile
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class ClockSet:
     """The wall clock was set, or differs by now. ``wall_epoch_s`` is that of `NodeConfig`."""
 
@@ -174,7 +175,7 @@ Event = (
 # --- effects --------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Answer:
     """The reply to a `ClientCall`. From status 400 on the body is a problem with a ``type``."""
 
@@ -183,7 +184,7 @@ class Answer:
     body: Mapping[str, object]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class PeerSend:
     """Send a request to another node. A reply comes back as a `PeerReply`, a failure not at all."""
 
@@ -191,7 +192,7 @@ class PeerSend:
     message: Message
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class PeerAnswer:
     """The reply to a `PeerCall`."""
 
@@ -199,7 +200,7 @@ class PeerAnswer:
     message: Message
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class SaveBallot:
     """Replace the small file with cluster, term, vote and incarnation; always flush it (E7).
 
@@ -215,14 +216,14 @@ class SaveBallot:
     may_lack_records: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class OpenLog:
     """Continue the log of the seat table after a start. ``is_new`` drops what it contains."""
 
     is_new: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class AppendRecords:
     """Append to the log of the seat table, in one write (E7). ``lineage`` is the table's now."""
 
@@ -230,7 +231,7 @@ class AppendRecords:
     lineage: Lineage
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class AppendPiece:
     """Append a piece of another node's table to the log. It has no effect before `AdoptPieces`.
 
@@ -242,14 +243,14 @@ class AppendPiece:
     since: Version | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class AdoptPieces:
     """Continue with the table of the pieces, and drop what it replaces."""
 
     lineage: Lineage
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class CompactLog:
     """Replace the log of the seat table by these records and what is appended from now on.
 
@@ -260,21 +261,21 @@ class CompactLog:
     lineage: Lineage
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class DebugLine:
     """Write a line to the debug log. Only a master does (T6)."""
 
     text: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class ReportLine:
     """Write a line to the report log. Only a master does (T6)."""
 
     members: Mapping[str, object]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Happened:
     """Write an entry to the journal, which tests read."""
 
@@ -282,7 +283,7 @@ class Happened:
     facts: Mapping[str, object] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Halt:
     """End the process. ``reason`` is empty after an orderly stop."""
 

@@ -63,14 +63,18 @@ def read_text(value: object, name: str, *, minimum: int = 0, maximum: int = NUMB
     return value
 
 
-def read_printable(value: object, name: str, *, minimum: int = 0, maximum: int) -> str:
-    """Read a text without control characters, line separators and lone surrogates."""
-    if isinstance(value, str) and minimum <= len(value) <= maximum and value.isprintable():
-        return value
-    text = read_text(value, name, minimum=minimum, maximum=maximum)
-    if _UNPRINTABLE.search(text):
-        raise _must_be(name, "printable", value)
-    return text
+def printable(*, minimum: int = 0, maximum: int) -> Reader:
+    """Return a reader of a text without control characters, line separators and lone surrogates."""
+
+    def read(value: object, name: str) -> str:
+        if isinstance(value, str) and minimum <= len(value) <= maximum and value.isprintable():
+            return value
+        text = read_text(value, name, minimum=minimum, maximum=maximum)
+        if _UNPRINTABLE.search(text):
+            raise _must_be(name, "printable", value)
+        return text
+
+    return read
 
 
 def read_bool(value: object, name: str) -> bool:

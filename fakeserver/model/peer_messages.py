@@ -6,19 +6,19 @@ sender and carries the sender's cluster and term, so a late or doubled one can b
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import ClassVar, Literal, get_args, get_type_hints
+from collections.abc import Callable, Mapping
+from typing import Any, ClassVar, Literal, get_args, get_type_hints
 
 from fakeserver.model import json_fields
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.roles import Role
 from fakeserver.model.seats import Record, Version, record_from_json, record_to_json
+from fakeserver.model.values import fast_dataclass
 
 Kind = Literal["heartbeat", "vote", "append", "table", "transfer"]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Heartbeat:
     """Sent by every node to both others, every interval.
 
@@ -43,7 +43,7 @@ class Heartbeat:
     configuration: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class HeartbeatReply:
     """``accepted``: the sender follows this master, and its table has no gap up to ``op`` (E2)."""
 
@@ -56,7 +56,7 @@ class HeartbeatReply:
     op: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class VoteAsk:
     """Request a vote for the sender as master of ``asked_term`` (E1).
 
@@ -72,7 +72,7 @@ class VoteAsk:
     has_history: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class VoteReply:
     """Grant or refuse a vote.
 
@@ -95,7 +95,7 @@ class VoteReply:
     lineage: Lineage
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Append:
     """Replicate what the operations after ``base_op`` wrote, up to ``op``.
 
@@ -115,7 +115,7 @@ class Append:
     lineage: Lineage
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class AppendReply:
     """``accepted``: the records are on disk, and the table has no gap up to ``op``.
 
@@ -131,7 +131,7 @@ class AppendReply:
     op: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class TableAsk:
     """Request the next piece of the receiver's table (E2).
 
@@ -155,7 +155,7 @@ class TableAsk:
     newer: tuple[Record, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class TableReply:
     """A piece of the sender's table, as it was at the first request of this transfer.
 
@@ -177,7 +177,7 @@ class TableReply:
     lineage: Lineage
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class Transfer:
     """Hand over the mastership (E6).
 
@@ -192,7 +192,7 @@ class Transfer:
     lineage: Lineage
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class TransferReply:
     """``accepted``: the sender leads ``term``."""
 
@@ -216,20 +216,18 @@ def encode(message: Message) -> dict[str, object]:
     members: dict[str, object] = {"reply": isinstance(message, Reply)}
     for name in _MEMBERS[type(message)]:
         value = getattr(message, name)
-        if isinstance(value, Role):
-            value = value.value
-        elif isinstance(value, Version):
-            value = list(value)
-        elif isinstance(value, tuple):
-            value = list(map(_encode_entry, value))
-        members[name] = value
+        write = _WRITERS.get(type(value))
+        members[name] = value if write is None else write(value)
     return members
 
 
-def _encode_entry(entry: Role | Version | Record) -> object:
-    if isinstance(entry, Role):
-        return entry.value
-    return list(entry) if isinstance(entry, Version) else record_to_json(entry)
+_WRITERS: dict[type, Callable[[Any], object]] = {
+    Role: lambda role: role.value,
+    Version: list,
+    tuple: lambda entries: [_WRITERS[type(entry)](entry) for entry in entries],
+    **dict.fromkeys(get_args(Record), record_to_json),
+}
+"""By the type of a value that JSON does not have."""
 
 
 def decode(kind: str, members: Mapping[str, object]) -> Message:

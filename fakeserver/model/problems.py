@@ -7,8 +7,10 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import lru_cache
 
+from fakeserver.model.values import fast_dataclass
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+
+@fast_dataclass
 class ProblemReply:
     """An HTTP status and a body, still without the members that every reply has."""
 

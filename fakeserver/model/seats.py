@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from functools import lru_cache
 from itertools import chain
 from typing import Any, NamedTuple
 
 from fakeserver.model.limits import NUMBER_LIMIT
+from fakeserver.model.values import fast_dataclass
 
 
 class Version(NamedTuple):
@@ -24,9 +24,7 @@ class Version(NamedTuple):
     op: int
 
 
-# `Grant` and `SeatRecord` are never changed either, but a guard against it would take most of the
-# time in which a node reads 100,000 of them at its start.
-@dataclass(slots=True, kw_only=True, unsafe_hash=True)
+@fast_dataclass
 class Grant:
     """What a seat was granted for. All seats of a checkout carry the same grant.
 
@@ -54,7 +52,7 @@ class Grant:
         return members
 
 
-@dataclass(slots=True, kw_only=True, unsafe_hash=True)
+@fast_dataclass
 class SeatRecord:
     """One seat.
 
@@ -72,7 +70,7 @@ class SeatRecord:
     grant: Grant | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@fast_dataclass
 class DeadId:
     """A checkout id that was returned or given up."""
 

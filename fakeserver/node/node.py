@@ -46,6 +46,7 @@ class Node:
         self.config = config
         self.wake_at = now
         self._names = dict(zip(Role, config.triad, strict=True))
+        self._about = {"node": self._names[config.role], "role": config.role.value}
         self._replica = Replica(config, disk, now)
         self._service: LicenseService | None = None
         self._parked = ParkedRequests()
@@ -274,9 +275,7 @@ class Node:
             self._replica.out += [events.DebugLine(text=event.text), self._report(event.members)]
 
     def _report(self, members: Mapping[str, object]) -> events.ReportLine:
-        role = self.config.role
-        term = self._replica.ballot.term
-        about = {"node": self._names[role], "role": role.value, "term": term, **members}
+        about = {**self._about, "term": self._replica.ballot.term, **members}
         return events.ReportLine(members=about)
 
     # --- replies ----------------------------------------------------------------------------------
@@ -286,10 +285,8 @@ class Node:
         ballot = self._replica.ballot
         # With a hint comes the term of the master that it names, if that is newer.
         is_leading = self._replica.state in LEADING
-        role = self.config.role
         body = {
-            "node": self._names[role],
-            "role": role.value,
+            **self._about,
             "cluster": ballot.cluster,
             "term": ballot.term if is_leading else max(ballot.term, self._known_term),
             **reply.body,

@@ -24,7 +24,7 @@ DAEMON = "palisade"
 # So long after a line, the log needs the date again.
 SILENCE_S = 3600
 
-_to_json = json.JSONEncoder(default=dict).encode
+_to_json = json.JSONEncoder(default=dict, check_circular=False).encode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +120,7 @@ class Recorder:
 
     def report(self, members: Mapping[str, object], at_s: float) -> None:
         """Add a JSON object to the report log, with date and time (RFC 3339, UTC) first."""
-        line = _to_json({"at": self._date(), "at_s": round(at_s, 6), **members})
+        line = _to_json({"at": self._date(), "at_s": round(at_s * 1e6) / 1e6, **members})
         self._report_lines.append(f"{line}\n")
 
     def flush(self) -> None:

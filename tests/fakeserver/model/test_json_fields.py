@@ -10,18 +10,18 @@ import pytest
 
 from fakeserver.model.json_fields import (
     FieldError,
+    printable,
     read_bool,
     read_int,
     read_list,
     read_number,
     read_object,
-    read_printable,
     read_text,
 )
 from fakeserver.model.limits import NUMBER_LIMIT
 
 COUNT = partial(read_int, minimum=1, maximum=9)
-NAME = partial(read_printable, minimum=1, maximum=3)
+NAME = printable(minimum=1, maximum=3)
 
 
 @pytest.mark.parametrize(

@@ -422,7 +422,7 @@ def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
         ({"heartbeat_s": 0.0}, "heartbeat_s"),
         ({"ttl_s": float("nan")}, "ttl_s must be a number of seconds, got nan"),
         ({"features": {"X": 0}}, "seats"),
-        ({"features": {"X": 199_999, "Y": 2}}, "200001 seats"),
+        ({"features": {"X": 10**12, "Y": 2}}, "1000000000002 seats"),
         ({"hosts": ("127.0.0.1", "127.0.0.1", "192.0.2.1")}, "got '192.0.2.1'"),
         ({"ports": (1, 2)}, "3 hosts and 3 ports"),
         ({"start": ("primary", "primary")}, "each once"),

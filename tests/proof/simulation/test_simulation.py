@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import pytest
 
-from fakeserver.model.events import Halt, Tick
+from fakeserver.model.events import DiskImage
 from fakeserver.node.node import Node
 from tests.proof.simulation.checks import CHECKERS
 from tests.proof.simulation.directed import DIRECTED, found_by
@@ -171,9 +171,9 @@ def test_a_history_is_the_same_without_shortcuts(profile: str) -> None:
 def test_values_are_frozen_again_after_the_shortcut() -> None:
     """Frozen values are frozen again after the block."""
     with no_guards():
-        Tick()
+        DiskImage()
     with pytest.raises(FrozenInstanceError):
-        Halt().reason = "changed"  # type: ignore[misc]
+        DiskImage().is_reset = True  # type: ignore[misc]
 
 
 def test_histories_contain_grants_and_changes_of_master() -> None:
