@@ -107,8 +107,15 @@ fmt: $(READY)
 	$(BIN)/ruff check --fix-only
 	$(BIN)/ruff format
 
-bench: $(READY)
-	@$(BIN)/python -m tests.bench
+# Options: PARTS='cold scale' ROUNDS=20. BASELINE=87c3004 also measures against that commit.
+bench: $(READY) $(BASELINE:%=build/baseline-%/.venv/.ready)
+	@BASELINE_PYTHON='$(BASELINE:%=$(CURDIR)/build/baseline-%/.venv/bin/python)' \
+	    $(BIN)/python -m tests.bench $(ROUNDS:%=--rounds %) $(PARTS)
+
+build/baseline-%/.venv/.ready:
+	@mkdir -p build/baseline-$*
+	@git archive $* | tar -x -C build/baseline-$*
+	@$(MAKE) --no-print-directory -C build/baseline-$* VENV=.venv venv
 
 # Locust has an environment of its own, because it needs many packages.
 # Options: USERS=200 SEATS=100 SECONDS=60
@@ -127,6 +134,7 @@ $(VENV)-load/.ready: requirements/load.txt
 compare: $(READY)
 	@$(BIN)/python -m tests.proof.compare $(ROUNDS:%=--rounds %) \
 	    $(EPISODES:%=--kills %) $(EPISODES:%=--freezes %) $(SEED:%=--seed %)
+	@$(BIN)/python -m tests.proof.compare.durable $(ROUNDS:%=--rounds %)
 
 # Options of the simulation: SECONDS=60 or HISTORIES=40000, and SEED=7.
 # make prints its exit status: "Error 1" is a broken guarantee, "Error 3" a mutation not caught.

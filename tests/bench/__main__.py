@@ -7,12 +7,23 @@ drifts does not change them. These are no tests: no figure makes the run fail.
 from __future__ import annotations
 
 import argparse
-import statistics
 import sys
 from collections.abc import Callable, Sequence
 
-from tests.bench import async_, cold, failover, many, redirect, renewals, scale, triad, trust, warm
-from tests.bench.pairs import Figure, Row
+from tests.bench import (
+    async_,
+    baseline,
+    cold,
+    failover,
+    many,
+    redirect,
+    renewals,
+    scale,
+    triad,
+    trust,
+    warm,
+)
+from tests.bench.pairs import HEADING, Figure, Row
 from tests.proof.simulation.prove import at_least
 
 PARTS: dict[str, Callable[[int], Sequence[Row | Figure]]] = {
@@ -37,6 +48,7 @@ PARTS: dict[str, Callable[[int], Sequence[Row | Figure]]] = {
     "barrier": triad.barriers,
     "scale": scale.failovers,
     "renewals": renewals.storms,
+    "baseline": baseline.builds,
 }
 
 
@@ -50,7 +62,7 @@ def main(argv: list[str] | None = None) -> int:
         "--rounds", type=at_least(1), default=20, help="pairs or episodes per figure (default 20)"
     )
     options = parser.parse_args(argv)
-    print(f"{'what':<58} {'ours':>11} {'other':>11} {'ratio':>7}  {'goal':>10}")
+    print(HEADING)
     for name in options.parts or PARTS:
         if sys.stderr.isatty():
             print(f"measuring {name} ...", end="\r", file=sys.stderr, flush=True)
@@ -58,8 +70,6 @@ def main(argv: list[str] | None = None) -> int:
             print(row.line(), flush=True)
     return 0
 
-
-__all__ = ["main", "statistics"]
 
 if __name__ == "__main__":
     sys.exit(main())

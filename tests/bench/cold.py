@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.bench.pairs import Row, in_turn, null_node, process_s
@@ -33,7 +35,7 @@ def imports(rounds: int) -> list[Row]:
             lambda: process_s("-c", "from palclient import checkout"),
             lambda: process_s("-c", "pass"),
             what=what,
-            goal="1.6",
+            goal="1.2",
         )
     ]
 
@@ -43,10 +45,7 @@ def processes(rounds: int) -> list[Row]:
 
     The comparison is a process that calls httpx.put and httpx.delete.
     """
-    with null_node() as port, tempfile.TemporaryDirectory() as folder:
-        ini = Path(folder) / "palclient.ini"
-        ini.write_text(f"[License]\nSERVERNAME={port}@127.0.0.1\n", encoding="ascii")
-        ours, other = OURS.format(ini=str(ini)), OTHER.format(port=port)
+    with programs() as (ours, other):
         what = "cold process, checkout and return : httpx.put and .delete"
         return [
             in_turn(
@@ -54,6 +53,15 @@ def processes(rounds: int) -> list[Row]:
                 lambda: process_s("-c", ours),
                 lambda: process_s("-c", other),
                 what=what,
-                goal="0.75",
+                goal="0.42",
             )
         ]
+
+
+@contextmanager
+def programs() -> Iterator[tuple[str, str]]:
+    """Run a canned server; yield programs that take a seat there with palclient and with httpx."""
+    with null_node() as port, tempfile.TemporaryDirectory() as folder:
+        ini = Path(folder) / "palclient.ini"
+        ini.write_text(f"[License]\nSERVERNAME={port}@127.0.0.1\n", encoding="ascii")
+        yield OURS.format(ini=str(ini)), OTHER.format(port=port)

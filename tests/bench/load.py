@@ -12,7 +12,8 @@ import selectors
 import socket
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import ExitStack, closing
 from itertools import count
 
 BODY = json.dumps(
@@ -25,53 +26,65 @@ BODY = json.dumps(
     }
 ).encode("ascii")
 WARM_S = 0.5
+TIMEOUT_S = 30.0
 LEASES = 10
 RENEWAL_S = 10.0
 
 
-def granted_a_second(port: int, connections: int, seconds: float, *, returns: bool) -> float:
-    """Keep ``connections`` requests in progress; with ``returns``, return each seat at once.
+def answers(port: int, clients: Sequence[Iterator[bytes]]) -> Generator[bytes, None, None]:
+    """Send the requests of each client on a connection of its own, and yield the answers.
 
-    Return the granted checkouts per second.
+    Raises RuntimeError if a request is refused or not answered.
     """
-    poll = selectors.DefaultSelector()
-    requests = {}
-    for number in range(connections):
-        sock = socket.create_connection(("127.0.0.1", port))
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        requests[sock] = _requests(number, returns=returns)
-        poll.register(sock, selectors.EVENT_READ, sock)
-        sock.sendall(next(requests[sock]))
-    granted, began = 0, time.perf_counter()
-    warm = True
-    while (now := time.perf_counter()) < began + seconds or warm:
-        if warm and now > began + WARM_S:
-            warm, granted, began = False, 0, now
-        for key, _ in poll.select(1.0):
-            sock = key.data
-            reply = _reply(sock)
-            if reply.startswith(b"HTTP/1.1 201 "):
-                granted += 1
-            elif not reply.startswith(b"HTTP/1.1 200 "):
-                raise RuntimeError(f"not granted: {reply[:300]!r}")
-            sock.sendall(next(requests[sock]))
-    return granted / (now - began)
+    with selectors.DefaultSelector() as poll, ExitStack() as stack:
+        for requests in clients:
+            sock = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            poll.register(sock, selectors.EVENT_READ, (sock, requests))
+            sock.sendall(next(requests))
+        while poll.get_map():
+            if not (ready := poll.select(TIMEOUT_S)):
+                raise RuntimeError(f"no answer within {TIMEOUT_S:g} s")
+            for key, _ in ready:
+                sock, requests = key.data
+                reply = _reply(sock)
+                if not reply.startswith((b"HTTP/1.1 200 ", b"HTTP/1.1 201 ")):
+                    raise RuntimeError(f"not granted: {reply[:600]!r}")
+                if request := next(requests, b""):
+                    sock.sendall(request)
+                else:
+                    poll.unregister(sock)
+                yield reply
+
+
+def answers_a_second(port: int, clients: Sequence[Iterator[bytes]], seconds: float) -> float:
+    """Return the rate of `answers` over ``seconds``, after a warm-up."""
+    answered, began = 0, time.perf_counter() + WARM_S
+    with closing(answers(port, clients)) as replies:
+        while next(replies) and (now := time.perf_counter()) < began + seconds:
+            answered += now >= began
+    return answered / seconds
+
+
+def granted_a_second(port: int, connections: int, seconds: float, *, returns: bool) -> float:
+    """Return the granted checkouts per second; with ``returns``, each seat is returned at once."""
+    clients = [checkouts(number, returns=returns) for number in range(connections)]
+    return answers_a_second(port, clients, seconds) / (2 if returns else 1)
 
 
 def _reply(sock: socket.socket) -> bytes:
     """Read a whole reply; a server may send head and body separately."""
-    reply = sock.recv(65536)
-    while (end := reply.find(b"\r\n\r\n")) < 0 or len(reply) < end + 4 + int(
-        reply[:end].rpartition(b"content-length: ")[2].partition(b"\r")[0]
-    ):
-        more = sock.recv(65536)
-        if not more:
-            raise RuntimeError(f"cut short: {reply[:300]!r}")
+    reply = b""
+    while more := sock.recv(65536):
         reply += more
-    return reply
+        head, end, body = reply.partition(b"\r\n\r\n")
+        if end and len(body) >= int(head.lower().split(b"content-length: ")[1].split(b"\r")[0]):
+            return reply
+    raise RuntimeError(f"cut short: {reply[:300]!r}")
 
 
-def _requests(number: int, *, returns: bool) -> Iterator[bytes]:
+def checkouts(number: int, *, returns: bool = False) -> Iterator[bytes]:
+    """Return the endless checkouts of a client; with ``returns``, each followed by its return."""
     for serial in count():
         lease_id = lease_id_of(number, serial)
         yield checkout_request(lease_id)
@@ -84,11 +97,11 @@ def lease_id_of(client: int, serial: int) -> str:
     return f"{client:08x}-0000-4000-8000-{serial:012x}"
 
 
-def checkout_request(lease_id: str) -> bytes:
+def checkout_request(lease_id: str, body: bytes = BODY) -> bytes:
     """Return the request that takes a seat under this id."""
     return (
         b"PUT /v1/checkouts/%b HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n"
-        b"content-length: %d\r\n\r\n%b" % (lease_id.encode(), len(BODY), BODY)
+        b"content-length: %d\r\n\r\n%b" % (lease_id.encode(), len(body), body)
     )
 
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
+HEADING = f"{'what':<58} {'ours':>11} {'other':>11} {'ratio':>7}  {'goal':>10}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,15 +5,16 @@ The seats are taken by raw HTTP. Then the master is killed and started again, se
 
 from __future__ import annotations
 
-import asyncio
 import json
 import statistics
 import time
 import uuid
+from itertools import repeat
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fakeserver import FakeTriad
+from tests.bench import load
 from tests.bench.failover import wait_until
 from tests.bench.pairs import Figure, Row
 
@@ -24,7 +25,7 @@ HELD = (10, 10_000, 100_000)
 KILLS = 5  # each takes seconds
 CONNECTIONS = 32
 TTL_S = 3_600.0
-HOLDER = {"user": "ann", "host": "pc7"}
+PAGES = 20
 
 
 def failovers(rounds: int) -> list[Row | Figure]:
@@ -35,7 +36,8 @@ def failovers(rounds: int) -> list[Row | Figure]:
         with FakeTriad(features={"X": max(HELD)}, ttl_s=TTL_S) as triad:
             master = triad.wait_until_serving(10)
             before = _peak_bytes(triad)
-            asyncio.run(_fill(master, held))
+            _fill(master, held)
+            page_s = _first_page_s(master)
             taken = [_kill_and_restart(triad) for _ in range(min(rounds, KILLS))]
             grown = (_peak_bytes(triad) - before) / held
             lost = [entry for entry in triad.journal.named("deposed") if entry.node != "secondary"]
@@ -48,6 +50,7 @@ def failovers(rounds: int) -> list[Row | Figure]:
                 ours_s=max(back for _, back in taken),
                 goal="3 s",
             ),
+            Row(what=f"{what}: first page of the usage report", ours_s=page_s, goal="20 ms"),
             Figure(what=f"{what}: masters that lost their lease", ours=len(lost), goal="0"),
         ]
     ratio = silent_s[-1] / silent_s[0]
@@ -81,26 +84,26 @@ def _peak_bytes(triad: FakeTriad) -> int:
     return max(peaks)
 
 
-async def _fill(master: FakeNode, count: int) -> None:
-    """Check out seats, one for each request, on several connections."""
-    left = iter(range(count))
-    await asyncio.gather(*[_check_out(master, left) for _ in range(CONNECTIONS)])
+def _fill(master: FakeNode, count: int) -> None:
+    """Check out seats on several connections, each for another holder."""
+    requests = map(_checkout_of, range(count))
+    for _ in load.answers(master.port, [requests] * min(count, CONNECTIONS)):
+        pass
 
 
-async def _check_out(master: FakeNode, left: object) -> None:
-    reader, writer = await asyncio.open_connection(master.host, master.port)
-    asked = {"feature": "X", "version": "1.0", "count": 1, "holder": HOLDER}
-    body = json.dumps(asked).encode("ascii")
-    for _ in left:  # type: ignore[attr-defined]
-        head = f"PUT /v1/checkouts/{uuid.uuid4()} HTTP/1.1\r\nhost: x\r\n"
-        head += f"content-type: application/json\r\ncontent-length: {len(body)}\r\n\r\n"
-        writer.write(head.encode("ascii") + body)
-        answer = await reader.readuntil(b"\r\n\r\n")
-        if b" 201 " not in answer.partition(b"\r\n")[0]:
-            raise RuntimeError(f"a checkout was refused: {answer!r}")
-        fields = dict(line.lower().split(b": ", 1) for line in answer.split(b"\r\n")[1:-2])
-        await reader.readexactly(int(fields[b"content-length"]))
-    writer.close()
+def _checkout_of(number: int) -> bytes:
+    holder = {"user": f"user{number}", "host": f"pc{number}", "app": "risk", "pid": number}
+    asked = {"feature": "X", "version": "1.0", "count": 1, "holder": holder}
+    body = json.dumps(asked | {"nonce": uuid.uuid4().hex}).encode("ascii")
+    return load.checkout_request(str(uuid.uuid4()), body)
+
+
+def _first_page_s(master: FakeNode) -> float:
+    """Return the mean seconds for the first page of the usage report."""
+    requests = repeat(b"GET /v1/usage?after=0 HTTP/1.1\r\nhost: x\r\n\r\n", PAGES)
+    began = time.perf_counter()
+    list(load.answers(master.port, [requests]))
+    return (time.perf_counter() - began) / PAGES
 
 
 if __name__ == "__main__":

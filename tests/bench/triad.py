@@ -30,7 +30,7 @@ SETTINGS: dict[str, dict[str, object]] = {
 }
 """The required arguments of a fault."""
 PAIRS = 5  # pairs of loads that are compared
-SEATS = 10_000  # as many as a fake triad can hold
+SEATS = 30_000  # more than a master grants in the time of a measurement
 
 
 STARTING = """

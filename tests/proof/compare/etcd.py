@@ -198,6 +198,22 @@ def _prefix() -> dict[str, str]:
     return {"key": _text("pool/"), "range_end": _text("pool0")}
 
 
+def creation(key: str, holder: str, lease: str) -> dict[str, Any]:
+    """Return the transaction that creates a key if it is absent, and else reads it."""
+    is_absent = {"key": _text(key), "target": "CREATE", "result": "EQUAL", "create_revision": 0}
+    return {
+        "compare": [is_absent],
+        "success": [{"request_put": {"key": _text(key), "value": _text(holder), "lease": lease}}],
+        "failure": [{"request_range": {"key": _text(key)}}],
+    }
+
+
+def deletion(key: str, holder: str) -> dict[str, Any]:
+    """Return the transaction that deletes a key if it belongs to this holder."""
+    is_ours = {"key": _text(key), "target": "VALUE", "result": "EQUAL", "value": _text(holder)}
+    return {"compare": [is_ours], "success": [{"request_delete_range": {"key": _text(key)}}]}
+
+
 class EtcdClient:
     """A client of all members, with one lease: its session."""
 
@@ -251,18 +267,7 @@ class EtcdClient:
 
     def _create(self, key: str, holder: str, lease: str) -> bool:
         """Create the key if it is absent; return whether it is ours now."""
-        reply = self.ask(
-            "kv/txn",
-            {
-                "compare": [
-                    {"key": _text(key), "target": "CREATE", "result": "EQUAL", "create_revision": 0}
-                ],
-                "success": [
-                    {"request_put": {"key": _text(key), "value": _text(holder), "lease": lease}}
-                ],
-                "failure": [{"request_range": {"key": _text(key)}}],
-            },
-        )
+        reply = self.ask("kv/txn", creation(key, holder, lease))
         if reply.get("succeeded"):
             return True
         found = reply["responses"][0]["response_range"].get("kvs", [])
@@ -301,13 +306,7 @@ class EtcdClient:
         """Delete the key if it is still ours and did not expire with the lease."""
         if session.believed_until() is None:
             return
-        is_ours = {"key": _text(key), "target": "VALUE", "result": "EQUAL", "value": _text(holder)}
-        retry_until(
-            lambda: self.ask(
-                "kv/txn",
-                {"compare": [is_ours], "success": [{"request_delete_range": {"key": _text(key)}}]},
-            )
-        )
+        retry_until(lambda: self.ask("kv/txn", deletion(key, holder)))
 
     def close(self) -> None:
         """End the session, if a member answers."""
