@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
+from contextlib import suppress
 
 from fakeserver.model.config import DEFAULT_PORTS
 from fakeserver.model.errors import FakeTriadError
@@ -83,8 +84,10 @@ def bound(host: str, port: int) -> socket.socket:
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         # The connections that it accepts inherit this.
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, seconds in KEEP_ALIVE:
-            bound.setsockopt(socket.IPPROTO_TCP, option, seconds)
+        # Python may know options that the system does not, as in Wine 8.
+        with suppress(OSError):
+            for option, seconds in KEEP_ALIVE:
+                bound.setsockopt(socket.IPPROTO_TCP, option, seconds)
         bound.bind((host, port))
     except OSError as error:
         bound.close()

@@ -49,8 +49,10 @@ class Connection:
         self.sock.setblocking(False)
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in KEEP_ALIVE:
-            self.sock.setsockopt(socket.IPPROTO_TCP, option, value)
+        # Python may know options that the system does not, as in Wine 8.
+        with suppress(OSError):
+            for option, value in KEEP_ALIVE:
+                self.sock.setsockopt(socket.IPPROTO_TCP, option, value)
 
     def is_quiet(self) -> bool:
         """Return whether the connection is open and no unexpected bytes arrived while idle."""
