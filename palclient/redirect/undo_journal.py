@@ -18,6 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
+from io import FileIO
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -75,7 +76,7 @@ class Journal:
         """
         file, is_new = _open_journal(path)
         # Keeps the lock, also while `file` is closed.
-        descriptor = os.dup(file.fileno())
+        duplicate = FileIO(os.dup(file.fileno()), "r+")
         end: int | None = None
         try:
             content = None if is_new else _content_to_continue(path, file)
@@ -101,14 +102,17 @@ class Journal:
             with suppress(OSError):
                 file.close()
             if end is not None:
-                os.ftruncate(descriptor, end)
+                duplicate.truncate(end)
+            # Windows does not remove an open file.
+            if sys.platform == "win32":
+                duplicate.close()
             if is_new:
                 os.unlink(path)
             if isinstance(error, OSError):
                 raise _unwritable(path, error) from error
             raise
         finally:
-            os.close(descriptor)
+            duplicate.close()
         return journal
 
     @classmethod
@@ -271,8 +275,10 @@ def lock(file: BinaryIO) -> bool | None:
             at = file.tell()
             # Others may read the journal: the locked byte is far behind its end.
             file.seek(1 << 40)
-            msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
-            file.seek(at)
+            try:
+                msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
+            finally:
+                file.seek(at)
         else:
             import fcntl
 
@@ -370,6 +376,8 @@ def read_content(path: str) -> JournalContent:
                     became[_number(line)] = _checked_outcome(line["became"])
                 else:
                     changes[_number(line)] = _parse_change(line)
+                    # A later run continues the journal, and has not ended yet.
+                    event = {}
     except OSError as error:
         message = f"{path}: cannot read the journal: {error.strerror or error}."
         raise ConfigError(

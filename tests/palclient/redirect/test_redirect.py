@@ -12,6 +12,7 @@ from itertools import product
 from pathlib import Path
 from threading import Event, get_ident
 from time import monotonic, sleep
+from unittest.mock import Mock
 
 import pytest
 
@@ -36,6 +37,7 @@ from palclient.redirect.undo_journal import (
     Journal,
     default_path,
     journal_directory,
+    lock,
     read_journal,
 )
 from palclient.redirect.worker_pool import TIMEOUTS_LIMIT, TimedOut, WorkerPool
@@ -105,7 +107,7 @@ def test_the_value_changes_and_no_other_byte(
 def test_a_file_with_the_new_value_is_not_touched(tmp_path: Path) -> None:
     """R1: not even its time changes, and it counts as success; blanks and case do not matter."""
     path = ini(tmp_path, text=f"[A]\nSERVERNAME={NEW.upper().replace(',', ' , ')}\n")
-    os.utime(path, ns=(1, 1))
+    os.utime(path, ns=(10**18, 10**18))
     report = redirected(path)
     assert (only(report).status, report.journal, report.is_complete, report.found_any) == (
         Status.RIGHT,
@@ -113,7 +115,7 @@ def test_a_file_with_the_new_value_is_not_touched(tmp_path: Path) -> None:
         True,
         True,
     )
-    assert path.stat().st_mtime_ns == 1
+    assert path.stat().st_mtime_ns == 10**18
 
 
 def test_the_effective_key_is_edited_and_others_cause_warnings(tmp_path: Path) -> None:
@@ -1070,6 +1072,30 @@ def test_undo_goes_back_to_the_first_of_several_runs_with_one_journal(tmp_path: 
     assert [outcome.status for outcome in plan.apply().outcomes] == [Status.CHANGED] * 2
     assert (path.read_bytes(), added.exists()) == (TEXT.encode(), False)
     assert {outcome.status for outcome in undo_redirect(journal).outcomes} == {Status.RIGHT}
+
+
+def test_a_killed_run_that_continued_a_journal_is_cleaned_up(tmp_path: Path) -> None:
+    """R5: the line about the end of the first run says nothing about the second."""
+    journal = Path(redirected(ini(tmp_path, "first.ini")).journal or "")
+    (change,) = plan_redirect(ini(tmp_path), to=NEW).changes
+    second = Journal.create(str(journal), "ab", [change])
+    when_killed = journal.read_bytes()
+    second.close()
+    journal.write_bytes(when_killed)
+    scratch = ini(tmp_path, scratch_name(change, second.run), "half")
+    assert [(run.written, run.files) for run in clean_up_killed_runs()] == [(1, 2)]
+    assert not scratch.exists()
+
+
+def test_a_journal_on_a_windows_share_without_locks_is_written_from_its_start(
+    tmp_path: Path,
+) -> None:
+    """R5: the byte to lock is a terabyte behind the end."""
+    msvcrt = Mock(locking=Mock(side_effect=OSError("no locks")))
+    with (tmp_path / "journal").open("w+b") as file, pytest.MonkeyPatch.context() as patch:
+        patch.setitem(sys.modules, "msvcrt", msvcrt)
+        patch.setattr(sys, "platform", "win32")
+        assert (lock(file), file.tell()) == (None, 0)
 
 
 def test_two_runs_cannot_use_one_journal_at_the_same_time(tmp_path: Path) -> None:
