@@ -159,7 +159,7 @@ def _add_servername(
     ]
     section = next((each for each in headers if each["name"].strip(BLANKS).lower() == wanted), None)
     line_end = next((header["end"] for header in headers if header["end"]), None) or (
-        "\r\n" if "\r\n" in content else os.linesep
+        next((end for end in ("\r\n", "\n") if end in content), os.linesep)
     )
     entry = f"SERVERNAME={request.to}"
     at, text = len(content), f"[{request.add}]{line_end}{entry}{line_end}"
