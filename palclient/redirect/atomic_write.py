@@ -4,7 +4,7 @@ The new content is written to a scratch file in the same folder, which gets the 
 access list of the old file, is flushed to the disk, and renamed.
 
 On Windows ``ReplaceFileW`` does the last step and keeps access list, attributes and streams. The
-code for Windows and macOS follows their documentation and was never run there.
+code for Windows and macOS follows their documentation and was never run there, only in Wine.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ _HELD_ERRNOS = frozenset({errno.EBUSY, errno.ETXTBSY})
 _ACCESS_DENIED = 5
 # The others: sharing violation, lock violation, unable to remove the replaced file.
 _HELD_WINERRORS = frozenset({_ACCESS_DENIED, 32, 33, 1175})
+_UNABLE_TO_MOVE_REPLACEMENT = frozenset({1176, 1177})
+_NEW_ACCESS_LIST = "its access list may be that of a new file in this folder"
 # From file systems without extended attributes.
 _NO_ATTRIBUTES = frozenset({errno.ENOTSUP, errno.ENODATA, errno.EINVAL})
 _ACCESS_LIST = "system.posix_acl_access"
@@ -85,7 +87,7 @@ def replace_file(
         )
         if keeping.preserve_mtime:
             os.utime(temporary, ns=(status.st_atime_ns, status.st_mtime_ns))
-        changed += _swap_when_free(temporary, target, before_swap, swap, wait)
+        changed += _swap_when_free(temporary, target, content, before_swap, swap=swap, wait=wait)
     except BaseException:
         discard(temporary)
         raise
@@ -95,7 +97,9 @@ def replace_file(
 def _swap_when_free(
     temporary: str,
     target: str,
+    content: bytes,
     before_swap: Callable[[], None] | None,
+    *,
     swap: Callable[[str, str], None] | None,
     wait: Callable[[float], None],
 ) -> list[str]:
@@ -108,14 +112,28 @@ def _swap_when_free(
             (swap or _swap)(temporary, target)
             break
         except OSError as error:
+            code = getattr(error, "winerror", None)
+            if code in _UNABLE_TO_MOVE_REPLACEMENT and not os.path.lexists(target):
+                _finish_swap(temporary, target, content)
+                return [_NEW_ACCESS_LIST]
             if pause_s is None or not is_held(error):
                 raise
             # On some shares users may write files, and not their access lists.
-            if swap is None and getattr(error, "winerror", None) == _ACCESS_DENIED:
+            if swap is None and code == _ACCESS_DENIED:
                 swap = _swap_without_access_list
-                changed.append("its access list may be that of a new file in this folder")
+                changed.append(_NEW_ACCESS_LIST)
             wait(pause_s)
     return changed
+
+
+def _finish_swap(temporary: str, target: str, content: bytes) -> None:
+    """Create ``target`` after ReplaceFileW has removed it and then failed."""
+    try:
+        os.replace(temporary, target)
+    except OSError:
+        # A virus scanner may hold the scratch file open.
+        _write_new(target, content, 0o666)
+        discard(temporary)
 
 
 def create_file(path: str, content: bytes, *, scratch: str | None = None) -> None:
@@ -214,8 +232,6 @@ def _rename_to_new(temporary: str, path: str) -> None:
 
 
 if sys.platform == "win32":
-    _UNABLE_TO_MOVE_REPLACEMENT = (1176, 1177)
-
     # From Microsoft's page on ReplaceFileW.
     _IGNORE_MERGE_ERRORS, _IGNORE_ACL_ERRORS = 2, 4
 
@@ -226,20 +242,14 @@ if sys.platform == "win32":
         _replace_file_w(temporary, target, _IGNORE_MERGE_ERRORS | _IGNORE_ACL_ERRORS)
 
     def _replace_file_w(temporary: str, target: str, flags: int) -> None:
-        """Call ReplaceFileW, and finish its work if it has removed the old file and then failed."""
         import ctypes
 
         replace = ctypes.WinDLL("kernel32", use_last_error=True).ReplaceFileW
         name, pointer = ctypes.c_wchar_p, ctypes.c_void_p
         replace.argtypes = [name, name, name, ctypes.c_uint32, pointer, pointer]
         replace.restype = ctypes.c_int
-        if replace(target, temporary, None, flags, None, None):
-            return
-        error = ctypes.get_last_error()
-        if error in _UNABLE_TO_MOVE_REPLACEMENT and not os.path.lexists(target):
-            os.replace(temporary, target)
-            return
-        raise ctypes.WinError(error)
+        if not replace(target, temporary, None, flags, None, None):
+            raise ctypes.WinError(ctypes.get_last_error())
 
     def _keep(target: str, descriptor: int, keeping: Keeping) -> Iterator[str]:
         """Do nothing: ReplaceFileW does it."""

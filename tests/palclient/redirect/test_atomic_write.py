@@ -182,6 +182,26 @@ def test_an_access_list_that_may_not_be_written_does_not_stop_the_change(
     assert told == ("its access list may be that of a new file in this folder",)
 
 
+@pytest.mark.parametrize("is_scratch_held", [False, True])
+def test_a_file_that_windows_has_removed_and_not_replaced_is_not_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_scratch_held: bool
+) -> None:
+    """R4: what kept ReplaceFileW from renaming the scratch file may keep us from it, too."""
+    path = ini(tmp_path)
+
+    def remove_only(scratch: str, target: str) -> None:
+        Path(target).unlink()
+        error: Any = OSError(errno.EINVAL, "unable to move the replacement", scratch)
+        error.winerror = 1176
+        raise error
+
+    if is_scratch_held:
+        monkeypatch.setattr(os, "replace", held(99))
+    told = replace_file(str(path), b"new", swap=remove_only)
+    assert (path.read_bytes(), names(tmp_path)) == (b"new", ["x.ini"])
+    assert told == ("its access list may be that of a new file in this folder",)
+
+
 def test_a_file_that_stays_in_use_is_unchanged(tmp_path: Path) -> None:
     """R4: after the last attempt the scratch file is removed."""
     path, waited = ini(tmp_path), list[float]()
