@@ -5,6 +5,7 @@ A folder on a machine that is off thus costs one timeout and holds up nothing el
 
 from __future__ import annotations
 
+import glob
 import ntpath
 import os
 import re
@@ -16,6 +17,7 @@ from palclient.redirect.results import FileChange, FileOutcome, Status, Why, fai
 
 _WILDCARD = re.compile(r"[*?\[]")
 _INI_FILES = ("**", "*.[iI][nN][iI]")  # the pattern that a folder stands for
+_LONG_DRIVE = re.compile(r"[\\/]{2}[?.][\\/](?!UNC[\\/])", re.IGNORECASE)  # \\?\C:\...
 _SCRATCH = ".palclient-"  # names of scratch files start so
 
 
@@ -36,6 +38,13 @@ class Candidate:
     parts: tuple[str, ...] = ()
     is_named: bool = False
     is_recursive: bool = False
+
+    @property
+    def argument(self) -> str:
+        """The path or pattern with which a later run finds the same files, and no others."""
+        if self.parts in {(), _INI_FILES}:
+            return self.path
+        return os.path.join(glob.escape(self.path), *self.parts)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,7 +67,7 @@ def visit(candidate: Candidate, request: EditRequest) -> Found:
         return Found()
     # ValueError: a NUL character in the path.
     except (OSError, ValueError) as error:
-        return Found(results=(failure(candidate.path, error),))
+        return Found(results=(failure(candidate.argument, error),))
 
 
 def host_or_folder(path: str) -> str:
@@ -67,22 +76,29 @@ def host_or_folder(path: str) -> str:
     If a path does not answer, others with the same host or folder will probably not either.
     """
     if is_unc(path):
-        return re.split(r"[\\/]", path)[2].lower()
+        names = re.split(r"[\\/]", path.lower())
+        # The form for long paths: \\?\UNC\pc7\c$\...
+        return names[4] if names[2] in {"?", "."} and names[4:] else names[2]
     return os.path.dirname(path)
 
 
 def is_unc(path: str) -> bool:
     r"""Whether ``path`` names a share of another machine, ``\\pc7\c$\...``."""
-    return ntpath.splitdrive(path)[0].replace("/", "\\").startswith("\\\\")
+    drive = ntpath.splitdrive(path)[0].replace("/", "\\")
+    return drive.startswith("\\\\") and not _LONG_DRIVE.match(path)
 
 
 def nothing_found(candidate: Candidate) -> FileOutcome:
     """Return the outcome of a folder or pattern that led to no file."""
-    is_pattern = _WILDCARD.search(candidate.path)
+    is_pattern = _is_pattern(candidate.path)
     reason = "no file matches" if is_pattern else "there is no *.ini file in this folder"
     return FileOutcome(
         path=candidate.path, status=Status.SKIPPED, why=Why.NOTHING_FOUND, reason=reason
     )
+
+
+def _is_pattern(path: str) -> bool:
+    return bool(_WILDCARD.search(os.path.splitdrive(path)[1]))
 
 
 def _visit_named(candidate: Candidate, request: EditRequest) -> Found:
@@ -93,7 +109,7 @@ def _visit_named(candidate: Candidate, request: EditRequest) -> Found:
         folder = Candidate(order=candidate.order, path=path, parts=_INI_FILES, is_recursive=True)
         return Found(candidates=(folder,))
     if not os.path.lexists(path):
-        if _WILDCARD.search(path):
+        if _is_pattern(path):
             return Found(candidates=(_split_pattern(candidate),))
         if request.add is not None:
             return Found(results=(plan_new_file(path, request),))
@@ -115,7 +131,12 @@ def _match_folder(candidate: Candidate) -> Found:
     head, *tail = candidate.parts
     if not _WILDCARD.search(head):
         path = os.path.join(candidate.path, head)
-        return Found(candidates=(_descend(candidate, path, tail),) if os.path.lexists(path) else ())
+        # Not lexists(), for which a folder that cannot be read has no files.
+        try:
+            os.lstat(path)
+        except FileNotFoundError:
+            return Found()
+        return Found(candidates=(_descend(candidate, path, tail),))
     with os.scandir(candidate.path or ".") as entries:
         # Links to folders are not followed, since they may lead back.
         found = {

@@ -336,7 +336,7 @@ def _search(
         pool.add(candidate)
     for done, (candidate, found) in enumerate(pool.results(), start=1):
         if isinstance(found, TimedOut):
-            results.append((candidate.order, limits.timeout_outcome(candidate.path, found)))
+            results.append((candidate.order, limits.timeout_outcome(candidate.argument, found)))
         else:
             known += len(found.candidates)
             for more in found.candidates:

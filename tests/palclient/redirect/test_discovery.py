@@ -1,0 +1,44 @@
+"""Patterns that lead through folders which cannot be read, and the paths of Windows."""
+
+from __future__ import annotations
+
+import ntpath
+import os
+
+import pytest
+
+from palclient.redirect.discovery import host_or_folder, is_unc
+from palclient.redirect.plan import plan_redirect
+from palclient.redirect.results import Status
+from tests.privileges import as_nobody, open_folder
+
+
+@pytest.mark.skipif(os.name != "posix", reason="rights of POSIX")
+@pytest.mark.parametrize("pattern", ["*/app/x.ini", "*/*/x.ini", "**/x.ini"])
+def test_a_pattern_reports_what_it_could_not_search(pattern: str) -> None:
+    """R6: the failed path stands for the same files in the next run, and for no others."""
+    with open_folder() as fleet, as_nobody():
+        machine = fleet / "pc[1]"
+        (machine / "app").mkdir(parents=True)
+        for name in ("x.ini", "other.ini"):
+            (machine / "app" / name).write_text("[License]\nSERVERNAME=1@old\n")
+        machine.chmod(0)
+        (outcome,) = plan_redirect(fleet / pattern, to="1@new").outcomes
+        machine.chmod(0o700)
+        assert outcome.status is Status.FAILED
+        again = plan_redirect(outcome.path, to="1@new")
+        assert [change.path for change in again.changes] == [str(machine / "app" / "x.ini")]
+
+
+@pytest.mark.parametrize("path", [r"\\?\C:\missing\x.ini", r"\\pc*\c$\x.ini"])
+def test_a_drive_is_no_pattern(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """R6: such a path fails by itself, and does not end the run."""
+    monkeypatch.setattr(os.path, "splitdrive", ntpath.splitdrive)
+    (outcome,) = plan_redirect(path, to="1@new").outcomes
+    assert outcome.status is Status.FAILED
+
+
+def test_the_prefix_of_long_paths_is_no_machine() -> None:
+    """R8: otherwise one machine that is off would end the attempts at all others."""
+    assert host_or_folder(r"\\?\UNC\PC7\c$\x.ini") == "pc7"
+    assert not is_unc(r"\\?\C:\x.ini")
