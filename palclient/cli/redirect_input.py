@@ -37,15 +37,9 @@ def read_path_list(name: str, *, only_failed: bool = False) -> list[str]:
     Raises:
         ConfigError: the list cannot be read, is too long, or is no report.
     """
-    raw = _read(name)
-    if b"\0" in raw and not raw.startswith((b"\xff\xfe", b"\xfe\xff")) and not only_failed:
-        return [os.fsdecode(path) for path in raw.split(b"\0") if path]
-    is_utf_16 = raw.startswith((b"\xff\xfe", b"\xfe\xff"))
-    text = (
-        raw.decode("utf-16", "replace")
-        if is_utf_16
-        else os.fsdecode(raw.removeprefix(b"\xef\xbb\xbf"))
-    )
+    text = _decode(name, _read(name))
+    if "\0" in text and not only_failed:
+        return [path for path in text.split("\0") if path]
     rows = _report_rows(text)
     if rows is not None:
         return [str(row["path"]) for row in rows if not only_failed or _has_failed(row)]
@@ -54,6 +48,17 @@ def read_path_list(name: str, *, only_failed: bool = False) -> list[str]:
         raise ConfigError(message, path=name, advice="Name a file of --report, or saved --json.")
     lines = (line.strip() for line in re.split("[\r\n]+", text))
     return [_unquoted(line) for line in lines if line and line[0] not in "#;"]
+
+
+def _decode(name: str, raw: bytes) -> str:
+    if raw.startswith((b"\xff\xfe", b"\xfe\xff")):
+        return raw.decode("utf-16", "replace")
+    try:
+        return os.fsdecode(raw.removeprefix(b"\xef\xbb\xbf"))
+    # Only on Windows: elsewhere any bytes may be the name of a file.
+    except UnicodeDecodeError as error:
+        message = f"{name}: the list is neither UTF-8 nor UTF-16."
+        raise ConfigError(message, path=name, advice="Save it as UTF-8.") from error
 
 
 def _read(name: str) -> bytes:
@@ -77,7 +82,7 @@ def _report_rows(text: str) -> Iterable[Mapping[str, object]] | None:
     """Return the files of a report, or None if ``text`` is another list."""
     if head := _REPORT_HEAD.match(text):
         rows = csv.DictReader(text.splitlines(keepends=True), delimiter=head[1])
-        return [{name: unescaped_cell(row[name] or "") for name in _COLUMNS} for row in rows]
+        return [{name: unescaped_cell(row.get(name) or "") for name in _COLUMNS} for row in rows]
     if text.lstrip().startswith("{"):
         try:
             rows = json.loads(text)["files"]

@@ -667,6 +667,22 @@ def test_verify_wants_the_triad_that_servername_names(tool: Tool) -> None:
         assert path.read_text() == TEXT.replace(OLD, triad.servername)
 
 
+def test_a_list_in_a_code_page_of_windows_is_refused_with_advice(
+    tool: Tool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """R6: Set-Content and spreadsheets write it, and on Windows such bytes are no file name."""
+    (tool.folder / "list").write_bytes(b"M\xfcller.ini\r\n")
+    monkeypatch.setattr(os, "fsdecode", bytes.decode)
+    with pytest.raises(ConfigError, match="Save it as UTF-8"):
+        read_path_list("list")
+
+
+def test_a_report_without_some_columns_is_a_list(tool: Tool) -> None:
+    """R6: people delete columns in a spreadsheet."""
+    tool.ini("report.csv", "path,status,machine\na.ini,failed,pc1\nb.ini,changed,pc2\n")
+    assert read_path_list("report.csv", only_failed=True) == ["a.ini"]
+
+
 # ----------------------------------------------------------------------------------------- one file
 
 
