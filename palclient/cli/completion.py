@@ -166,7 +166,7 @@ def _powershell(commands: Sequence[Command]) -> Iterator[str]:
     yield "    }"
     yield '    $found = $values["$command $previous"]'
     yield "    if ($null -eq $found) { $found = $words[$command] }"
-    yield '    $found | Where-Object { $_ -like "$wordToComplete*" } | ForEach-Object {'
+    yield "    $found | Where-Object { $_.StartsWith($wordToComplete) } | ForEach-Object {"
     yield "        [System.Management.Automation.CompletionResult]::new("
     yield "            $_, $_, 'ParameterValue', $_)"
     yield "    }"

@@ -46,6 +46,7 @@ RUN_BY = {
     ("docs/howto/failover-with-curl.md", "sh"): "tests/integration/fakeserver/test_control_api.py",
     ("docs/howto/redirect-a-fleet.md", "sh"): "tests/docs/test_redirect_page.py",
     ("docs/howto/redirect-a-fleet.md", "console"): "tests/docs/test_redirect_page.py",
+    ("docs/howto/windows-deployment.md", "powershell"): "tests/docs/test_windows_page.py",
     ("docs/howto/three-hosts.md", "sh"): "tests/hosts/test_three_hosts.py",
     ("docs/howto/clusters.md", "py"): "tests/engines/recipes.py",
     ("docs/howto/desktop.md", "py"): "tests/examples/test_desktop.py",

@@ -70,6 +70,20 @@ def test_fish_completes(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> N
         assert found.partition("\t")[0] == wanted
 
 
+@pytest.mark.skipif(shutil.which("pwsh") is None, reason="needs PowerShell")
+def test_powershell_completes(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    """What was typed is no pattern."""
+    path = script("powershell", capsys, tmp_path)
+    cases = [*(case for case in COMPLETED if case[1]), (["?tatu"], [])]
+    lines = [f"Get-Content -Raw '{path}' | Invoke-Expression"]
+    for words, _ in cases:
+        typed = " ".join(["palclient", *words])
+        found = f"(TabExpansion2 '{typed}' {len(typed)}).CompletionMatches.CompletionText"
+        lines.append(f"{found} -join ' '")
+    said = output("pwsh", "-NoProfile", "-Command", "; ".join(lines))
+    assert [line.split() for line in said] == [wanted for _, wanted in cases]
+
+
 @pytest.mark.skipif(shutil.which("zsh") is None, reason="needs zsh")
 def test_zsh_reads_its_script(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     """Completing needs a terminal."""
