@@ -437,7 +437,11 @@ def _application_directory() -> str | None:
     if is_frozen():
         return os.path.dirname(os.path.realpath(sys.executable))
     file = getattr(main, "__file__", None)
-    return None if file is None else os.path.dirname(os.path.realpath(file))
+    if file is None:
+        return None
+    folder: str = os.path.dirname(os.path.realpath(file))
+    # The script may be in a zip file, as that of the one-file tool is.
+    return os.path.dirname(folder) if os.path.isfile(folder) else folder
 
 
 def _config_directories(app: str) -> tuple[tuple[str, str], ...]:

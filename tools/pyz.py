@@ -1,7 +1,7 @@
 """Build the redirect tool as one file: ``python -I -S tools/pyz.py palclient-redirect.pyz`` (R9).
 
-The file contains palclient without the commands that start a fake triad. Run the build without
-site-packages: it fails if a command needs a third-party package.
+The file contains palclient without the commands that borrow or start a fake triad. Run the build
+without site-packages: it fails if a command needs a third-party package.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 from shutil import copy
 
 ROOT = Path(__file__).resolve().parents[1]
-WITH_FAKE_TRIAD = ("palclient/cli/demo.py", "palclient/cli/triad.py")
+LEFT_OUT = ("palclient/cli/borrow.py", "palclient/cli/demo.py", "palclient/cli/triad.py")
 MAIN = """\
 import sys
 if sys.version_info < (3, 11):
@@ -41,7 +41,7 @@ def build(target: Path) -> None:
     with tempfile.TemporaryDirectory() as folder:
         for file in sorted((ROOT / "palclient").rglob("*.py")):
             name = file.relative_to(ROOT)
-            if name.as_posix() not in WITH_FAKE_TRIAD:
+            if name.as_posix() not in LEFT_OUT:
                 Path(folder, name).parent.mkdir(parents=True, exist_ok=True)
                 copy(file, Path(folder, name))
         Path(folder, "__main__.py").write_text(MAIN, encoding="utf-8")

@@ -34,8 +34,6 @@ def _module_of(name: str) -> ModuleType | None:
     match name:
         case "exec":
             from palclient.cli import exec as module
-        case "borrow":
-            from palclient.cli import borrow as module
         case "status":
             from palclient.cli import status as module
         case "doctor":
@@ -46,7 +44,10 @@ def _module_of(name: str) -> ModuleType | None:
             from palclient.cli import redirect as module
         case "license":
             from palclient.cli import license as module
-        # The one-file tool has no fake triad (R9).
+        # The one-file tool has neither platformdirs nor a fake triad (R9).
+        case "borrow":
+            with suppress(ImportError):
+                from palclient.cli import borrow as module
         case "demo":
             with suppress(ImportError):
                 from palclient.cli import demo as module

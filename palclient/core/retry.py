@@ -50,7 +50,10 @@ class RetryPolicy(Value):
         if self.wait is None and (failures <= 1 or self.longest_s <= self.probe_s):
             base_s = self.probe_s
         else:
-            base_s = _wait_s(self.wait or _exponential(self.probe_s, self.longest_s), failures)
+            try:
+                base_s = _wait_s(self.wait or _exponential(self.probe_s, self.longest_s), failures)
+            except ModuleNotFoundError:  # the one-file tool has only the standard library (R9)
+                base_s = self.longest_s
         return max(self.probe_s, base_s) * (1 + JITTER * random())
 
     def within(self, ttl_s: float) -> RetryPolicy:

@@ -65,8 +65,11 @@ def begin_response(method: str, data: bytes) -> Response:
     plain = begin_plain_response(data)
     if plain is not None:
         return plain
-    from palclient.transport.h11_response import H11Response
-
+    try:
+        from palclient.transport.h11_response import H11Response
+    except ModuleNotFoundError as error:  # the one-file tool has only the standard library (R9)
+        detail = f"an answer that begins with {data[:40]!r}; without h11 it cannot be read"
+        raise TransportError(Outcome.NOT_OURS, detail) from error
     return H11Response(method)
 
 

@@ -23,6 +23,7 @@ from palclient import cli
 from palclient.cli.redirect import main as redirect
 from palclient.cli.redirect_input import read_path_list
 from palclient.errors import ConfigError
+from tests import hostile
 from tests.children import clean_environment
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -726,6 +727,13 @@ def test_the_one_file_tool_needs_python_only(tool: Tool) -> None:
     assert run("--version").stdout.startswith("palclient ")
     assert run("status", "--servers", "1@127.0.0.1").returncode == 5
     assert "PAL-D04 failure" in run("doctor", "--servers", "1@127.0.0.1").stdout
+    with hostile.Server(hostile.speaks_ssh) as stranger:
+        assert run("status", "--servers", f"{stranger.port}@127.0.0.1").returncode == 5
+    retried = run("exec", "--servers", "1@127.0.0.1", "--timeout", "1", "F", "--", "true")
+    assert "Internal error" not in retried.stderr
+    assert "Internal error" not in run("borrow", "--list").stderr
+    tool.ini("palclient.ini")
+    assert run("config").stdout.startswith(f"SERVERNAME={OLD}\n")
     (tool.folder / "x.lic").write_text("SERVER a ANY\nUSE_SERVER\n")
     assert "problems" in json.loads(run("license", "lint", "--json", "x.lic").stdout)
     done = run("--to", NEW, "--journal", "j", "x.ini")
