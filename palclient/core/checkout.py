@@ -53,7 +53,8 @@ def ask_master(
     """
     if once:
         deadline = inf
-    asked = context.knowledge.topology.batch.next_batch(request)
+    batch = context.knowledge.topology.batch
+    asked = request if isinstance(request, CheckoutRequest) else batch.next_batch(request)
     attempt = _attempt_at_master(asked, context, now, deadline)
     begun = None
     if attempt is not None:
