@@ -60,7 +60,8 @@ class Listener:
         self._tls = tls
         self._loop = asyncio.get_running_loop()
         self._server: asyncio.Server | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
+        # One for each connection that is not ready for requests yet, oldest first.
+        self._tasks: dict[asyncio.Task[None], None] = {}
         self._reserve: int | None = None
 
     async def open(self) -> None:
@@ -101,13 +102,23 @@ class Listener:
                 if error.errno not in OUT_OF_DESCRIPTORS:
                     raise
                 # The descriptor of a closed connection is free in the next turn.
-                if not self._make_room():
+                if not self._free_descriptor():
                     self._refuse_one()
                 return
-            is_refused = _is_scarce(connection) and not self._make_room()
+            is_refused = _is_scarce(connection) and not self._free_descriptor()
             task = self._loop.create_task(self._connect(connection, is_refused=is_refused))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks[task] = None
+            task.add_done_callback(lambda done: self._tasks.pop(done, None))
+
+    def _free_descriptor(self) -> bool:
+        """Close an idle connection, or else the oldest of many TLS handshakes. False if neither."""
+        if self._make_room():
+            return True
+        if self._tls() is None or len(self._tasks) <= 2 * ACCEPTED_IN_A_TURN:
+            return False
+        oldest = next(iter(self._tasks))
+        del self._tasks[oldest]
+        return oldest.cancel()
 
     async def _connect(self, connection: socket.socket, *, is_refused: bool) -> None:
         connection.setblocking(False)

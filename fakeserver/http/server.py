@@ -424,7 +424,8 @@ class HttpConnection(asyncio.Protocol):
         self.request = request
         self.expected_until = 0.0
         self._is_busy = True
-        self._is_peers = request.is_from_peer
+        guard = self._server.guard
+        self._is_peers = request.is_from_peer and guard.is_peer(request.headers, self._certified)
         self._server.note_use(self)
         if self._is_refused and not self._is_peers:
             self._is_last = True

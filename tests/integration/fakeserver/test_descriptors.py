@@ -14,6 +14,7 @@ import pytest
 
 from fakeserver import FakeNode, FakeTriad
 from fakeserver.model.limits import PARK_LIMIT_S
+from palclient import Client
 
 pytestmark = [
     pytest.mark.real,
@@ -84,6 +85,28 @@ def test_idle_connections_make_room_for_a_newcomer(descriptors: int) -> None:
         assert idle[-1].recv(12) == b"HTTP/1.1 200"
         assert master.is_master
         assert len(triad.journal.named("serving")) == 1
+        assert master.last_words == ""
+
+
+@pytest.mark.parametrize(
+    "tls, sent",
+    [(True, b""), (False, b"POST /v1/peer/vote HTTP/1.1\r\nhost: localhost\r\n\r\n")],
+    ids=["no handshake", "no peer"],
+)
+def test_connections_of_strangers_make_room_too(*, tls: bool, sent: bytes) -> None:
+    """Those that begin no TLS handshake, and those that only claim to come from another node."""
+    with FakeTriad(features={"X": 5}, tls=tls, heartbeat_s=2.0) as triad, ExitStack() as stack:
+        master = triad.wait_until_serving(LIMIT_S)
+        limit(master, 256)
+        for _ in range(300):
+            sock = stack.enter_context(
+                socket.create_connection((master.host, master.port), LIMIT_S)
+            )
+            if sent:
+                sock.sendall(sent)
+                assert sock.recv(12) == b"HTTP/1.1 403"
+        with Client(triad.servername, tls=triad.ca_file if tls else False) as client:
+            client.checkout("X").checkin()
         assert master.last_words == ""
 
 
