@@ -53,7 +53,7 @@ class DurableState:
         # the ballot shows that records may be missing.
         self.out: list[events.Effect] = [self.ballot, events.OpenLog(is_new=disk.is_reset)]
         self._role = config.role
-        self._logged = len(self.table)
+        self._logged = disk.logged
         self._complete_from = self._first_complete_term(old.term)
 
     def _first_complete_term(self, stored_term: int) -> float:

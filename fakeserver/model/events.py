@@ -318,6 +318,7 @@ class DiskImage:
         may_lack_records: Written records may be lost: the log's tail is torn, or the machine
             rebooted without ``fsync``. E2's long wait applies.
         is_reset: The log on the disk does not count any more.
+        logged: How many records the log has, including those that later ones replace.
     """
 
     ballot: SaveBallot | None = None
@@ -325,6 +326,7 @@ class DiskImage:
     lineage: Lineage = ()
     may_lack_records: bool = False
     is_reset: bool = False
+    logged: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

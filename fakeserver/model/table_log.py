@@ -15,16 +15,19 @@ class TableLog:
     Attributes:
         records: By seat or dead id.
         lineage: That of the table.
+        logged: The records of all entries.
     """
 
     def __init__(self) -> None:
         self.records: dict[object, Record] = {}
         self.lineage: Lineage = ()
+        self.logged = 0
         self._pieces: list[Record] = []
         self._since: Version = FRESH
 
     def apply(self, entry: Entry) -> None:
         """Continue with the next entry."""
+        self.logged += 0 if isinstance(entry, AdoptPieces) else len(entry.records)
         if isinstance(entry, AppendRecords):
             self.lineage = entry.lineage
             self._put(entry.records)

@@ -91,6 +91,7 @@ class Storage:
             records=tuple(table.records.values()),
             lineage=table.lineage,
             may_lack_records=may_lack,
+            logged=table.logged,
         )
 
     def save_ballot(self, ballot: SaveBallot) -> None:

@@ -11,10 +11,12 @@ from zlib import crc32
 
 import pytest
 
+from fakeserver.consensus.durable_state import COMPACT_AFTER, DurableState
 from fakeserver.model.events import (
     AdoptPieces,
     AppendPiece,
     AppendRecords,
+    CompactLog,
     DiskImage,
     SaveBallot,
 )
@@ -24,6 +26,7 @@ from fakeserver.runtime.clock import is_same_boot
 from fakeserver.runtime.state_lines import StateRefused
 from fakeserver.runtime.storage import Storage, cluster_of
 from tests.privileges import room_for
+from tests.proof.simulation.virtual_triad import VirtualTriad
 
 BALLOT = SaveBallot(cluster="c1", term=7, voted_for=Role.SECONDARY, incarnation=3)
 GRANT = Grant(id="i", version="0", count=1, holder_json='{"user":"änn"}', ttl_s=2.0, granted_at=1.0)
@@ -384,3 +387,16 @@ def test_a_crash_between_two_files_leaves_the_old_ones(folder: Path) -> None:
     (folder / "ballot.json.new").write_bytes(b"half")
     (folder / "table.log.new").write_bytes(b"half")
     assert load(folder) == WHOLE
+
+
+@pytest.mark.parametrize("records", [10, COMPACT_AFTER + 10])
+def test_the_records_of_earlier_runs_count_towards_a_compaction(folder: Path, records: int) -> None:
+    """E7: or the log of a node that is restarted often grows without bound."""
+    with closing(disk(folder)) as earlier:
+        earlier.load()
+        earlier.open_log()
+        earlier.append(AppendRecords(records=(FREE,) * records, lineage=SECOND))
+    config = VirtualTriad().hosts[Role.PRIMARY].config
+    state = DurableState(config, load(folder), failover_s=1.0, now=0.0)
+    state.add((), 0.0, up_to=Version(7, 3))
+    assert isinstance(state.out[-1], CompactLog) == (records > COMPACT_AFTER)
