@@ -104,7 +104,7 @@ def _plan(options: argparse.Namespace) -> TriadConfig:
 
 def _settings(options: argparse.Namespace, config: TriadConfig, role: str) -> Settings:
     """Return the settings of one node."""
-    from fakeserver.backends.credentials import given_credentials
+    from fakeserver.backends.credentials import given_credentials, with_server_key
     from fakeserver.runtime.credentials import check_certificate
 
     folder = options.state_dir
@@ -118,6 +118,8 @@ def _settings(options: argparse.Namespace, config: TriadConfig, role: str) -> Se
         folder = user_state_path("fakeserver", appauthor=False) / cluster / role
     settings = config.settings(role=role, triad=triad, cluster=cluster, folder=str(folder))
     own = given_credentials(options.tls_cert, options.tls_key, options.tls_ca)
+    if options.server_key is not None:
+        own = with_server_key(own, options.server_key, options.license)
     settings = replace(settings, credentials=own)
     check_certificate(settings)
     return settings
@@ -137,7 +139,7 @@ def _servers(servername: str) -> dict[str, list[Any]]:
 
 def _run_triad(options: argparse.Namespace) -> int:
     """Run three nodes until Ctrl-C or SIGTERM."""
-    for name in ("triad", "hostid", "cluster", "tls_cert", "tls_key", "tls_ca"):
+    for name in ("triad", "hostid", "cluster", "server_key", "tls_cert", "tls_key", "tls_ca"):
         if getattr(options, name):
             raise ValueError(f"--{name.replace('_', '-')} needs --node or --listen.")
     from fakeserver.backends.fork_server import shared_fork_server
@@ -178,6 +180,11 @@ def _parser() -> argparse.ArgumentParser:
     )
     node.add_argument(
         "--cluster", metavar="ID", help="the cluster's id; by default it follows from --triad"
+    )
+    node.add_argument(
+        "--server-key",
+        metavar="FILE",
+        help="sign the answers with this key, from palclient license keygen",
     )
     tls = parser.add_argument_group(
         "TLS for one node",

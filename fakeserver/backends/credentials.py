@@ -6,7 +6,7 @@ import os
 import secrets
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from fakeserver.model.config import Credentials
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.roles import Role
+from palclient.errors import ConfigError
 
 if TYPE_CHECKING:
     from palclient.formats.license.signing import SigningKey
@@ -120,6 +121,31 @@ def given_credentials(certificate: str, key_file: str, ca_file: str) -> Credenti
     secret = shared_secret() if not ca_file or os.environ.get(VARIABLE) else ""
     paths = [path and str(Path(path).absolute()) for path in (certificate, key_file, ca_file)]
     return Credentials(secret=secret, certificate=paths[0], key_file=paths[1], ca_file=paths[2])
+
+
+def with_server_key(own: Credentials, key_file: str, license_file: str | None) -> Credentials:
+    """Return the credentials of a node that signs its replies (K1).
+
+    Raises:
+        ValueError: There is no license file.
+        FakeTriadError: The key cannot be read, or no client would accept it.
+    """
+    from palclient.formats.license.reader import read_license_file
+    from palclient.formats.license.signing import read_key
+
+    if not license_file:
+        raise ValueError("--server-key needs --license.")
+    try:
+        key = read_key(key_file)
+    except ConfigError as error:
+        raise FakeTriadError(str(error)) from error
+    read = read_license_file(license_file)
+    if all(server.key != key.public.hex() for server in read.servers):
+        raise FakeTriadError(
+            f"{key_file}: no SERVER line of {license_file} has KEY={key.public.hex()}. Use the key"
+            " that the license was written for, or send this public key to the publisher."
+        )
+    return replace(own, signing_key=key.private.private_bytes_raw().hex(), license_text=read.text)
 
 
 def _created(path: Path) -> str:

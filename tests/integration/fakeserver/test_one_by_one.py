@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 import trustme
 
+from fakeserver.__main__ import main
 from fakeserver.http.ports import bound
-from palclient import Client
+from palclient import Client, cli
 from tests.children import Child, wait_until
 
 pytestmark = pytest.mark.real
@@ -129,3 +130,31 @@ def test_servers_of_different_authorities_are_told(tmp_path: Path) -> None:
     given = {role: certificate(tmp_path, role, trustme.CA(), "127.0.0.1") for role in ROLES[:2]}
     with nodes(tmp_path, ports, given, {}):
         wait_for_log(tmp_path / "primary", f"TLS to {ports[1]}@127.0.0.1 fails: ")
+
+
+def test_servers_sign_with_the_keys_that_the_publisher_has_licensed(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """K1: the steps of docs/explanation/security.md."""
+    monkeypatch.setenv("FAKESERVER_SECRET", "the same for all three")
+    for name in ("publisher", *ROLES):
+        assert cli.main(["license", "keygen", f"{tmp_path / name}.pem"]) == 0
+    publisher, *keys = capsys.readouterr().out.split()
+    file, servers = str(tmp_path / "a.dat"), ",".join(f"{at}@127.0.0.1" for at in free_ports())
+    sold = f"--servers {servers} --hostids ANY,ANY,ANY --server-keys {','.join(keys)} --feature X=1"
+    assert (
+        cli.main(["license", "new", file, *sold.split(), f"--sign={tmp_path}/publisher.pem"]) == 0
+    )
+
+    def arguments(role: str, key: str) -> list[str]:
+        own = [f"--state-dir={tmp_path / role}", f"--server-key={tmp_path / key}.pem"]
+        return ["--license", file, "--node", role, *own]
+
+    for key, words in (("publisher", "no SERVER line"), ("missing", "cannot be read")):
+        assert main(arguments("primary", key)) == 2
+        assert words in capsys.readouterr().err
+    with ExitStack() as stack:
+        for role in ROLES:
+            stack.enter_context(Child("fakeserver", *arguments(role, role), module=True))
+        with Client(servers, publisher_keys=[publisher]) as client:
+            client.checkout("X", timeout=30).checkin()
