@@ -27,7 +27,7 @@ from palclient.values import replace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from palclient.transport.signed import Verifier
+    from palclient.core.signatures import Verifier
 
 NewLease = TypeVar("NewLease")
 

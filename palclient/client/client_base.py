@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from typing import Self
 
     from palclient.config import Config, TlsSettings
+    from palclient.core.signatures import Verifier
     from palclient.models import BorrowedSeat
-    from palclient.transport.signed import Verifier
     from palclient.transport.tls import Trust
 
 STATUS_S = 2.0
@@ -167,10 +167,10 @@ def _verifier(publisher_keys: tuple[bytes, ...]) -> Verifier | None:
     if not publisher_keys:
         return None
     from palclient.formats.license.signing import require_cryptography
-    from palclient.transport.signed import Verifier
+    from palclient.transport.signed import new_verifier
 
     require_cryptography()
-    return Verifier(publisher_keys)
+    return new_verifier(publisher_keys)
 
 
 def _signed(transport: AnyTransport, verifier: Verifier | None) -> AnyTransport:

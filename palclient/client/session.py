@@ -40,9 +40,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from palclient.config import Config
     from palclient.core.reports import UsagePage
+    from palclient.core.signatures import Verifier
     from palclient.models import BorrowedSeat
     from palclient.runtime.threads import Stoppable
-    from palclient.transport.signed import Verifier
 
 # Shorter leases do not shorten the attempts of a caller. T, a twelfth of this ttl, is 1 s.
 MIN_TTL_S = 12.0

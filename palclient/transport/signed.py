@@ -1,104 +1,33 @@
-"""Accept only answers that a server signed which the publisher of the application has licensed.
-
-Each request has a nonce; the answer is signed together with it (``docs/reference/signatures.md``).
-The chain: the publisher's key signs the lines of the license, these name the keys of the servers,
-and a server's key signs the answer. Whatever does not fit counts as no answer.
-"""
+"""Send each request with a nonce, and have the signature of its answer checked."""
 
 from __future__ import annotations
 
-import json
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from datetime import date
-from hashlib import sha256
 
-from palclient.core.flow import Answered, Call, Failed, HttpRequest, Outcome
+from palclient.core.flow import Answered, Call, Failed
+from palclient.core.signatures import SignedLicense, Verifier
 from palclient.formats.license.feature_lines import FeatureLine
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.signing import Signature, look_at_signature, verify
-from palclient.values import Value, replace
+from palclient.values import replace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from palclient.transport import AnyExchange, AnyTransport
     from palclient.transport.system import Nudged
 
-# More than one publisher's licenses of one triad; a foreign server may send any number.
-MAX_LICENSES = 16
-UNSIGNED = "its answer is not signed"
 BORROWS = "/v1/borrows/"
 
 
-class SignedLicense(Value):
-    """What the signed lines of one license file say.
-
-    ``seats`` has the lines of each feature, as (count, expiry); None stands for no limit.
-    """
-
-    server_keys: frozenset[str]
-    seats: Mapping[str, tuple[tuple[int | None, date | None], ...]]
-
-    def objection(self, feature: str, count: int, today: date) -> str:
-        """Return why the license does not cover these seats; empty if it does."""
-        lines = self.seats.get(feature, ())
-        if not lines:
-            return f"its license has no signed line for {feature}"
-        valid = [seats for seats, expiry in lines if expiry is None or expiry >= today]
-        if not valid:
-            return f"its license for {feature} has expired"
-        total = sum(seats or 0 for seats in valid)
-        if None not in valid and count > total:
-            return f"its license has only {total} seats of {feature}"
-        return ""
-
-    def covered(
-        self, answer: Answered, features: Mapping[str, str], used: Collection[str]
-    ) -> Answered | str:
-        """Return the part of an answer that the license covers; if none is, why not.
-
-        ``features`` has the feature of each id that the request is about, ``used`` those for which
-        licensed servers have answered this client before. Of a feature that is not on its license a
-        server can say nothing, not even that it has none: another server may have it.
-        """
-        foreign = {key for key, name in features.items() if name not in self.seats}
-        if len(foreign) < len(features):
-            return _without(answer, foreign) if foreign else answer
-        if features:
-            return f"its license has no signed line for {', '.join(sorted(set(features.values())))}"
-        if used and not any(name in self.seats for name in used):
-            return "its license has none of the features that this client uses"
-        return answer
-
-
-def _features(request: HttpRequest) -> Mapping[str, str]:
-    """Return the feature of each id that a request is about."""
-    if request.method != "PUT":
-        return request.features
-    # A checkout, or a borrowed seat.
-    return {request.target: json.loads(request.body)["feature"]}
-
-
-def _without(answer: Answered, ids: Collection[str]) -> Answered:
-    """Return the answer to a batch without the results of these ids."""
-    body = _members(answer.body)
-    results = body.get("results")
-    if not isinstance(results, dict):
-        # A problem, or not in the protocol.
-        return answer
-    left = {key: value for key, value in results.items() if key not in ids}
-    return replace(answer, body=json.dumps({**body, "results": left}).encode())
-
-
-def _members(body: bytes) -> dict[str, Any]:
-    """Return the members of a JSON object; none if the body is something else."""
-    try:
-        value = json.loads(body)
-    except (ValueError, RecursionError):
-        return {}
-    return value if isinstance(value, dict) else {}
+def new_verifier(publisher_keys: Collection[bytes]) -> Verifier:
+    """Return a verifier with these keys and the clock of this computer."""
+    return Verifier(
+        read_license=lambda text: read_signed_license(text, publisher_keys),
+        verify=verify,
+        today=date.today,
+    )
 
 
 def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedLicense | None:
@@ -119,104 +48,6 @@ def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedL
 
 def _seats_of(line: FeatureLine) -> tuple[int | None, date | None]:
     return line.count or None, line.expiry
-
-
-class Verifier:
-    """Checks answers against the publisher's keys, and remembers the licenses of the servers."""
-
-    def __init__(self, publisher_keys: Collection[bytes]) -> None:
-        self._publisher_keys = tuple(publisher_keys)
-        self._licenses: dict[str, SignedLicense] = {}
-        # The features for which licensed servers have answered.
-        self._used: frozenset[str] = frozenset()
-
-    def headers(self, nonce: str) -> tuple[tuple[str, str], ...]:
-        """Return the headers that ask for a signed answer."""
-        known = ",".join(self._licenses)
-        return (("Nonce", nonce), *([("Known-License", known)] if known else []))
-
-    @property
-    def has_used_license(self) -> bool:
-        """Whether a server with a license for a feature of this client has answered."""
-        return bool(self._used)
-
-    def checked(self, answer: Answered, nonce: str, request: HttpRequest) -> Answered | Failed:
-        """Return what counts of the answer to a request; if nothing does, the failed call."""
-        found = self._license_of(answer, nonce)
-        if isinstance(found, str):
-            return _refused(answer, found)
-        # Told by the request: JSON can write the name of a member in many ways.
-        is_grant = request.method == "PUT" and answer.status in (200, 201)
-        objection = _objection_to_grant(found, answer) if is_grant else ""
-        if objection:
-            return _refused(answer, objection)
-        features = _features(request)
-        covered = found.covered(answer, features, self._used)
-        if isinstance(covered, str):
-            is_new = request.method == "PUT" and self._used.isdisjoint(features.values())
-            return _refused(answer, covered, lacks_feature=is_new)
-        self._used |= found.seats.keys() & features.values()
-        return covered
-
-    def objection(self, answer: Answered, nonce: str) -> str:
-        """Return why the answer in the file of a borrowed seat does not count; empty if it does."""
-        found = self._license_of(answer, nonce)
-        return found if isinstance(found, str) else _objection_to_grant(found, answer)
-
-    def _license_of(self, answer: Answered, nonce: str) -> SignedLicense | str:
-        """Return the license of the server that signed an answer; if none did, what is wrong."""
-        digest, _, rest = answer.signature.partition(".")
-        key, _, signature = rest.partition(".")
-        if not signature:
-            return UNSIGNED
-        found = self._licenses.get(digest) or self._learn(digest, answer.body)
-        if found is None:
-            return "its license is not signed by the publisher of this application"
-        if key not in found.server_keys:
-            return "its key is not in the license that the publisher signed"
-        text = signed_answer(nonce, answer.status, digest, answer.body)
-        if not verify(key, signature, text):
-            return "its signature is not of this answer to this request"
-        return found
-
-    def _learn(self, digest: str, body: bytes) -> SignedLicense | None:
-        """Read the license that came with an answer."""
-        text = _members(body).get("license")
-        if not isinstance(text, str) or sha256(text.encode()).hexdigest() != digest:
-            return None
-        found = read_signed_license(text, self._publisher_keys)
-        if found is not None:
-            if len(self._licenses) >= MAX_LICENSES:
-                self._licenses.clear()
-            self._licenses[digest] = found
-        return found
-
-
-def _refused(answer: Answered, detail: str, *, lacks_feature: bool = False) -> Failed:
-    """Return the end of a call whose answer does not count."""
-    return Failed(
-        call_id=answer.call_id,
-        now=answer.now,
-        outcome=Outcome.NOT_SIGNED,
-        sent=True,
-        detail=detail,
-        lacks_feature=lacks_feature,
-    )
-
-
-def _objection_to_grant(found: SignedLicense, answer: Answered) -> str:
-    """Return why a license does not cover the seats that were granted; empty if it does."""
-    grant = _members(answer.body)
-    count = grant.get("count")
-    if not isinstance(count, int):
-        return "its grant has no count of seats"
-    return found.objection(str(grant.get("feature")), count, date.today())  # noqa: DTZ011 - licenses end with the local day
-
-
-def signed_answer(nonce: str, status: int, license_digest: str, body: bytes) -> bytes:
-    """Return the bytes that a server signs."""
-    head = f"palclient answer 1\n{nonce}\n{status}\n{license_digest}\n"
-    return head.encode("ascii") + body
 
 
 class SignedTransport:

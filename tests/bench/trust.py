@@ -16,7 +16,7 @@ from fakeserver.http.guard import new_signer
 from palclient.cli.license.new import signed_license
 from palclient.core.flow import Answered, HttpRequest
 from palclient.formats.license.signing import new_key
-from palclient.transport.signed import Verifier
+from palclient.transport.signed import new_verifier
 from tests.bench.pairs import Row, in_turn, null_node
 
 CALLS = 100  # of each kind per pair
@@ -78,7 +78,7 @@ def verified(rounds: int) -> list[Row]:
         publisher,
     )
     signer = new_signer(server.private.private_bytes_raw().hex(), text)
-    verifier, nonce = Verifier([publisher.public]), "0" * 32
+    verifier, nonce = new_verifier([publisher.public]), "0" * 32
 
     def answer() -> Answered:
         headers = [(name.lower().encode(), each.encode()) for name, each in verifier.headers(nonce)]

@@ -33,7 +33,7 @@ from fakeserver.node import node
 from fakeserver.node.pending import ParkedRequests, UnackedReplies
 from fakeserver.runtime import driver
 from palclient import values
-from palclient.core import borrowing, checkout, lease_table, protocol, server_selection
+from palclient.core import borrowing, checkout, lease_table, protocol, server_selection, signatures
 from palclient.core.borrowing import SeatFile, _instant
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
@@ -427,7 +427,7 @@ def _not_signed(**known: Any) -> Patched:
 
     @contextmanager
     def off() -> Iterator[None]:
-        text = signed.signed_answer
+        text = signatures.signed_answer
 
         def signed_answer(nonce: str, status: int, digest: str, body: bytes) -> bytes:
             parts: dict[str, Any] = {
@@ -446,7 +446,7 @@ def _not_signed(**known: Any) -> Patched:
 
         with (
             patch.object(guard, "_signed", sign),
-            patch.object(signed, "signed_answer", signed_answer),
+            patch.object(signatures, "signed_answer", signed_answer),
         ):
             yield
 
@@ -455,20 +455,20 @@ def _not_signed(**known: Any) -> Patched:
 
 def _no_objection(words: str) -> Patched:
     """Ignore one of the objections to a grant."""
-    original = signed.SignedLicense.objection
+    original = signatures.SignedLicense.objection
 
-    def objection(self: signed.SignedLicense, *args: Any) -> str:
+    def objection(self: signatures.SignedLicense, *args: Any) -> str:
         found = original(self, *args)
         return "" if words in found else found
 
-    return _attribute(signed.SignedLicense, "objection", objection)
+    return _attribute(signatures.SignedLicense, "objection", objection)
 
 
-def _unsigned_accepted(self: signed.Verifier, answer: Any, nonce: str) -> str:
+def _unsigned_accepted(self: signatures.Verifier, answer: Any, nonce: str) -> str:
     return _OBJECTION(self, answer, nonce) if answer.signature else ""
 
 
-def _unsigned_counts(self: signed.Verifier, answer: Any, *asked: Any) -> Any:
+def _unsigned_counts(self: signatures.Verifier, answer: Any, *asked: Any) -> Any:
     return _CHECKED(self, answer, *asked) if answer.signature else answer
 
 
@@ -503,8 +503,8 @@ def _both(*offs: Patched) -> Patched:
     return all_off
 
 
-_OBJECTION = signed.Verifier.objection
-_CHECKED = signed.Verifier.checked
+_OBJECTION = signatures.Verifier.objection
+_CHECKED = signatures.Verifier.checked
 _SEAT_OBJECTION = SeatFile.objection
 _LEASE_ENDLESS: Patched = _attribute(
     Replica, "lease_until", property(lambda self: NEVER if self.replication else LONG_AGO)
@@ -753,16 +753,16 @@ _ALL = (
     Mutation(
         rule="K3 an answer that fails a check counts as none",
         off=_both(
-            _attribute(signed.Verifier, "checked", lambda _self, answer, *_: answer),
-            _attribute(signed.Verifier, "objection", lambda *_: ""),
+            _attribute(signatures.Verifier, "checked", lambda _self, answer, *_: answer),
+            _attribute(signatures.Verifier, "objection", lambda *_: ""),
         ),
         profiles=("strangers",),
     ),
     Mutation(
         rule="K4 a client with keys believes no unsigned answer",
         off=_both(
-            _attribute(signed.Verifier, "checked", _unsigned_counts),
-            _attribute(signed.Verifier, "objection", _unsigned_accepted),
+            _attribute(signatures.Verifier, "checked", _unsigned_counts),
+            _attribute(signatures.Verifier, "objection", _unsigned_accepted),
         ),
         profiles=("strangers",),
     ),
@@ -775,13 +775,13 @@ _ALL = (
         rule="K5 a grant is for a licensed feature",
         off=_both(
             _no_objection("no signed line"),
-            _attribute(signed.SignedLicense, "covered", lambda _self, answer, *_: answer),
+            _attribute(signatures.SignedLicense, "covered", lambda _self, answer, *_: answer),
         ),
         profiles=("strangers",),
     ),
     Mutation(
         rule="K5 a lease is renewed or denied by a server licensed for its feature",
-        off=_attribute(signed.SignedLicense, "covered", lambda _self, answer, *_: answer),
+        off=_attribute(signatures.SignedLicense, "covered", lambda _self, answer, *_: answer),
         profiles=("strangers",),
     ),
     Mutation(

@@ -19,7 +19,7 @@ from palclient import values
 from palclient.cli.license.new import signed_license
 from palclient.core.flow import Answered, Call, Failed
 from palclient.formats.license.signing import SigningKey, new_key
-from palclient.transport.signed import SignedExchange, SignedTransport, Verifier
+from palclient.transport.signed import SignedExchange, SignedTransport, new_verifier
 
 SEATS = 5000  # of the license; no profile has more
 
@@ -119,7 +119,7 @@ class Wire:
         self.strangers: dict[int, str] = {}
         self.heard: dict[str, tuple[Call, Reply]] = {}
         self.on_believed = on_believed
-        self.verifier = Verifier([self.keys.publisher])
+        self.verifier = new_verifier([self.keys.publisher])
         self._network = Network()
         transport: Any = self._network
         self._transport = SignedTransport(transport, self.verifier)
