@@ -28,16 +28,21 @@ class SignedLicense(Value):
     """What the signed lines of one license file say.
 
     ``seats`` has the lines of each feature, as (count, expiry); None stands for no limit.
+    ``tampered`` has the features that also have a line which the publisher has not signed.
     """
 
     server_keys: frozenset[str]
     seats: Mapping[str, tuple[tuple[int | None, date | None], ...]]
+    tampered: frozenset[str]
 
     def objection(self, feature: str, count: int, today: date) -> str:
         """Return why the license does not cover these seats; empty if it does."""
         lines = self.seats.get(feature, ())
         if not lines:
             return f"its license has no signed line for {feature}"
+        if feature in self.tampered:
+            # The server grants the seats of that line, too, and no single grant shows it.
+            return f"its license has a line for {feature} that the publisher has not signed"
         valid = [seats for seats, expiry in lines if expiry is None or expiry >= today]
         if not valid:
             return f"its license for {feature} has expired"
@@ -170,7 +175,10 @@ class Verifier:
     def _learn(self, digest: str, body: bytes) -> SignedLicense | None:
         """Read the license that came with an answer."""
         text = _members(body).get("license")
-        if not isinstance(text, str) or sha256(text.encode()).hexdigest() != digest:
+        if (
+            not isinstance(text, str)
+            or sha256(text.encode("utf-8", "replace")).hexdigest() != digest
+        ):
             return None
         found = self._read_license(text)
         if found is not None:

@@ -8,6 +8,7 @@ from datetime import date
 
 from palclient.core.flow import Answered, Call, Failed
 from palclient.core.signatures import SignedLicense, Verifier
+from palclient.errors import LicenseFileError
 from palclient.formats.license.feature_lines import FeatureLine
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.signing import Signature, look_at_signature, verify
@@ -32,18 +33,26 @@ def new_verifier(publisher_keys: Collection[bytes]) -> Verifier:
 
 def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedLicense | None:
     """Read the lines that one of the publisher's keys has signed; None if there are none."""
-    license_file = read_license_file(text.encode())
+    try:
+        license_file = read_license_file(text.encode())
+    except (LicenseFileError, UnicodeEncodeError):
+        return None
+    tampered = set()
     seats: dict[str, tuple[tuple[int | None, date | None], ...]] = {}
     for line in license_file.features:
-        if line.superseded_by is None and any(
+        if line.superseded_by is not None:
+            continue
+        if any(
             look_at_signature(license_file, line, by=key) is Signature.FITS
             for key in publisher_keys
         ):
             seats[line.name] = (*seats.get(line.name, ()), _seats_of(line))
+        else:
+            tampered.add(line.name)
     if not seats:
         return None
     keys = frozenset(server.key for server in license_file.servers if server.key)
-    return SignedLicense(server_keys=keys, seats=seats)
+    return SignedLicense(server_keys=keys, seats=seats, tampered=frozenset(tampered))
 
 
 def _seats_of(line: FeatureLine) -> tuple[int | None, date | None]:

@@ -15,6 +15,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, ConfigError, Lease, NoServerReachable, PalError
 from palclient.cli.license.new import signed_license
+from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.signing import SigningKey, new_key
 from tests import hostile
 from tests.bench.null_node import reply as http_reply
@@ -40,6 +41,13 @@ def license_text(
         + "".join(lines),
         publisher,
     )
+
+
+def increment(publisher: SigningKey) -> str:
+    """Return a signed line that adds a seat of X."""
+    head = license_text().partition("FEATURE")[0]
+    text = signed_license(f"{head}INCREMENT X palisade 1.0 permanent 1\n", publisher)
+    return text.removeprefix(head)
 
 
 def problem(name: str, status: int) -> str:
@@ -69,7 +77,7 @@ class SigningMaster:
     def signed(self, request: bytes, reply: bytes) -> bytes:
         """Return the reply with a signature, and with the license if the client lacks it."""
         head, _, body = reply.partition(b"\r\n\r\n")
-        digest = sha256(self.text.encode()).hexdigest()
+        digest = sha256(self.text.encode("utf-8", "replace")).hexdigest()
         if digest.encode() not in request:
             self.licenses_sent += 1
             body = json.dumps({**json.loads(body), "license": self.text}).encode()
@@ -143,6 +151,12 @@ def test_each_of_several_publisher_keys_counts() -> None:
     "master, words",
     [
         (SigningMaster(license_text(publisher=new_key())), "not signed by the publisher"),
+        (SigningMaster("a\0b\0\0"), "not signed by the publisher"),
+        (SigningMaster("\ud800"), "not signed by the publisher"),
+        (
+            SigningMaster(license_text() + increment(new_key())),
+            "line for X that the publisher has not",
+        ),
         (SigningMaster(key=new_key()), "its key is not in the license"),
         (SigningMaster(license_text(feature="Y permanent 5")), "no signed line for X"),
         (SigningMaster(license_text(feature="X 1-jan-2020 5")), "license for X has expired"),
@@ -164,6 +178,13 @@ def test_more_seats_than_licensed_are_refused() -> None:
         pytest.raises(NoServerReachable, match="only 5 seats of X"),
     ):
         client.checkout("X", count=6, timeout=0)
+
+
+def test_a_copied_line_adds_no_seats() -> None:
+    """K1: servers and clients use the same reader."""
+    read = read_license_file((license_text() + increment(PUBLISHER) * 2).encode())
+    assert [line.count for line in read.features] == [5, 1]
+    assert "same signature as line 5" in read.errors[0].message
 
 
 def test_a_grant_is_checked_however_its_members_are_written() -> None:

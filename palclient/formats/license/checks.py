@@ -124,6 +124,18 @@ def check_vendors(draft: Draft, log: DiagnosticLog) -> None:
             log.error(record.tokens[2], what, f"Add: VENDOR {shown(line.vendor)}")
 
 
+def drop_copies(draft: Draft, log: DiagnosticLog) -> None:
+    """Leave out lines that repeat a signature of our own form: a copy must not add seats."""
+    first: dict[str, int] = {}
+    for index, (record, line) in enumerate(draft.features):
+        if line is None or not line.sign or not line.sign.startswith("ed25519:"):
+            continue
+        if first.setdefault(line.sign, line.line) != line.line:
+            what = f"{shown(line.name)} has the same signature as line {first[line.sign]}."
+            log.error(record.tokens[1], what, "A copy of a line licenses nothing. Delete it.")
+            draft.features[index] = record, None
+
+
 def check_features(draft: Draft, log: DiagnosticLog) -> None:
     """Check the FEATURE, INCREMENT and PACKAGE lines against each other."""
     seen: set[tuple[str, str]] = set()

@@ -17,6 +17,7 @@ from palclient.formats.license.checks import (
     check_packages,
     check_servers,
     check_vendors,
+    drop_copies,
 )
 from palclient.formats.license.feature_lines import read_feature, read_package
 from palclient.formats.license.lexer import Record, read_records, read_text, shown
@@ -65,6 +66,7 @@ def read_license_file(source: Source) -> LicenseFile:
             server_lines |= {token.line for token in record.tokens}
         else:
             _add(record, draft, log)
+    drop_copies(draft, log)
     # Otherwise lines are missing only because others were joined.
     if is_whole:
         marked = iter(mark_superseded(line for _, line in draft.features if line))
