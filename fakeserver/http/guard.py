@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 SECRET_HEADER = b"triad-secret"
+BORROWS_PATH = "/v1/borrows/"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,28 +98,36 @@ def _is_for(name: str, host: str) -> bool:
 class Signer:
     """Signs replies with the key of the server (docs/reference/signatures.md).
 
-    ``nonce`` replaces that of the client, as a replayed reply has another one.
+    ``nonce`` is signed in place of the request, as a replayed reply is for another one.
     """
 
     key: Ed25519PrivateKey
     license_text: str
     nonce: bytes = b""
 
-    def sign(self, headers: Headers, reply: Reply) -> Reply:
-        """Return the reply with its signature, and with the license if the client lacks it."""
-        fields = dict(headers)
-        if b"nonce" not in fields:
+    def sign(self, asked: tuple[str, str, bytes], headers: Headers, reply: Reply) -> Reply:
+        """Return the reply with its signature, and with the license if the client lacks it.
+
+        ``asked`` has the method, the path and the body of the request.
+        """
+        (method, path, content), fields = asked, dict(headers)
+        if path.startswith(BORROWS_PATH) and reply.status in (200, 201):
+            # Whoever borrows keeps the answer as evidence, so it is signed in any case.
+            subject, fields = path.removeprefix(BORROWS_PATH).encode(), {}
+        elif b"nonce" in fields:
+            request = b"\n".join((fields[b"nonce"], method.encode(), path.encode(), content))
+            subject = b"request " + sha256(request).hexdigest().encode("ascii")
+        else:
             return reply
-        nonce = self.nonce or fields[b"nonce"]
         digest = sha256(self.license_text.encode()).hexdigest().encode("ascii")
         body = reply.body
         if digest not in fields.get(b"known-license", b""):
             body = to_json({**read_object(body), "license": self.license_text}).encode("ascii")
-        return _signed(self.key, nonce, digest, replace(reply, body=body))
+        return _signed(self.key, self.nonce or subject, digest, replace(reply, body=body))
 
 
-def _signed(key: Ed25519PrivateKey, nonce: bytes, digest: bytes, reply: Reply) -> Reply:
-    head = b"palclient answer 1\n%b\n%d\n%b\n" % (nonce, reply.status, digest)
+def _signed(key: Ed25519PrivateKey, subject: bytes, digest: bytes, reply: Reply) -> Reply:
+    head = b"palclient answer 1\n%b\n%d\n%b\n" % (subject, reply.status, digest)
     public = key.public_key().public_bytes_raw().hex()
     value = b"%b.%b.%b" % (digest, public.encode(), key.sign(head + reply.body).hex().encode())
     headers = [

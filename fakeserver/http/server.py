@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     import ssl
 
 PEER_PATH = "/v1/peer/"
-BORROWS_PATH = "/v1/borrows/"
 ACCEPT_TURNS = 3  # turns of the event loop until an accepted connection has its protocol
 SHUTDOWN_S = 1.0  # own: time for the last replies when the server closes
 FIRST_REQUEST_S = 0.01  # own: so long a new connection is not closed for another client
@@ -255,11 +254,8 @@ def _signed(
     respond: Callable[[codec.Reply], object], signer: Signer, request: Request
 ) -> Callable[[codec.Reply], object]:
     """Return a function that signs a reply before it is sent."""
-    headers = request.headers
-    if request.path.startswith(BORROWS_PATH):
-        # Whoever borrows keeps the answer as evidence, so it is signed in any case, with the id.
-        headers = ((b"nonce", request.path.removeprefix(BORROWS_PATH).encode("utf-8")),)
-    return lambda reply: respond(signer.sign(headers, reply))
+    asked = request.method, request.path, request.body
+    return lambda reply: respond(signer.sign(asked, request.headers, reply))
 
 
 # --- connections ----------------------------------------------------------------------------------

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 # More than one publisher's licenses of one triad; a foreign server may send any number.
 MAX_LICENSES = 16
 UNSIGNED = "its answer is not signed"
+BORROWS = "/v1/borrows/"
 
 
 class SignedLicense(Value):
@@ -133,11 +134,14 @@ class Verifier:
 
     def checked(self, answer: Answered, nonce: str, request: HttpRequest) -> Answered | Failed:
         """Return what counts of the answer to a request; if nothing does, the failed call."""
-        found = self._license_of(answer, nonce)
-        if isinstance(found, str):
-            return _refused(answer, found)
         # Told by the request: JSON can write the name of a member in many ways.
         is_grant = request.method == "PUT" and answer.status in (200, 201)
+        # A borrowed seat is checked again when its request is long gone.
+        is_kept = is_grant and request.target.startswith(BORROWS)
+        subject = request.target.removeprefix(BORROWS) if is_kept else _subject(nonce, request)
+        found = self._license_of(answer, subject)
+        if isinstance(found, str):
+            return _refused(answer, found)
         objection = _objection_to_grant(found, answer, self._today()) if is_grant else ""
         if objection:
             return _refused(answer, objection)
@@ -149,14 +153,14 @@ class Verifier:
         self._used |= found.seats.keys() & features.values()
         return covered
 
-    def objection(self, answer: Answered, nonce: str) -> str:
+    def objection(self, answer: Answered, seat_id: str) -> str:
         """Return why the answer in the file of a borrowed seat does not count; empty if it does."""
-        found = self._license_of(answer, nonce)
+        found = self._license_of(answer, seat_id)
         return (
             found if isinstance(found, str) else _objection_to_grant(found, answer, self._today())
         )
 
-    def _license_of(self, answer: Answered, nonce: str) -> SignedLicense | str:
+    def _license_of(self, answer: Answered, subject: str) -> SignedLicense | str:
         """Return the license of the server that signed an answer; if none did, what is wrong."""
         digest, _, rest = answer.signature.partition(".")
         key, _, signature = rest.partition(".")
@@ -167,7 +171,7 @@ class Verifier:
             return "its license is not signed by the publisher of this application"
         if key not in found.server_keys:
             return "its key is not in the license that the publisher signed"
-        text = signed_answer(nonce, answer.status, digest, answer.body)
+        text = signed_answer(subject, answer.status, digest, answer.body)
         if not self._verify(key, signature, text):
             return "its signature is not of this answer to this request"
         return found
@@ -209,7 +213,13 @@ def _objection_to_grant(found: SignedLicense, answer: Answered, today: date) -> 
     return found.objection(str(grant.get("feature")), count, today)
 
 
-def signed_answer(nonce: str, status: int, license_digest: str, body: bytes) -> bytes:
+def _subject(nonce: str, request: HttpRequest) -> str:
+    """Return what names a request. Its nonce alone could be sent with another one."""
+    head = f"{nonce}\n{request.method}\n{request.target}\n"
+    return f"request {sha256(head.encode() + request.body).hexdigest()}"
+
+
+def signed_answer(subject: str, status: int, license_digest: str, body: bytes) -> bytes:
     """Return the bytes that a server signs."""
-    head = f"palclient answer 1\n{nonce}\n{status}\n{license_digest}\n"
+    head = f"palclient answer 1\n{subject}\n{status}\n{license_digest}\n"
     return head.encode("ascii") + body

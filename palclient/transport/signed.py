@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from palclient.transport import AnyExchange, AnyTransport
     from palclient.transport.system import Nudged
 
-BORROWS = "/v1/borrows/"
-
 
 def new_verifier(publisher_keys: Collection[bytes]) -> Verifier:
     """Return a verifier with these keys and the clock of this computer."""
@@ -78,11 +76,6 @@ class SignedTransport:
 
     def exchange(self, call: Call, wakeup: Nudged) -> SignedExchange:
         """Create a call with a nonce of its own."""
-        target = call.request.target
-        if target.startswith(BORROWS):
-            # This answer is evidence to keep: servers sign it in any case, together with the id.
-            exchange = self._transport.exchange(call, wakeup)
-            return SignedExchange(exchange, self.verifier, target.removeprefix(BORROWS))
         nonce = os.urandom(16).hex()
         headers = (*call.request.headers, *self.verifier.headers(nonce))
         signed = replace(call, request=replace(call.request, headers=headers))

@@ -79,10 +79,15 @@ def verified(rounds: int) -> list[Row]:
     )
     signer = new_signer(server.private.private_bytes_raw().hex(), text)
     verifier, nonce = new_verifier([publisher.public]), "0" * 32
+    asked = HttpRequest(method="PUT", target="/v1/checkouts/x", body=json.dumps(BODY).encode())
 
     def answer() -> Answered:
         headers = [(name.lower().encode(), each.encode()) for name, each in verifier.headers(nonce)]
-        reply = signer.sign(headers, write_reply(201, {**BODY, "seq": 1, "ttl_s": 180}))
+        reply = signer.sign(
+            (asked.method, asked.target, asked.body),
+            headers,
+            write_reply(201, {**BODY, "seq": 1, "ttl_s": 180}),
+        )
         return Answered(
             call_id=1,
             now=0.0,
@@ -92,8 +97,6 @@ def verified(rounds: int) -> list[Row]:
             body=reply.body,
             signature=dict(reply.headers)[b"palclient-signature"].decode(),
         )
-
-    asked = HttpRequest(method="PUT", target="/v1/checkouts/x", body=json.dumps(BODY).encode())
 
     def check(signed: Answered) -> None:
         checked = verifier.checked(signed, nonce, asked)

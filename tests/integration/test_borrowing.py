@@ -204,6 +204,32 @@ def test_an_application_with_publisher_keys_checks_the_borrowed_seat(triad: Fake
         client.return_borrowed("X")
 
 
+def test_the_answer_to_another_request_with_the_same_nonce_is_none(triad: FakeTriad) -> None:
+    """K2, K3: somebody on the way changes the feature or the id, and an honest server signs."""
+
+    def relay(request: httpx.Request) -> httpx.Response:
+        url, content = str(request.url), request.content.replace(b'"X"', b'"Z"')
+        if request.method == "DELETE":
+            url = url[:-12] + "0" * 12
+        return onward.request(request.method, url, content=content, headers=request.headers)
+
+    master, keys = triad.wait_for_master().endpoint, triad.publisher_keys
+    with (
+        httpx.Client(trust_env=False) as onward,
+        Client(triad.servername) as office,
+        Client(master, publisher_keys=keys, transport=httpx.MockTransport(relay)) as client,
+    ):
+        calls: list[Callable[[], object]] = [
+            lambda: client.checkout("X", timeout=0),
+            lambda: client.borrow("X", for_s=DAY_S, timeout=0),
+            lambda: client.return_borrowed("X", timeout=0),
+        ]
+        for call in calls:
+            with pytest.raises(NoServerReachable, match="not of this answer to this request"):
+                call()
+        office.return_borrowed("X")
+
+
 def test_an_event_loop_borrows_too(triad: FakeTriad) -> None:
     """api: the same names, awaited."""
 

@@ -86,7 +86,9 @@ class SigningMaster:
         used, self.last_nonce = self.last_nonce, nonce[1].decode()
         status = head.split(b" ")[1].decode()
         answered = used if self.signs_last_nonce else self.last_nonce
-        text = f"palclient answer 1\n{answered}\n{status}\n{digest}\n".encode() + body
+        asked = (answered.encode(), *request.split(b" ")[:2], request.partition(b"\r\n\r\n")[2])
+        subject = sha256(b"\n".join(asked)).hexdigest()
+        text = f"palclient answer 1\nrequest {subject}\n{status}\n{digest}\n".encode() + body
         signature = f"{digest}.{self.key.public.hex()}.{self.key.private.sign(text).hex()}"
         head = re.sub(rb"(?i)content-length: \d+", b"Content-Length: %d" % len(body), head)
         return b"%b\r\nPalclient-Signature: %b\r\n\r\n%b" % (head, signature.encode(), body)

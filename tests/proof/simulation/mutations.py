@@ -431,7 +431,7 @@ def _not_signed(**known: Any) -> Patched:
 
         def signed_answer(nonce: str, status: int, digest: str, body: bytes) -> bytes:
             parts: dict[str, Any] = {
-                "nonce": nonce,
+                "subject": nonce,
                 "status": status,
                 "license_digest": digest,
                 "body": body,
@@ -737,7 +737,7 @@ _ALL = (
     ),
     Mutation(
         rule="K2 an answer is signed together with the nonce of its request",
-        off=_not_signed(nonce="0"),
+        off=_not_signed(subject="0"),
         profiles=("strangers",),
     ),
     Mutation(
