@@ -63,10 +63,13 @@ def run(options: argparse.Namespace) -> int:
     if not options.list and not feature:
         options.parser.error("name a feature")
     with Client(options.servers, ini=options.ini, timeout=options.timeout) as client:
+        if options.for_s is not None:
+            _tell_unusable(client.borrowed())
         if options.list:
             seats = client.borrowed()
         elif is_returning:
             seats = client.return_borrowed(feature)
+            _tell_unusable(client.borrowed())
         else:
             seats = (
                 client.borrow(
@@ -87,6 +90,15 @@ def run(options: argparse.Namespace) -> int:
         print_result(printable(f"Borrowed: {feature} until {until:%Y-%m-%d %H:%M}"))
     is_usable = is_returning or not any(seat.problem for seat in seats)
     return ExitCode.OK if is_usable else ExitCode.FAILED
+
+
+def _tell_unusable(seats: tuple[BorrowedSeat, ...]) -> None:
+    """Name the other seats that cannot be used; listing them has removed those that ended (B3)."""
+    for seat in seats:
+        if seat.problem:
+            print_message(
+                printable(f"A borrowed seat of {seat.feature} cannot be used: {seat.problem}.")
+            )
 
 
 def _print_seats(seats: tuple[BorrowedSeat, ...]) -> None:

@@ -100,7 +100,7 @@ def return_flow(
     """Return the borrowed seats of a feature before they end.
 
     Raises:
-        ConfigError: There is none, or it is in use, or belongs to another computer or user.
+        ConfigError: There is none, or it is in use, or is of another computer, user or triad.
         TriadUnavailable: No master answered; the seats stay borrowed.
     """
     found = [
@@ -156,6 +156,12 @@ def _not_returned(seat: SeatFile, ended: Served | Unanswered) -> PalError:
     """Return the error for a seat whose return no master has confirmed."""
     request = seat.return_request()
     if isinstance(ended, Served):
+        if not seat.is_from(ended.reply.sender):
+            return ConfigError(
+                f"The seat of {seat.feature} cannot be returned to {ended.reply.sender.node}:"
+                " another triad has lent it.",
+                advice="The seat stays borrowed. Name the servers from which it was borrowed.",
+            )
         return error_messages.unexpected(request, ended.reply)
     error = error_messages.unavailable(request, ended)
     error.advice = f"The seat stays borrowed; try again later. {error.advice}"

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
 # Ours: a clock that was set back by more ends the use of a seat.
 CLOCK_SLACK_S = 3600.0
+# In the year 2920. Windows has no local time after the year 3000.
+LATEST_S = 3e10
 FORMAT = "palclient borrowed seat 1"
 DAMAGED = "it is damaged, or no borrowed seat"
 CHANGED = "it was changed after palclient had written it"
@@ -143,9 +145,17 @@ class SeatFile(Value):
         """Return the request to return the seat before its end."""
         return ReturnRequest(ids=(self.id,), features={self.id: self.feature})
 
+    def is_from(self, sender: NodeInfo) -> bool:
+        """Return whether the triad of this node may have lent the seat."""
+        return not self.answer or json.loads(self.answer)["cluster"] == sender.cluster
+
     def after_return(self, ended: Served | Unanswered) -> SeatFile | None:
         """Return what is left of the seat after a request to return it; None if nothing is."""
-        if isinstance(ended, Served) and isinstance(ended.reply, ReturnsTaken):
+        if (
+            isinstance(ended, Served)
+            and isinstance(ended.reply, ReturnsTaken)
+            and self.is_from(ended.reply.sender)
+        ):
             return None
         # Others may have the seat already.
         return replace(self, is_returning=self.is_returning or ended.may_have_acted)
@@ -189,9 +199,11 @@ class SeatFile(Value):
                 f" used at {_shown(self.used_at)}"
             )
         # The answer may be signed, the rest of the file is not.
-        if now >= min(self.until, _instant(json.loads(self.answer), "borrowed_until")):
-            return f"it ended at {_shown(self.until)}"
-        return "" if check is None else check(self.evidence(), self.id)
+        end = min(self.until, _instant(json.loads(self.answer), "borrowed_until"))
+        if now >= end:
+            return f"it ended at {_shown(max(end, 0))}"
+        unsigned = "" if check is None else check(self.evidence(), self.id)
+        return CHANGED if self.until > end else unsigned
 
     def foreign(self, owner: Owner) -> str:
         """Return why the seat does not belong to this owner; empty if it does."""
@@ -259,12 +271,16 @@ def read_seat_file(content: bytes) -> SeatFile | str:
 def _is_complete(seat: SeatFile) -> bool:
     """Return whether the members can be used: anybody can write a file with a right checksum."""
     texts = (seat.id, seat.feature, seat.version, seat.answer, seat.signature)
-    if not all(isinstance(each, str) for each in texts) or type(seat.count) is not int:
+    if not all(isinstance(each, str) for each in texts) or not seat.id.isascii():
+        return False
+    if type(seat.count) is not int or type(seat.status) is not int:
         return False
     try:
         # Also refuses NaN, which would never end.
-        for at in (seat.until, seat.used_at):
-            datetime.fromtimestamp(at, UTC)
+        if not all(0 <= at <= LATEST_S for at in (seat.until, seat.used_at)):
+            return False
+        # Fails for half a surrogate pair.
+        "".join(texts).encode()
         if seat.answer:
             body = as_object(json.loads(seat.answer), "the answer")
             _instant(body, "borrowed_until")

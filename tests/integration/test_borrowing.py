@@ -303,6 +303,28 @@ def test_a_seat_that_has_ended_is_told_once(state: Path) -> None:
     assert not [path for path in state.rglob("*") if path.is_file()]
 
 
+def test_each_command_tells_and_removes_a_seat_that_has_ended(
+    triad: FakeTriad, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """B3."""
+    with Client("1@lic1", transport=httpx.MockTransport(fakeserver.answer({"Y": 2}))) as client:
+        for command in ("--for=1h", "--return"):
+            ended = client.borrow("Y", for_s=0.001)
+            assert cli.main(["borrow", "X", command, "--servers", triad.servername]) == 0
+            assert "seat of Y cannot be used: it ended at" in capsys.readouterr().err
+            assert not Path(ended.path).exists()
+
+
+def test_another_triad_does_not_take_back_a_seat(triad: FakeTriad) -> None:
+    """B3: after a redirect the file would be removed, while the seat stays taken for days."""
+    other = httpx.MockTransport(fakeserver.answer({"X": 1}))
+    with Client(triad.servername) as old, Client("1@lic1", transport=other) as new:
+        seat = old.borrow("X", for_s=DAY_S)
+        with pytest.raises(ConfigError, match="another triad has lent it"):
+            new.return_borrowed("X")
+        assert old.return_borrowed("X") == (seat,)
+
+
 def test_a_refused_seat_leaves_no_file(state: Path, triad: FakeTriad) -> None:
     """B1."""
     with Client(triad.servername) as client, pytest.raises(CheckoutDenied):

@@ -101,6 +101,10 @@ def test_a_damaged_file_is_refused(content: bytes) -> None:
     [
         {"until": float("nan")},
         {"until": 1e300},
+        {"until": 253402300799},
+        {"status": "é"},
+        {"id": "é"},
+        {"answer": borrowed().answer.replace("lic1", "\ud800")},
         {"until": "soon"},
         {"used_at": None},
         {"count": "2"},
@@ -139,6 +143,8 @@ def test_a_clock_that_was_set_back_ends_the_use() -> None:
 def test_a_seat_ends_even_if_the_file_says_otherwise() -> None:
     """B1, K2: the end in the master's answer counts, which may be signed."""
     seat = replace(borrowed(), until=AT + 1000 * HOUR_S)
+    # A program that starts now would keep the seat until then.
+    assert seat.objection(OWNER, AT) == "it was changed after palclient had written it"
     assert seat.objection(OWNER, AT + 24 * HOUR_S).startswith("it ended at ")
 
 
