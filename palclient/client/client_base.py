@@ -57,7 +57,7 @@ class BaseClient(Generic[Injected]):
         on_event: Listener | None = None,
         transport: Injected | None = None,
         orphans: str = "return",
-        tls: bool | str | ssl.SSLContext | None = None,
+        tls: bool | str | os.PathLike[str] | ssl.SSLContext | None = None,
         publisher_keys: Collection[str] = (),
     ) -> None:
         self._defaults = Defaults(
@@ -149,7 +149,7 @@ class BaseClient(Generic[Injected]):
 
 
 def _trust(
-    given: bool | str | ssl.SSLContext | None,  # noqa: FBT001 - as in the API
+    given: bool | str | os.PathLike[str] | ssl.SSLContext | None,  # noqa: FBT001 - as in the API
     settings: TlsSettings,
 ) -> Trust | None:
     """Return which certificates to trust: as the argument ``tls`` says, else the configuration."""

@@ -5,10 +5,13 @@ The runner of an exchange sends and receives the bytes; a ``TlsStream`` encrypts
 
 from __future__ import annotations
 
+import os
 import ssl
 from contextlib import suppress
 
 from palclient.core.flow import Outcome
+from palclient.errors import ConfigError
+from palclient.formats.excerpt import printable
 from palclient.transport.system import TransportError
 
 NodeKey = tuple[str, int]
@@ -32,9 +35,24 @@ class Trust:
     Args:
         given: True for the certificates that the system trusts, the path of a file with trusted
             certificates, or a context of the application.
+
+    Raises:
+        ConfigError: It is something else, or a context that accepts any certificate or name (S2).
     """
 
-    def __init__(self, given: bool | str | ssl.SSLContext) -> None:  # noqa: FBT001 - as in the API
+    def __init__(self, given: object) -> None:
+        if isinstance(given, os.PathLike):
+            given = os.fsdecode(given)
+        if not (given and isinstance(given, bool | str | ssl.SSLContext)):
+            raise ConfigError(
+                f"tls must be True, False, a path or an ssl.SSLContext, got {given!r:.40}."
+            )
+        # ``ssl`` checks names only if it verifies certificates.
+        if isinstance(given, ssl.SSLContext) and not given.check_hostname:
+            raise ConfigError(
+                "tls must be a context that verifies certificates and names (check_hostname).",
+                advice="Create it with ssl.create_default_context(cafile=...).",
+            )
         self._given = given
         self._context = given if isinstance(given, ssl.SSLContext) else None
         self._nameless_context: ssl.SSLContext | None = None
@@ -115,7 +133,7 @@ class TlsStream:
                 f" must have it as an address (IP:{self._host})"
             )
         names = ", ".join(str(entry[1]) for entry in entries) or "no name"
-        return f"its certificate is for {names}, not {self._host}"
+        return f"its certificate is for {printable(names, limit=500)}, not {self._host}"
 
     def shake_hands(self, received: bytes) -> bytes:
         """Continue the handshake; at first without received bytes.  Returns the bytes to send.

@@ -58,7 +58,7 @@ def ca_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-def address_as_name() -> ssl.SSLContext:
+def address_as_name(name: str = "127.0.0.1") -> ssl.SSLContext:
     """Return the context of a server whose certificate has DNS:127.0.0.1, an easy mistake."""
     issued = CA.issue_cert("127.0.0.1")
     right = x509.load_pem_x509_certificate(issued.cert_chain_pems[0].bytes())
@@ -72,7 +72,7 @@ def address_as_name() -> ssl.SSLContext:
         .serial_number(1)
         .not_valid_before(LONG_AGO)
         .not_valid_after(NEXT_CENTURY)
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName("127.0.0.1")]), critical=False)
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
         .sign(key, hashes.SHA256())
     )
     pem = wrong.public_bytes(serialization.Encoding.PEM)
@@ -159,6 +159,7 @@ def test_a_second_connection_resumes_the_session(ca_file: Path) -> None:
             "its certificate is for lic2.example, 10.0.0.2, not 127.0.0.1",
             id="other name",
         ),
+        pytest.param(lambda: address_as_name("a\x1b[2J"), r"for a\x1b[2J, not", id="escape"),
         pytest.param(
             address_as_name, r"as the name of a host (DNS:127.0.0.1)", id="address as a name"
         ),
@@ -179,6 +180,24 @@ def test_each_untrusted_certificate_has_its_own_words(
 ) -> None:
     """S3."""
     assert words in refusal(context(), ca_file)
+
+
+def test_the_ca_file_may_be_a_path_object(ca_file: Path) -> None:
+    """S1."""
+    with master(good()) as (_, servername), Client(servername, tls=ca_file) as client:
+        client.checkout("X", timeout=5).checkin()
+
+
+def test_no_argument_switches_the_verification_off() -> None:
+    """S2: nor does a wrong one select the certificates of the system."""
+    careless = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    careless.check_hostname = False
+    for given in (careless, "", b"ca.pem"):
+        with (
+            pytest.raises(ConfigError, match="tls must be"),
+            Client("1@127.0.0.1", tls=given) as client,  # type: ignore[arg-type]
+        ):
+            client.checkout("X", timeout=0)
 
 
 def test_a_server_that_wants_a_client_certificate_is_named(ca_file: Path) -> None:
