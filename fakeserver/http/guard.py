@@ -51,11 +51,12 @@ class Guard:
             if not self.is_peer(headers, certified):
                 raise Refused("Only the other nodes of this triad may send this.", status=403)
             return
-        origin = fields.get(b"origin", b"").rpartition(b"//")[2]
-        for what, name in (("Host", fields.get(b"host", b"")), ("Origin", origin)):
-            if name and not self._is_own(name.decode("latin-1")):
-                text = name.decode("ascii", "replace")[:100]
-                raise Refused(f"{what} {text!r} is not this license server.", status=403)
+        host, origin = fields.get(b"host", b""), fields.get(b"origin")
+        if host and not self._is_own(host.decode("latin-1")):
+            raise _foreign("Host", host)
+        # Also "null", which each page can send, and other ports of this machine.
+        if origin is not None and origin not in (b"http://" + host, b"https://" + host):
+            raise _foreign("Origin", origin)
 
     def is_peer(self, headers: Headers, certified: Collection[str] = ()) -> bool:
         """Return whether a message proves that another node of the triad has sent it.
@@ -72,6 +73,11 @@ class Guard:
         """Return whether a host and port mean this node; a page of the web has another host."""
         host, is_local = _read_host(name)
         return is_local or host in self.names
+
+
+def _foreign(what: str, name: bytes) -> Refused:
+    text = name.decode("ascii", "replace")[:100]
+    return Refused(f"{what} {text!r} is not this license server.", status=403)
 
 
 @lru_cache(maxsize=1_000)
