@@ -170,10 +170,12 @@ class _Endpoint:
 def _decoded(request: httpx.Request) -> Request:
     from fakeserver.http.server import Request
 
+    headers = [(name.lower(), value) for name, value in request.headers.raw]
     return Request(
         method=request.method,
         path=request.url.path,
-        headers=tuple((name.lower(), value) for name, value in request.headers.raw),
+        # It plays every host.
+        headers=tuple(field for field in headers if field[0] != b"host"),
         body=request.read(),
     )
 

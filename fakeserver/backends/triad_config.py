@@ -211,6 +211,7 @@ def _by_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfi
             role.value: {
                 "license_file": paths[index % len(paths)],
                 "hostids": tuple(hostids[index].split()),
+                "names": (machines[index].host,),
                 "in_doubt": not agree,
             }
             for role, index in zip(Role, at, strict=True)

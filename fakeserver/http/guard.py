@@ -72,7 +72,12 @@ class Guard:
     def _is_own(self, name: str) -> bool:
         """Return whether a host and port mean this node; a page of the web has another host."""
         host, is_local = _read_host(name)
-        return is_local or host in self.names
+        # Clients may leave out the domain.
+        return (
+            is_local
+            or host in self.names
+            or any(host == own.partition(".")[0] for own in self.names)
+        )
 
 
 def _foreign(what: str, name: bytes) -> Refused:
@@ -86,13 +91,10 @@ def _read_host(name: str) -> tuple[str, bool]:
     host = name.rpartition(":")[0] if name[-1:].isdecimal() and "]:" in name else name
     host = host.strip("[]") if "[" in host else host.partition(":")[0]
     host = comparable_host(host)
-    # A name without a dot is not in the public DNS.
-    if "." not in host and ":" not in host:
-        return host, True
     try:
         return host, ipaddress.ip_address(host).is_loopback
     except ValueError:
-        return host, host.endswith(".localhost")
+        return host, host.rpartition(".")[2] == "localhost"
 
 
 def _is_for(name: str, host: str) -> bool:

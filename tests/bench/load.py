@@ -89,7 +89,7 @@ def checkouts(number: int, *, returns: bool = False) -> Iterator[bytes]:
         lease_id = lease_id_of(number, serial)
         yield checkout_request(lease_id)
         if returns:
-            yield b"DELETE /v1/checkouts/%b HTTP/1.1\r\nhost: x\r\n\r\n" % lease_id.encode()
+            yield b"DELETE /v1/checkouts/%b HTTP/1.1\r\nhost: [::1]\r\n\r\n" % lease_id.encode()
 
 
 def lease_id_of(client: int, serial: int) -> str:
@@ -100,7 +100,7 @@ def lease_id_of(client: int, serial: int) -> str:
 def checkout_request(lease_id: str, body: bytes = BODY) -> bytes:
     """Return the request that takes a seat under this id."""
     return (
-        b"PUT /v1/checkouts/%b HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n"
+        b"PUT /v1/checkouts/%b HTTP/1.1\r\nhost: [::1]\r\ncontent-type: application/json\r\n"
         b"content-length: %d\r\n\r\n%b" % (lease_id.encode(), len(body), body)
     )
 
@@ -108,7 +108,7 @@ def checkout_request(lease_id: str, body: bytes = BODY) -> bytes:
 def renewal_request(lease_ids: Sequence[str], fields: bytes = b"") -> bytes:
     """Return the request that renews these leases, with more header fields."""
     body = json.dumps({"ids": lease_ids}).encode("ascii")
-    return b"POST /v1/renewals HTTP/1.1\r\nhost: x\r\n%bcontent-length: %d\r\n\r\n%b" % (
+    return b"POST /v1/renewals HTTP/1.1\r\nhost: [::1]\r\n%bcontent-length: %d\r\n\r\n%b" % (
         fields,
         len(body),
         body,

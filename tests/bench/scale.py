@@ -100,7 +100,7 @@ def _checkout_of(number: int) -> bytes:
 
 def _first_page_s(master: FakeNode) -> float:
     """Return the mean seconds for the first page of the usage report."""
-    requests = repeat(b"GET /v1/usage?after=0 HTTP/1.1\r\nhost: x\r\n\r\n", PAGES)
+    requests = repeat(b"GET /v1/usage?after=0 HTTP/1.1\r\nhost: [::1]\r\n\r\n", PAGES)
     began = time.perf_counter()
     list(load.answers(master.port, [requests]))
     return (time.perf_counter() - began) / PAGES

@@ -94,7 +94,7 @@ def test_the_same_requests_get_the_same_replies() -> None:
 def test_a_client_checks_out_renews_waits_and_returns() -> None:
     """Issue: a program's own tests need no process and no socket."""
     transport = httpx.MockTransport(fakeserver.answer({"X": 1}, ttl_s=5.0))
-    with Client("27000@anywhere", transport=transport) as client:
+    with Client("27000@anywhere.example", transport=transport) as client:
         lease = client.checkout("X")
         assert lease.grant.ttl_s == 5.0
         with pytest.raises(SeatsTaken):

@@ -126,14 +126,22 @@ def test_without_listen_it_says_what_it_plays(
 
 
 @pytest.mark.parametrize(
-    "name", ["10.77.0.1", "lic1.corp.example", "LIC1.corp.example.", "[2001:db8:0::7]"]
+    "name",
+    [
+        "10.77.0.1",
+        "lic1",
+        "localhost",
+        "lic1.corp.example",
+        "LIC1.corp.example.",
+        "[2001:db8:0::7]",
+    ],
 )
 def test_a_node_on_the_network_knows_its_names(name: str) -> None:
     """A page of the web that leads to it has another one."""
     names = ("10.77.0.1", "Lic1.corp.example", "2001:db8::7")
     guard = Guard(names=frozenset(map(comparable_host, names)))
     guard.check([(b"host", f"{name}:27000".encode())], is_from_peer=False)
-    for stranger in ("10.77.0.2", "lic1.web.example"):
+    for stranger in ("10.77.0.2", "lic1.web.example", "wiki"):
         with pytest.raises(Refused, match="is not this license server"):
             guard.check([(b"host", stranger.encode())], is_from_peer=False)
 

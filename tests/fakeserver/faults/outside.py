@@ -10,7 +10,7 @@ from fakeserver import FakeNode, FakeTriad
 from tests.integration.probing import ASKED, LIMIT_S, ask_node
 
 SILENCE_S = 0.15  # a node that answers does so within a few milliseconds
-STATUS = b"GET /v1/status HTTP/1.1\r\nhost: x\r\n\r\n"
+STATUS = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
 
 
 def take(

@@ -20,7 +20,7 @@ def test_a_fault_for_clients_only_spares_open_connections_of_peers(
     triad: FakeTriad, name: str
 ) -> None:
     """F: ``clients_only`` affects open connections of clients, and not those of peers."""
-    asked = b"POST /v1/peer/heartbeat HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n\r\n{}"
+    asked = b"POST /v1/peer/heartbeat HTTP/1.1\r\nhost: [::1]\r\ncontent-length: 2\r\n\r\n{}"
     with connected(triad.tertiary) as peer, connected(triad.tertiary) as client:
 
         def exchange(connection: socket.socket, data: bytes) -> bytes:

@@ -190,10 +190,10 @@ PATHS = [
 
 PLAIN = st.sampled_from(
     [
-        b"GET /v1/status HTTP/1.1\r\nHost: x\r\n\r\n",
-        b'POST /v1/returns HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\n{"ids":[]}',
-        b"DELETE /v1/checkouts/%b HTTP/1.1\r\nhost: x\r\nconnection: keep-alive\r\n\r\n" % ID,
-        b"PUT /v1/usage HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n",
+        b"GET /v1/status HTTP/1.1\r\nHost: [::1]\r\n\r\n",
+        b'POST /v1/returns HTTP/1.1\r\nHost: [::1]\r\nContent-Length: 10\r\n\r\n{"ids":[]}',
+        b"DELETE /v1/checkouts/%b HTTP/1.1\r\nhost: [::1]\r\nconnection: keep-alive\r\n\r\n" % ID,
+        b"PUT /v1/usage HTTP/1.1\r\nHost: [::1]\r\nContent-Length: 0\r\n\r\n",
     ]
 )
 
@@ -215,7 +215,7 @@ def odd(draw: st.DrawFn) -> bytes:
     body = draw(st.sampled_from(BODIES))
     end = draw(st.sampled_from([b"\r\n", b"\r\n", b"\n"]))
     length = [b"Content-Length: %d" % len(body)] if body and draw(st.booleans()) else []
-    lines = [b"Host: x", *length, *draw(st.lists(st.sampled_from(LINES), max_size=2))]
+    lines = [b"Host: [::1]", *length, *draw(st.lists(st.sampled_from(LINES), max_size=2))]
     return (
         end.join([method + b" " + draw(st.sampled_from(PATHS)) + b" " + version, *lines, b"", b""])
         + body
@@ -224,15 +224,18 @@ def odd(draw: st.DrawFn) -> bytes:
 
 @settings(deadline=None, max_examples=150)
 @example(
-    [b"GET /v1/usage HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"\r\n"], 0, 20, AS_THEY_ARE
+    [b"GET /v1/usage HTTP/1.1\r\nHost: [::1]\r\nConnection: close\r\n\r\n", b"\r\n"],
+    0,
+    20,
+    AS_THEY_ARE,
 )
 @example([b"GET /v1/usage HTTP/1.0\r\n\r\n", b"\r\n"], 12, 3, AS_THEY_ARE)
-@example([b"GET /v1/status HTTP/1.1\r\nHost: x\r\n\r\n"] * 3, 12, 0, 84)
-@example([b"GET /v1/status HTTP/1.1\r\nHost: x\r\n\r\n"] * 4, 12, 0, 95)
+@example([b"GET /v1/status HTTP/1.1\r\nHost: [::1]\r\n\r\n"] * 3, 12, 0, 84)
+@example([b"GET /v1/status HTTP/1.1\r\nHost: [::1]\r\n\r\n"] * 4, 12, 0, 95)
 @example(
     [
         (
-            b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nContent-Length:"
+            b"PUT / HTTP/1.1\r\nHost: [::1]\r\nTransfer-Encoding: chunked\r\nContent-Length:"
             b" 70000\r\n\r\nzz\r\n"
         )
     ],

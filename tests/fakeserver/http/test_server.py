@@ -106,13 +106,13 @@ def test_a_client_that_expects_100_continue_gets_it() -> None:
     async def main() -> None:
         async with served(endpoint := Endpoint()) as (_, connect):
             client = await connect()
-            head = f"POST /v1/returns HTTP/1.1|host: x|content-length: {len(BODY)}"
+            head = f"POST /v1/returns HTTP/1.1|host: [::1]|content-length: {len(BODY)}"
             client.send(f"{head}|expect: 100-continue")
             assert await client.head() == (100, {})
             assert endpoint.asked == []
             client.writer.write(BODY)
             assert (await client.reply())[::2] == (200, ANSWER.body)
-            client.send("GET /v1/status HTTP/1.1|host: x")
+            client.send("GET /v1/status HTTP/1.1|host: [::1]")
             assert (await client.reply())[0] == 200
 
     asyncio.run(main())
@@ -125,7 +125,7 @@ def test_a_body_that_would_be_too_large_is_refused_before_it_is_sent() -> None:
         async with served(Endpoint()) as (_, connect):
             client = await connect()
             client.send(
-                "POST /v1/returns HTTP/1.1|host: x|content-length: 70000|expect: 100-continue"
+                "POST /v1/returns HTTP/1.1|host: [::1]|content-length: 70000|expect: 100-continue"
             )
             status, headers, problem = await client.reply()
             assert (status, headers["connection"], problem["role"]) == (413, "close", "primary")
@@ -142,7 +142,9 @@ def test_an_endless_body_closes_the_connection(monkeypatch: pytest.MonkeyPatch) 
     async def main() -> None:
         async with served(Endpoint()) as (_, connect):
             client = await connect()
-            client.send("POST /v1/returns HTTP/1.1|host: x|transfer-encoding: chunked", chunk * 3)
+            client.send(
+                "POST /v1/returns HTTP/1.1|host: [::1]|transfer-encoding: chunked", chunk * 3
+            )
             status, headers, _ = await client.reply()
             assert (status, headers["connection"]) == (413, "close")
 
@@ -150,7 +152,7 @@ def test_an_endless_body_closes_the_connection(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize(
-    "head", ["GET /v1/status HTTP/1.1|host: x|connection: close", "GET /v1/status HTTP/1.0"]
+    "head", ["GET /v1/status HTTP/1.1|host: [::1]|connection: close", "GET /v1/status HTTP/1.0"]
 )
 def test_the_last_reply_of_a_connection_says_so(head: str) -> None:
     """RFC 9112, 9.6."""
@@ -172,7 +174,7 @@ def test_a_path_is_read_without_its_query_and_its_escapes() -> None:
     async def main() -> None:
         async with served(endpoint := Endpoint()) as (_, connect):
             client = await connect()
-            client.send("GET /v1/stat%75s?x=1 HTTP/1.1|host: x")
+            client.send("GET /v1/stat%75s?x=1 HTTP/1.1|host: [::1]")
             assert (await client.reply())[0] == 200
             assert endpoint.asked == [Status()]
 
@@ -186,8 +188,8 @@ def test_a_closing_server_answers_pending_requests(field: str) -> None:
     async def main() -> None:
         async with served(endpoint := Endpoint()) as (server, connect):
             waiting, idle = await connect(), await connect()
-            waiting.send(f"GET /v1/usage HTTP/1.1|host: x{field}")
-            idle.send("GET /v1/status HTTP/1.1|host: x")
+            waiting.send(f"GET /v1/usage HTTP/1.1|host: [::1]{field}")
+            idle.send("GET /v1/status HTTP/1.1|host: [::1]")
             assert (await idle.reply())[0] == 200
             await endpoint.is_waiting.wait()
             closing = asyncio.create_task(server.close())
@@ -212,7 +214,7 @@ def test_a_closing_server_waits_for_a_limited_time(monkeypatch: pytest.MonkeyPat
     async def main() -> None:
         async with served(endpoint := Endpoint()) as (server, connect):
             client = await connect()
-            client.send("GET /v1/usage HTTP/1.1|host: x")
+            client.send("GET /v1/usage HTTP/1.1|host: [::1]")
             await endpoint.is_waiting.wait()
             await server.close()
             assert await client.end() == b""
@@ -232,7 +234,7 @@ def test_a_refusal_does_not_need_the_node() -> None:
         endpoint.node_info = halted
         async with served(endpoint) as (_, connect):
             client = await connect()
-            client.send("GET /moon HTTP/1.1|host: x")
+            client.send("GET /moon HTTP/1.1|host: [::1]")
             status, _, problem = await client.reply()
             assert (status, problem["detail"]) == (404, "There is nothing at '/moon'.")
 
@@ -245,7 +247,7 @@ def test_whoever_leaves_is_missed_also_after_a_last_word() -> None:
     async def main() -> None:
         async with served(endpoint := Endpoint()) as (server, connect):
             client = await connect()
-            client.send("GET /v1/usage HTTP/1.1|host: x|connection: close")
+            client.send("GET /v1/usage HTTP/1.1|host: [::1]|connection: close")
             await endpoint.is_waiting.wait()
             (connection,) = server.connections
             connection.data_received(b"\r\n")
@@ -280,12 +282,12 @@ def test_the_longest_unused_connection_makes_room_but_not_that_of_a_node() -> No
     async def main() -> None:
         async with served(endpoint := Endpoint()) as (server, connect):
             node, busy, first, second = [await connect() for _ in range(4)]
-            busy.send("GET /v1/usage HTTP/1.1|host: x")
+            busy.send("GET /v1/usage HTTP/1.1|host: [::1]")
             await endpoint.is_waiting.wait()
-            node.send("GET /v1/peer/heartbeat HTTP/1.1|host: x")
+            node.send("GET /v1/peer/heartbeat HTTP/1.1|host: [::1]")
             assert (await node.reply())[0] == 405
             for client in (second, first):
-                client.send("GET /v1/status HTTP/1.1|host: x")
+                client.send("GET /v1/status HTTP/1.1|host: [::1]")
                 assert (await client.reply())[0] == 200
             assert server._close_longest_idle()
             assert await second.end() == b""
@@ -302,7 +304,7 @@ def test_requests_of_many_clients_are_read_in_several_turns(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Issue 15: a thousand requests at once must not delay the heartbeats of a master."""
-    request = b"GET /v1/status HTTP/1.1\r\nhost: x\r\n\r\n"
+    request = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
     monkeypatch.setattr(server, "READ_IN_A_TURN_BYTES", 5 * len(request))
 
     async def main() -> None:

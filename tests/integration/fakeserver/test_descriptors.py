@@ -81,7 +81,7 @@ def test_idle_connections_make_room_for_a_newcomer(descriptors: int) -> None:
         path = "/v1/checkouts/00000000-0000-4000-8000-000000000001"
         assert ask(master, "PUT", path, CHECKOUT)[0] == 201
         assert idle[0].recv(1) == b""
-        idle[-1].sendall(b"GET /v1/status HTTP/1.1\r\nhost: x\r\n\r\n")
+        idle[-1].sendall(b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n")
         assert idle[-1].recv(12) == b"HTTP/1.1 200"
         assert master.is_master
         assert len(triad.journal.named("serving")) == 1
@@ -112,7 +112,7 @@ def test_connections_of_strangers_make_room_too(*, tls: bool, sent: bytes) -> No
 
 def test_a_node_whose_connections_are_all_in_use_refuses_newcomers() -> None:
     """They get 503 with Retry-After. Other nodes can connect, and parked requests are answered."""
-    waiting = b"GET /v1/usage HTTP/1.1\r\nhost: x\r\nprefer: wait=%d\r\n\r\n" % PARK_LIMIT_S
+    waiting = b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\nprefer: wait=%d\r\n\r\n" % PARK_LIMIT_S
     with FakeTriad(features={"X": 5}) as triad, ExitStack() as stack:
         triad.wait_until_serving(LIMIT_S)
         triad.primary.kill()

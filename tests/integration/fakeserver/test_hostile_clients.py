@@ -47,7 +47,9 @@ def replies(triad: FakeTriad, content: bytes) -> list[tuple[int, dict[str, Any]]
     """
     # As a peer does: otherwise the node would refuse peer messages without reading them.
     secret = triad.primary._process.settings.credentials.secret.encode("ascii")
-    content = content.replace(b"\r\nhost: x\r\n", b"\r\nhost: x\r\ntriad-secret: %b\r\n" % secret)
+    content = content.replace(
+        b"\r\nhost: [::1]\r\n", b"\r\nhost: [::1]\r\ntriad-secret: %b\r\n" % secret
+    )
     with socket.create_connection(
         (triad.primary.host, triad.primary.port), timeout=LIMIT_S
     ) as client:
@@ -70,7 +72,7 @@ def replies(triad: FakeTriad, content: bytes) -> list[tuple[int, dict[str, Any]]
 
 def post(path: str, content: bytes) -> bytes:
     """Encode a POST request."""
-    return b"POST %b HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n%b" % (
+    return b"POST %b HTTP/1.1\r\nhost: [::1]\r\ncontent-length: %d\r\n\r\n%b" % (
         path.encode(),
         len(content),
         content,
@@ -84,12 +86,12 @@ def post(path: str, content: bytes) -> bytes:
         b"hello\r\n\r\n",
         b"GET /v1/status HTTP/1.1\r\nhost x\r\n\r\n",
         b"GET /v1/status HTTP/1.1\r\n\r\n",
-        b"GET /v1/status HTTP/1.1\r\nhost: x\r\ncontent-length: -1\r\n\r\n",
-        b"GET /v1/status HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\n",
-        b"POST /v1/returns HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n",
+        b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\ncontent-length: -1\r\n\r\n",
+        b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\n",
+        b"POST /v1/returns HTTP/1.1\r\nhost: [::1]\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n",
         (
-            b"POST /v1/returns HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\ncontent-length:"
-            b" 70000\r\n\r\nzz\r\n"
+            b"POST /v1/returns HTTP/1.1\r\nhost: [::1]\r\ntransfer-encoding: chunked\r\n"
+            b"content-length: 70000\r\n\r\nzz\r\n"
         ),
     ],
 )
@@ -116,7 +118,7 @@ def test_bytes_after_the_last_request_of_a_connection_are_ignored() -> None:
         b"PUT /v1/checkouts/00000000-0000-4000-8000-%012d %bprefer: wait=10\r\ncontent-length:"
         b" %d\r\n\r\n%b"
     )
-    kinds = [b"HTTP/1.0\r\n", b"HTTP/1.1\r\nhost: x\r\nconnection: close\r\n"]
+    kinds = [b"HTTP/1.0\r\n", b"HTTP/1.1\r\nhost: [::1]\r\nconnection: close\r\n"]
     with FakeTriad(features={"X": 5}, start=("primary",)) as triad, ExitStack() as stack:
         node = triad.primary
         clients = [
@@ -248,7 +250,7 @@ def test_many_invalid_requests_do_not_grow_memory(triad: FakeTriad) -> None:
     bad = (
         post("/v1/returns", b"[" * 500)
         + post("/v1/peer/append", b'{"reply":true}')
-        + b"GET /v1/%s HTTP/1.1\r\nhost: x\r\n\r\n" % (b"z" * 500)
+        + b"GET /v1/%s HTTP/1.1\r\nhost: [::1]\r\n\r\n" % (b"z" * 500)
     )
     flood = bad * 30 + b"rubbish\r\n\r\n"
     for _ in range(11):

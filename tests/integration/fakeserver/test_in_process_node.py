@@ -72,7 +72,7 @@ def test_a_frozen_node_accepts_connections_but_does_not_reply(triad: FakeTriad) 
     with socket.create_connection(
         (triad.primary.host, triad.primary.port), timeout=LIMIT_S
     ) as waiting:
-        waiting.sendall(b"GET /v1/usage HTTP/1.1\r\nhost: x\r\n\r\n")
+        waiting.sendall(b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\n\r\n")
         assert triad.wait_for_master(LIMIT_S) is triad.secondary
         assert triad.primary.status(timeout=0.05) is None
         triad.primary.resume()

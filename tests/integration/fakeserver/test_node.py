@@ -131,7 +131,7 @@ class Client:
     ) -> None:
         """Send a request, or the same one several times."""
         length = "" if "chunked" in headers else f"content-length: {len(body)}\r\n"
-        head = f"{method} {path} HTTP/1.1\r\nhost: x\r\n{length}{headers}\r\n"
+        head = f"{method} {path} HTTP/1.1\r\nhost: [::1]\r\n{length}{headers}\r\n"
         # In one write: asyncio of Python 3.12 looks at all earlier ones again at each.
         self.writer.write((head.encode() + body) * times)
 
@@ -590,9 +590,10 @@ def test_a_body_that_looks_like_a_request_is_not_parsed_as_one(tmp_path: Path) -
 
     async def main() -> None:
         async with served(tmp_path) as (node, _, address), connected(address) as client:
-            body = b"GET /v1/usage HTTP/1.1\r\nhost: x\r\n\r\n"
+            body = b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\n\r\n"
             client.writer.write(
-                b"POST /v1/renewals HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n" % len(body)
+                b"POST /v1/renewals HTTP/1.1\r\nhost: [::1]\r\ncontent-length: %d\r\n\r\n"
+                % len(body)
             )
             for _ in range(200):
                 await asyncio.sleep(0)
