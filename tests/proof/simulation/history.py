@@ -402,12 +402,13 @@ class History:
         others = [other for other in self.clients if other is not client]
         thief = others[int(rolls[1] * len(others))]
         for seat in client.borrowed.values():
-            copy = values.replace(seat, until=seat.until + 3600)
+            copy = seat
             if thief.wire is not None and seat.answer:
                 # Without the key of the publisher this would succeed.
                 own = json.loads(seat.answer) | {"nonce": thief.owner.nonce(seat.id)}
                 copy = values.replace(copy, answer=json.dumps(own))
-            thief.copied.append(copy)
+            # A later end alone gives a file away, which would hide the other checks.
+            thief.copied += [copy, values.replace(copy, until=seat.until + 3600)]
         return lambda: None
 
     def _clock_back(self, rolls: tuple[float, ...]) -> Callable[[], None]:
