@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 # Signatures and keys of license lines, should a message quote one.
 _hide_secrets = re.compile(r'\b(SIGN\d?|AUTH|KEY|CK)=("[^"]*"|\{[^}]*\}|\S+)', re.IGNORECASE).sub
+_hide_passwords = re.compile(r"(://[^\s:/]*:)\S*@").sub
 # An absolute path up to a blank in its last part.
 _PATH = r"(?<![\w.>])(?:[A-Za-z]:\\|\\\\|/)(?:[^:\n\"'<>|*?,]*[\\/])?[^\s:\"'<>|*?,]*"
 _IPV4 = r"\b(?:\d{1,3}\.){3}\d{1,3}\b"
@@ -58,10 +59,11 @@ def write_bundle(
     contents: dict[str, Any] = {
         "diagnosis.txt": text,
         "diagnosis.json": results,
-        "servers.json": _servers(facts),
+        "servers.json": _servers(facts, redact=redact),
         "system.json": _system(),
     }
     contents = _mapped(contents, lambda each: _hide_secrets(r"\1=(removed)", each))
+    contents = _mapped(contents, lambda each: _hide_passwords(r"\1(removed)@", each))
     if redact:
         contents = _mapped(contents, _redactor(facts, json.dumps(contents)))
     try:
@@ -76,7 +78,7 @@ def write_bundle(
         ) from error
 
 
-def _servers(facts: Facts) -> dict[str, object]:
+def _servers(facts: Facts, *, redact: bool) -> dict[str, object]:
     """Return what is known of the servers, without the users who hold seats."""
     triad = facts.triad
     return {
@@ -86,7 +88,7 @@ def _servers(facts: Facts) -> dict[str, object]:
             {
                 "endpoint": str(node.endpoint),
                 "state": node.state,
-                "detail": node.detail,
+                "detail": node.outcome if redact else node.detail,
                 "role": node.role and node.role.value,
                 "term": node.term,
                 "names": node.triad,
@@ -165,5 +167,5 @@ def _names(facts: Facts, text: str) -> Iterator[tuple[str, str]]:
         yield "computer", host
     for host in _find_hosts(text):
         yield "computer", host
-    for known in (facts.config, facts.config_error, facts.license_file):
-        yield "path", getattr(known, "path", None) or ""
+    if facts.config is not None:
+        yield "path", facts.config.path or ""

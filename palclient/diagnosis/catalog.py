@@ -264,6 +264,7 @@ SEAT = CheckKind(
         ),
         "denied": _failure("Correct the license file or the options file of the servers."),
         "no-seat": _failure("Set PALCLIENT_LOG=debug to see each request."),
+        "late": _failure("Repeat this with a longer --timeout."),
     },
 )
 TTL = CheckKind(

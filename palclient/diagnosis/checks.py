@@ -21,6 +21,11 @@ from palclient.values import Value
 SLOW_S = 0.5
 CLOCK_LIMIT = timedelta(minutes=5)
 _UNITS = ((86400, "days"), (3600, "h"), (60, "min"))
+# These reasons quote a file, a variable, a certificate or another program, with any names in them.
+_QUOTING = frozenset(
+    "invalid ini-warning overridden hidden outranked not-trusted other-service not-signed error"
+    " warning other-servers down vendor-daemon excluded denied overloaded no-answer no-seat".split()
+)
 
 
 class Check(Value):
@@ -63,16 +68,19 @@ _LATE = Skip(why="not known in time")
 _FLEXNET = Skip(why="these are FLEXnet servers")
 
 
-def run_checks(facts: Facts) -> tuple[Check, ...]:
-    """Return the results of all checks, in the order of their codes."""
+def run_checks(facts: Facts, *, may_quote: bool = True) -> tuple[Check, ...]:
+    """Return the results of all checks, in the order of their codes.
+
+    Without ``may_quote``, findings that quote text from outside have only their reason.
+    """
     results = [(kind, judge(facts)) for kind, judge in JUDGES]
     if not facts.is_complete:
         unknown = (_NO_SERVERS, _NO_ANSWER, _NO_MASTER)
         results = [(kind, _LATE if result in unknown else result) for kind, result in results]
-    return tuple(_check(kind, result) for kind, result in results)
+    return tuple(_check(kind, result, may_quote=may_quote) for kind, result in results)
 
 
-def _check(kind: CheckKind, result: tuple[str, Findings] | Skip) -> Check:
+def _check(kind: CheckKind, result: tuple[str, Findings] | Skip, *, may_quote: bool) -> Check:
     if isinstance(result, Skip):
         return Check(
             code=kind.code,
@@ -83,6 +91,11 @@ def _check(kind: CheckKind, result: tuple[str, Findings] | Skip) -> Check:
             advice="",
         )
     summary, findings = result
+    if not may_quote:
+        findings = [
+            (reason, f"{reason} (text removed)" if reason in _QUOTING else text)
+            for reason, text in findings
+        ]
     found = sorted(findings, key=lambda each: kind.reasons[each[0]].verdict is Verdict.WARNING)
     reasons = [kind.reasons[reason] for reason, _ in found]
     return Check(
@@ -399,6 +412,8 @@ def _features(facts: Facts) -> tuple[str, Findings] | Skip:
     if facts.usage_error is not None:
         is_busy = _is_overloaded(facts.usage_error)
         return "", [("overloaded" if is_busy else "no-answer", facts.usage_error.message)]
+    if not (facts.usage or facts.is_complete):
+        return _LATE
     pools = [pool for pool in facts.usage if facts.feature in {None, pool.feature}]
     if facts.feature is not None and not pools:
         known = ", ".join(pool.feature for pool in facts.usage) or "none"
@@ -447,6 +462,8 @@ def _seat(facts: Facts) -> tuple[str, Findings] | Skip:
     error = facts.seat_error
     if error is not None:
         return "", [(_why_no_seat(error), error.message)]
+    if not facts.is_complete:
+        return "", [("late", "The time was over before a seat was taken and returned")]
     if facts.grant is None:
         has_master = facts.triad is not None and facts.triad.master is not None
         return Skip(why="there is no free seat to take") if has_master else _NO_MASTER

@@ -74,7 +74,8 @@ class Diagnosis(Value):
         """
         from palclient.diagnosis.bundle import write_bundle
 
-        write_bundle(path, self.facts, text=str(self), results=self.as_json(), redact=redact)
+        shown = Diagnosis(checks=run_checks(self.facts, may_quote=not redact))
+        write_bundle(path, self.facts, text=str(shown), results=shown.as_json(), redact=redact)
 
     def __str__(self) -> str:
         lines = []

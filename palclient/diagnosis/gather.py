@@ -215,14 +215,19 @@ def _lmutil(servername: ServerName) -> Iterator[Callable[[float], FlexnetReport]
         yield lambda _: (None, ())
         return
     with tempfile.TemporaryFile() as output:
-        process = subprocess.Popen(
-            [program, "lmstat", "-a", "-c", str(servername)],
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=subprocess.DEVNULL,
-            # No window of a console, where a program without one asks.
-            creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),
-        )
+        try:
+            process = subprocess.Popen(
+                [program, "lmstat", "-a", "-c", str(servername)],
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.DEVNULL,
+                # No window of a console, where a program without one asks.
+                creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),
+            )
+        except OSError:
+            # It is for another processor, or its loader is missing. The other checks still count.
+            yield lambda _: (None, ())
+            return
         try:
             yield lambda timeout_s: _read_report(process, output, timeout_s)
         finally:

@@ -18,7 +18,8 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client, ConfigError, Diagnosis, Verdict, cli, doctor
 from palclient.core.identity import compare_links
-from palclient.diagnosis.checks import JUDGES
+from palclient.diagnosis.checks import JUDGES, run_checks
+from palclient.values import replace
 from tests import hostile
 from tests.children import wait_until
 
@@ -301,6 +302,16 @@ def test_flexnet_servers_are_judged_by_lmstat(
         assert "seat: these are FLEXnet servers" in str(diagnosis)
 
 
+def test_an_lmutil_that_cannot_start_is_like_none(
+    triad: FakeTriad, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may be for another processor, or need a loader that is not installed."""
+    (tmp_path / "lmutil").write_text("#!/no/such/loader\n")
+    (tmp_path / "lmutil").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert doctor(servers=triad.servername).facts.grant is not None
+
+
 # --- time, files ----------------------------------------------------------------------------------
 
 
@@ -324,6 +335,49 @@ def test_a_file_that_blocks_for_ever_does_not_block_the_diagnosis() -> None:
         path.is_back.set()
     assert first(diagnosis) == ("PAL-D01", "invalid")
     assert "ports: not known in time" in str(diagnosis)
+
+
+def test_a_diagnosis_whose_time_ran_out_is_not_healthy(triad: FakeTriad) -> None:
+    """Neither before nor after the servers have told their status."""
+    facts = replace(doctor(servers=triad.servername).facts, is_complete=False, grant=None, usage=())
+    for known in (facts, replace(facts, status=None)):
+        diagnosis = Diagnosis(checks=run_checks(known))
+        assert "features: not known in time" in str(diagnosis)
+        assert "late" in {check.reason for check in diagnosis.checks}
+        assert not diagnosis.is_healthy
+
+
+def bundled(diagnosis: Diagnosis, folder: Path, *, redact: bool) -> str:
+    """Return all text of a bundle."""
+    diagnosis.save(folder / "bundle.zip", redact=redact)
+    with zipfile.ZipFile(folder / "bundle.zip") as file:
+        return "\n".join(file.read(name).decode() for name in file.namelist())
+
+
+def test_a_redacted_bundle_quotes_no_file_variable_or_certificate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No pattern finds the names in such text."""
+    (tmp_path / "x.lic").write_text("SERVER oldhost 001122334455\nstrayword\n")
+    monkeypatch.setenv("LM_LICENSE_FILE", "Ann Smith.lic")
+    with FakeTriad(features={"X": 1}, in_process=True, tls=True) as triad:
+        triad.tertiary.other_name()
+        served = doctor(ini=triad.write_ini(tmp_path / "x.ini"))
+    for diagnosis, names in (
+        (served, ["other.example", "Smith"]),
+        (doctor(servers="9@127.0.0.1", license_file=tmp_path / "x.lic"), ["oldhost", "strayword"]),
+        (doctor(servers="27000@lic1 lic2"), ["lic2"]),
+    ):
+        for redact in (False, True):
+            text = bundled(diagnosis, tmp_path, redact=redact)
+            assert [name for name in names if name in text] == ([] if redact else names)
+            assert diagnosis.conclusion in text
+
+
+def test_a_bundle_has_no_password_of_a_url(tmp_path: Path) -> None:
+    """The message for a wrong SERVERNAME quotes it."""
+    diagnosis = doctor(servers="https://ann:sesame@lic1:27000")
+    assert "sesame" not in bundled(diagnosis, tmp_path, redact=False)
 
 
 def test_the_bundle_has_no_names_and_no_secrets(
