@@ -8,6 +8,7 @@ Send it a line with a number; it answers with the square.
 import asyncio
 import signal
 import sys
+from contextlib import closing, suppress
 
 from palclient import AsyncClient, AsyncLease, LeaseLost
 
@@ -17,18 +18,18 @@ FEATURE = "RISK_IND80"
 async def serve(
     lease: AsyncLease, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
-    """Answer one client."""
-    while line := await reader.readline():
-        try:
-            lease.ensure_held()  # reads the clock; sends no request
-            answer = str(float(line) ** 2)
-        except LeaseLost:
-            answer = "no license at the moment, try again"
-        except ValueError:
-            answer = "not a number"
-        writer.write(f"{answer}\n".encode())
-        await writer.drain()
-    writer.close()
+    """Answer one client until it leaves or the service ends."""
+    with closing(writer), suppress(ConnectionError, asyncio.CancelledError):
+        while line := await reader.readline():
+            try:
+                lease.ensure_held()  # reads the clock; sends no request
+                answer = str(float(line) ** 2)
+            except LeaseLost:
+                answer = "no license at the moment, try again"
+            except ValueError:
+                answer = "not a number"
+            writer.write(f"{answer}\n".encode())
+            await writer.drain()
 
 
 async def main(servers: str | None = None, port: int = 0) -> None:
@@ -39,7 +40,8 @@ async def main(servers: str | None = None, port: int = 0) -> None:
     async with AsyncClient(servers) as client, client.checkout(FEATURE) as lease:
         server = await asyncio.start_server(lambda *ends: serve(lease, *ends), "127.0.0.1", port)
         print("serving on port", server.sockets[0].getsockname()[1], flush=True)
-        async with server:
+        # Since Python 3.12 "async with server" waits for all clients, and would keep the seat.
+        with closing(server):
             await ended.wait()
 
 

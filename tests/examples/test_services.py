@@ -20,7 +20,7 @@ pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="they are ended 
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share a triad with one seat."""
-    with FakeTriad(features={"RISK_IND80": 1}, in_process=True) as triad:
+    with FakeTriad(features={"RISK_IND80": 1}, ttl_s=3, in_process=True) as triad:
         triad.wait_until_serving()
         yield triad
 
@@ -37,7 +37,7 @@ def run_example(name: str, *arguments: str) -> Child:
 
 
 def test_the_service_answers_and_returns_its_seat(triad: FakeTriad) -> None:
-    """It goes on through a failover, and ends in good order."""
+    """It goes on through a failover, and ends in good order while a client is connected."""
     with run_example("asyncio_service.py", triad.servername) as child:
         port = int(child.wait_for("serving on port").split()[-1])
         with socket.create_connection(("127.0.0.1", port), timeout=10) as client:
@@ -47,8 +47,9 @@ def test_the_service_answers_and_returns_its_seat(triad: FakeTriad) -> None:
             triad.wait_for_master()
             client.sendall(b"4\n")
             assert client.recv(100) == b"16.0\n"
-        child.process.send_signal(signal.SIGTERM)
-        assert child.end() == 0
+            child.process.send_signal(signal.SIGTERM)
+            assert child.end() == 0
+            assert child.complained == ""
     assert in_use(triad) == 0
     triad.reset()
 
