@@ -10,7 +10,8 @@ import sys
 import threading
 import tkinter as tk
 
-from palclient import Acquired, Client, Event, Lost, PalError, Reacquired, install_signal_handlers
+import palclient
+from palclient import Acquired, Client, ClientClosed, Event, Lost, PalError, Reacquired
 
 FEATURE = "RISK_IND80"
 LOOK_MS = 50
@@ -24,7 +25,9 @@ class Window:
         self.text = tk.Text(root, state="disabled")
         self.text.pack(expand=True, fill="both")
         self.says = tk.StringVar(root, "Waiting for a license ...")
-        tk.Label(root, textvariable=self.says, anchor="w").pack(fill="x")
+        tk.Label(root, textvariable=self.says).pack(side="left")
+        self.cancel = tk.Button(root, text="Cancel", command=lambda: self.client.close(timeout=0))
+        self.cancel.pack(side="right")
         self.events: queue.SimpleQueue[Event | str] = queue.SimpleQueue()
         self.client = Client(servers, timeout=81, on_event=self.events.put)
         threading.Thread(target=self.check_out, daemon=True).start()
@@ -34,6 +37,8 @@ class Window:
         """Take the seat; this may last as long as a failover."""
         try:
             self.lease = self.client.checkout(FEATURE)
+        except ClientClosed:
+            self.events.put("Started without a license: read-only")
         except PalError as error:
             self.events.put(error.message.partition("\n")[0])
 
@@ -53,11 +58,12 @@ class Window:
         """Allow or forbid changes, and say why."""
         self.says.set(words)
         self.text.configure(state=state)  # type: ignore[call-overload]
+        self.cancel.configure(state="disabled")
 
 
 def main() -> None:
     """Run until the window is closed; the seat is returned when the program ends."""
-    install_signal_handlers()
+    palclient.install_signal_handlers()
     root = tk.Tk()
     Window(root, *sys.argv[1:2])
     root.mainloop()

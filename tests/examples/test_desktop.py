@@ -1,4 +1,4 @@
-"""Run the example programs that have a window: Qt offscreen, Tk on a virtual screen.
+"""Run the example programs that have a window: Qt offscreen, Qt and Tk on a virtual screen.
 
 ``make test-desktop`` installs Qt for them; without Qt or a screen they are skipped.
 """
@@ -9,8 +9,9 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from ctypes.util import find_library
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -24,13 +25,31 @@ needs_qt = pytest.mark.skipif(not has_module("PySide6"), reason="PySide6 is not 
 needs_qt_asyncio = pytest.mark.skipif(
     not has_module("PySide6.QtAsyncio"), reason="PySide6-Addons is not installed"
 )
-needs_screen = pytest.mark.skipif(
-    not (os.environ.get("DISPLAY") or shutil.which("Xvfb")), reason="no screen, and no Xvfb"
-)
 
-QT = f"""
-import sys
+# Both programs print each state of their window, and press the buttons whose names they read.
+WATCH = f"""
+import os, sys, threading
 sys.path.insert(0, {str(ROOT / "examples")!r})
+seen, commands = [], []
+
+def read():
+    # Not sys.stdin, whose lock a daemon thread must not hold at the exit.
+    while data := os.read(0, 100):
+        commands.extend(data.decode().split())
+
+def watch(words, can_edit, **buttons):
+    lease = getattr(window, "lease", None)
+    state = words, "writable" if can_edit else "read-only", lease and lease.master
+    if seen[-1:] != [state]:
+        seen.append(state)
+        print(*state, sep=": ", flush=True)
+    if commands:
+        buttons[commands.pop(0)]()
+
+threading.Thread(target=read, daemon=True).start()
+"""
+
+QT = f"""{WATCH}
 import qt
 from PySide6.QtCore import QTimer
 from PySide6.QtWidgets import QApplication
@@ -39,21 +58,14 @@ application = QApplication(sys.argv)
 qt.install_signal_handlers()
 window = qt.Window(sys.argv[1])
 window.show()
-seen = []
 
 def look():
-    state = window.says.text(), "writable" if not window.text.isReadOnly() else "read-only"
-    if seen[-1:] != [state]:
-        seen.append(state)
-        print(*state, sep=": ", flush=True)
-        if "close" in sys.argv and state[1] == "writable":
-            window.close()
+    can_edit = not window.text.isReadOnly()
+    watch(window.says.text(), can_edit, cancel=window.cancel.click, close=window.close)
 
 timer = QTimer(interval=5)
 timer.timeout.connect(look)
 timer.start()
-if "cancel" in sys.argv:
-    QTimer.singleShot(50, window.cancel.click)
 sys.exit(application.exec())
 """
 
@@ -88,15 +100,20 @@ async def main():
 QtAsyncio.run(main())
 """
 
-TK = f"""
-import sys
-sys.path.insert(0, {str(ROOT / "examples")!r})
+TK = f"""{WATCH}
 import tkinter
 import tk
 
+tk.palclient.install_signal_handlers()
 root = tkinter.Tk()
 window = tk.Window(root, sys.argv[1])
-window.says.trace_add("write", lambda *_: print(window.says.get(), flush=True))
+
+def look():
+    root.after(5, look)
+    can_edit = window.text["state"] == "normal"
+    watch(window.says.get(), can_edit, cancel=window.cancel.invoke, close=root.destroy)
+
+look()
 root.mainloop()
 """
 
@@ -104,7 +121,7 @@ root.mainloop()
 @pytest.fixture(scope="module")
 def shared() -> Iterator[FakeTriad]:
     """Share a triad with one seat and short leases."""
-    with FakeTriad(features={"RISK_IND80": 1}, in_process=True) as triad:
+    with FakeTriad(features={"RISK_IND80": 1}, ttl_s=3, in_process=True) as triad:
         yield triad
 
 
@@ -124,44 +141,109 @@ def in_use(triad: FakeTriad) -> int:
 OFFSCREEN = {"QT_QPA_PLATFORM": "offscreen"}
 
 
-@needs_qt
-def test_a_qt_window_survives_failover_and_loss(triad: FakeTriad) -> None:
+@pytest.fixture(scope="module")
+def screen() -> Iterator[dict[str, str]]:
+    """Yield the environment of a virtual screen."""
+    if sys.platform != "linux" or not shutil.which("Xvfb"):
+        pytest.skip("needs Xvfb on Linux")
+    reader, writer = os.pipe()
+    command = ["Xvfb", "-displayfd", str(writer), "-nolisten", "tcp", "-noreset"]
+    server = subprocess.Popen(command, pass_fds=[writer], stderr=subprocess.DEVNULL)
+    os.close(writer)
+    try:
+        with os.fdopen(reader) as numbers:
+            yield {"DISPLAY": f":{numbers.readline().strip()}", "QT_QPA_PLATFORM": "xcb"}
+    finally:
+        server.terminate()
+        server.wait()
+
+
+Start = Callable[[], Child]
+
+
+@pytest.fixture(
+    params=[
+        pytest.param("Qt offscreen", marks=needs_qt),
+        pytest.param("Qt", marks=needs_qt),
+        pytest.param("Tk", marks=pytest.mark.slow),
+    ]
+)
+def start(request: pytest.FixtureRequest, triad: FakeTriad) -> Start:
+    """Return a function that starts one of the examples."""
+    kind = request.param
+    if kind == "Tk":
+        pytest.importorskip("tkinter")
+    if kind == "Qt" and not find_library("xcb-cursor"):
+        pytest.skip("Qt needs libxcb-cursor for a screen")
+    environment = OFFSCREEN if kind == "Qt offscreen" else request.getfixturevalue("screen")
+    return partial(Child, TK if kind == "Tk" else QT, triad.servername, environment=environment)
+
+
+def freeze(triad: FakeTriad) -> None:
+    """Freeze all nodes."""
+    for node in triad.nodes:
+        node.pause()
+
+
+def close(child: Child) -> None:
+    """Close the window, and see the program end without an error."""
+    child.send_line("close")
+    assert child.end() == 0
+    assert "Error" not in child.complained
+
+
+def test_a_window_survives_failover_and_loss(triad: FakeTriad, start: Start) -> None:
     """The text is read-only while the seat is lost, and writable again afterwards."""
-    with Child(QT, triad.servername, environment=OFFSCREEN) as child:
+    with start() as child:
         child.wait_for("Licensed: writable")
         triad.primary.kill()
-        triad.wait_for_master()
+        child.wait_for(f"Licensed: writable: {triad.secondary.endpoint}")
+        assert "lost" not in " ".join(child.said)
         for node in triad.nodes[1:]:
             node.pause()
         child.wait_for("The license was lost: read-only")
         triad.heal()
         child.wait_for("Licensed: writable")
-        assert "lost" not in " ".join(child.said[: child.said.index("Licensed: writable") + 1])
-        child.process.terminate()
-        child.end()
-    wait_until(lambda: in_use(triad) == 0, "the seat is returned")
 
 
-@needs_qt
-def test_a_start_can_be_cancelled_while_all_servers_are_frozen(triad: FakeTriad) -> None:
+def test_a_start_can_be_cancelled_while_all_servers_are_frozen(
+    triad: FakeTriad, start: Start
+) -> None:
     """The window stays, without a license."""
-    for node in triad.nodes:
-        node.pause()
-    with Child(QT, triad.servername, "cancel", environment=OFFSCREEN) as child:
+    freeze(triad)
+    with start() as child:
+        child.wait_for("Waiting for a license")
+        child.send_line("cancel")
         child.wait_for("Started without a license: read-only: read-only")
-        child.process.terminate()
-        child.end()
-    triad.heal()
+        close(child)
 
 
-@needs_qt
-def test_closing_the_window_returns_the_seat(triad: FakeTriad) -> None:
-    """Nothing else is needed."""
-    with Child(QT, triad.servername, "close", environment=OFFSCREEN) as child:
+@pytest.mark.parametrize("state", ["Waiting for a license", "Licensed"])
+def test_a_window_can_be_closed_while_all_servers_are_frozen(
+    triad: FakeTriad, start: Start, state: str
+) -> None:
+    """The program does not wait for the timeout of its client."""
+    if state != "Licensed":
+        freeze(triad)
+    with start() as child:
+        child.wait_for(state)
+        if state == "Licensed":
+            freeze(triad)
+        close(child)
+
+
+@pytest.mark.parametrize("ending", ["close", "signal"])
+def test_the_end_of_a_window_returns_the_seat(triad: FakeTriad, start: Start, ending: str) -> None:
+    """The seat is free without its lease having expired."""
+    with start() as child:
         child.wait_for("Licensed")
-        assert child.end() == 0
-        assert "Error" not in child.complained
+        if ending == "close":
+            close(child)
+        else:
+            child.process.terminate()
+            child.end()
     assert in_use(triad) == 0
+    assert not triad.journal.named("expired")
 
 
 @needs_qt
@@ -215,37 +297,3 @@ def test_a_monitor_sees_the_end_of_a_borrowed_seat(triad: FakeTriad, tmp_path: P
         child.wait_for("lost")
         child.send_line("cancel")
         child.wait_for("returned")
-
-
-@contextmanager
-def screen() -> Iterator[dict[str, str]]:
-    """Yield the environment of a screen, a virtual one if there is no other."""
-    if os.environ.get("DISPLAY"):
-        yield {}
-        return
-    reader, writer = os.pipe()
-    command = ["Xvfb", "-displayfd", str(writer), "-nolisten", "tcp"]
-    server = subprocess.Popen(command, pass_fds=[writer], stderr=subprocess.DEVNULL)
-    os.close(writer)
-    try:
-        with os.fdopen(reader) as numbers:
-            yield {"DISPLAY": f":{numbers.readline().strip()}"}
-    finally:
-        server.terminate()
-        server.wait()
-
-
-@needs_screen
-@pytest.mark.skipif(sys.platform != "linux", reason="Xvfb is for Linux")
-def test_a_tk_window_survives_a_loss(triad: FakeTriad) -> None:
-    """Events pass through a queue to the window's thread."""
-    pytest.importorskip("tkinter")
-    with screen() as environment, Child(TK, triad.servername, environment=environment) as child:
-        child.wait_for("Licensed")
-        for node in triad.nodes:
-            node.pause()
-        child.wait_for("The license was lost")
-        triad.heal()
-        child.wait_for("Licensed")
-        child.process.terminate()
-        child.end()
