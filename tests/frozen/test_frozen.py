@@ -24,21 +24,23 @@ from palclient import checkout, install_signal_handlers
 
 
 def main():
+    # No block returns the seat: the end of the program has to.
+    global lease
     install_signal_handlers()
-    with checkout("F", servers=sys.argv[1]) as lease:
-        print("held", flush=True)
-        for line in sys.stdin:
-            if line.strip() == "fake":
-                try:
-                    from fakeserver import FakeTriad
-                    FakeTriad(features={"F": 1}).__enter__()
-                    print("started servers", flush=True)
-                except Exception as error:
-                    print("refused", flush=True)
-            elif line.strip() == "end":
-                break
-            else:
-                print(lease.state.value, flush=True)
+    lease = checkout("F", servers=sys.argv[1])
+    print("held", flush=True)
+    for line in sys.stdin:
+        if line.strip() == "fake":
+            from fakeserver import FakeTriad
+            try:
+                FakeTriad(features={"F": 1}).__enter__()
+                print("started servers", flush=True)
+            except Exception as error:
+                print("refused", flush=True)
+        elif line.strip() == "end":
+            break
+        else:
+            print(lease.state.value, lease.master, flush=True)
 
 
 if __name__ == "__main__":
@@ -61,7 +63,7 @@ def by_cx_freeze(folder: Path) -> Path:
     """Freeze with cx_Freeze; return the program."""
     target = folder / "dist"
     script = ["--script", str(folder / "program.py"), "--target-dir", str(target)]
-    run("-m", "cx_Freeze", *script, "--packages=palclient,fakeserver")
+    run("-m", "cx_Freeze", *script)
     return target / "program"
 
 
@@ -93,6 +95,13 @@ def run(*arguments: object) -> None:
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
 
 
+def ask(child: subprocess.Popen[str], command: str) -> str:
+    """Return the line with which the program answers."""
+    assert child.stdout
+    print(command, file=child.stdin, flush=True)
+    return str(child.stdout.readline().strip())
+
+
 BUILDS: dict[str, tuple[str, Callable[[Path], Path]]] = {
     "one file": ("PyInstaller", lambda folder: by_pyinstaller(folder, "--onefile")),
     "one folder": ("PyInstaller", lambda folder: by_pyinstaller(folder, "--onedir")),
@@ -105,7 +114,7 @@ BUILDS: dict[str, tuple[str, Callable[[Path], Path]]] = {
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share a triad with one seat."""
-    with FakeTriad(features={"F": 1}, in_process=True) as triad:
+    with FakeTriad(features={"F": 1}, ttl_s=6, in_process=True) as triad:
         yield triad
 
 
@@ -134,16 +143,17 @@ def test_a_frozen_program_keeps_its_seat(kind: str, triad: FakeTriad, tmp_path: 
             assert child.stderr
             assert child.stdout.readline() == "held\n"
             triad.primary.kill()
-            triad.wait_for_master()
-            print("state", file=child.stdin, flush=True)
-            assert child.stdout.readline() in {"held\n", "suspect\n"}
+            wait_until(
+                lambda: ask(child, "state") == f"held {triad.secondary.endpoint}",
+                "the lease is held at the secondary",
+            )
             if not is_zip:
-                print("fake", file=child.stdin, flush=True)
-                assert child.stdout.readline() == "refused\n"
+                assert ask(child, "fake") == "refused"
             if ending == "end":
                 print("end", file=child.stdin, flush=True)
             else:
                 child.terminate()
             child.wait(20)
             assert child.stderr.read() == ""
-        wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is returned")
+        assert triad.usage()["features"][0]["in_use"] == 0
+        assert not triad.journal.named("expired")
