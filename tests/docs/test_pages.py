@@ -15,6 +15,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_args
@@ -135,14 +136,16 @@ def test_all_code_runs_or_says_why_not() -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=[page.relative_to(ROOT).as_posix() for page in PAGES])
 def test_links_work(page: Path) -> None:
-    """Relative links point to files or folders of the repository, anchors to their headings."""
+    """Relative links point to files or folders of the source package, anchors to headings."""
+    build = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]
+    shipped = ["pyproject.toml", *build["targets"]["sdist"]["include"]]
     broken = []
     for target in links(page):
         name, _, anchor = target.partition("#")
         path = (page.parent / name).resolve() if name else page
         if (
             not path.exists()
-            or not path.is_relative_to(ROOT)
+            or not any(path.is_relative_to(ROOT / each.lstrip("/")) for each in shipped)
             or (anchor and anchor not in anchors(path))
         ):
             broken.append(target)
