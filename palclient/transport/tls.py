@@ -68,13 +68,15 @@ class Trust:
     def stream_for_any_name(self, key: NodeKey) -> TlsStream | None:
         """Return a stream that accepts a trusted certificate for any name, only to read that name.
 
-        None if the context belongs to the application, which alone may change it.
+        None if the context of the application does not tell whom it trusts.
         """
-        if isinstance(self._given, ssl.SSLContext):
-            return None
         if self._nameless_context is None:
-            self._nameless_context = self._new_context()
-            self._nameless_context.check_hostname = False
+            given = self._given
+            context = _copy(given) if isinstance(given, ssl.SSLContext) else self._new_context()
+            if context is None:
+                return None
+            context.check_hostname = False
+            self._nameless_context = context
         return TlsStream(self._nameless_context, key[0], None)
 
     def keep_session(self, key: NodeKey, stream: TlsStream) -> None:
@@ -105,6 +107,17 @@ class Trust:
             context: ssl.SSLContext = SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             return context
         return ssl.create_default_context()
+
+
+def _copy(given: ssl.SSLContext) -> ssl.SSLContext | None:
+    """Return a context that trusts the same authorities; None if they are not known."""
+    # NotImplementedError: a context of truststore.
+    with suppress(NotImplementedError):
+        if authorities := given.get_ca_certs(binary_form=True):
+            context = ssl.create_default_context(cadata=b"".join(authorities))
+            context.verify_flags = ssl.VERIFY_X509_PARTIAL_CHAIN
+            return context
+    return None
 
 
 class TlsStream:

@@ -182,6 +182,18 @@ def test_each_untrusted_certificate_has_its_own_words(
     assert words in refusal(context(), ca_file)
 
 
+def test_both_names_are_told_with_the_context_of_an_application(ca_file: Path) -> None:
+    """S3: that context is not changed for it."""
+    own = ssl.create_default_context(cafile=ca_file)
+    with (
+        master(server_context(CA.issue_cert("lic2.example"))) as (_, servername),
+        Client(servername, tls=own) as client,
+        pytest.raises(NoServerReachable, match=r"is for lic2\.example, not 127\.0\.0\.1"),
+    ):
+        client.checkout("X", timeout=0)
+    assert own.check_hostname
+
+
 def test_the_ca_file_may_be_a_path_object(ca_file: Path) -> None:
     """S1."""
     with master(good()) as (_, servername), Client(servername, tls=ca_file) as client:
