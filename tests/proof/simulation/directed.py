@@ -11,7 +11,7 @@ from functools import partial
 from fakeserver.model.events import Effect, Event, Happened, PeerReply
 from fakeserver.model.peer_messages import Append, Message, TableReply
 from fakeserver.model.timing import failover_s
-from palclient.errors import PalError
+from palclient.errors import PalError, SeatsTaken
 from tests.proof.simulation.clients import VirtualClient
 from tests.proof.simulation.directed_desk import QUEUE_AND_RECORDS
 from tests.proof.simulation.history import FEATURE, HEARTBEAT_S
@@ -281,6 +281,24 @@ def wiped() -> tuple[str, ...]:
     A node without a log must respect the logs of the others.
     """
     return _without_records(_is_replaced)
+
+
+def disks_in_turn() -> tuple[str, ...]:
+    """Lend the whole pool, then replace the disk of one node after the other (B6)."""
+    stage = Stage()
+    stage.checks.last_fault_at = float("inf")
+    client, other = stage.clients[:2]
+    for _ in range(stage.profile.seats):
+        client.borrow(FEATURE, 600.0, 2.0, lambda *_: None)
+    stage.world.run_until(stage.world.now + 1)
+    ended: list[PalError | None] = []
+    for node in stage.nodes:
+        _is_replaced(node)
+        node.start()
+        stage.world.run_until(stage.world.now + 3 * stage.ttl_s)
+        ended += stage.checkout(other, timeout_s=1.0)[1]
+    is_full = all(isinstance(error, SeatsTaken) for error in ended)
+    return found_on(stage) or (() if is_full else ("liveness: no master says that all is lent",))
 
 
 def half_written() -> tuple[str, ...]:
@@ -555,6 +573,7 @@ DIRECTED: dict[str, Callable[[], tuple[str, ...]]] = {
     "lost twice": lost_twice,
     "late message": late_message,
     "wiped": wiped,
+    "disks in turn": disks_in_turn,
     "half written": half_written,
     "sent before flush": sent_before_flush,
     "acknowledged before flush": acknowledged_before_flush,

@@ -422,6 +422,22 @@ def _extended_by_a_ttl(self: LicenseService, grant: Grant, now: float) -> None:
     self._ends.extend(grant.id, now + timing.held_s(grant.ttl_s))
 
 
+@contextmanager
+def _borrowed_replicated_as_leases() -> Iterator[None]:
+    original = Replication.add
+
+    def as_lease(record: Record) -> Record:
+        if isinstance(record, DeadId) or record.grant is None:
+            return record
+        return replace(record, grant=replace(record.grant, borrowed_until=0.0))
+
+    def add(self: Replication, records: tuple[Record, ...]) -> None:
+        original(self, tuple(map(as_lease, records)))
+
+    with patch.object(Replication, "add", add):
+        yield
+
+
 def _not_signed(**known: Any) -> Patched:
     """Leave a part of the answer out of the signed text, on both sides."""
 
@@ -472,6 +488,11 @@ def _unsigned_counts(self: signatures.Verifier, answer: Any, *asked: Any) -> Any
     return _CHECKED(self, answer, *asked) if answer.signature else answer
 
 
+def _known_license_suffices(self: signatures.Verifier, answer: Any, subject: str) -> Any:
+    known = self._licenses.get(answer.signature.partition(".")[0])
+    return known or _LICENSE_OF(self, answer, subject)
+
+
 def _evidence_not_checked(self: SeatFile, owner: Any, now: float, _check: Any = None) -> str:
     return _SEAT_OBJECTION(self, owner, now)
 
@@ -505,6 +526,7 @@ def _both(*offs: Patched) -> Patched:
 
 _OBJECTION = signatures.Verifier.objection
 _CHECKED = signatures.Verifier.checked
+_LICENSE_OF = signatures.Verifier._license_of
 _SEAT_OBJECTION = SeatFile.objection
 _LEASE_ENDLESS: Patched = _attribute(
     Replica, "lease_until", property(lambda self: NEVER if self.replication else LONG_AGO)
@@ -795,6 +817,16 @@ _ALL = (
         profiles=("strangers",),
     ),
     Mutation(
+        rule="K6 only the check of the license is cached, not that of an answer",
+        off=_attribute(signatures.Verifier, "_license_of", _known_license_suffices),
+        profiles=("strangers",),
+    ),
+    Mutation(
+        rule="K7 the servers of a test triad sign",
+        off=_attribute(guard, "_signed", lambda _key, _subject, _digest, reply: reply),
+        profiles=("strangers",),
+    ),
+    Mutation(
         rule="B1 a borrowed seat is kept until its end without renewals",
         off=_both(
             _attribute(LicenseService, "_extend", _extended_by_a_ttl),
@@ -838,6 +870,11 @@ _ALL = (
         rule="B5 a clock that was set back ends the use of a borrowed seat",
         off=_attribute(borrowing, "CLOCK_SLACK_S", 1e12),
         directed="set back",
+    ),
+    Mutation(
+        rule="B6 a borrowed seat is still borrowed at the next master",
+        off=_borrowed_replicated_as_leases,
+        directed="disks in turn",
     ),
     Mutation(
         rule="renewals are so early that a failover fits into the rest",

@@ -105,6 +105,7 @@ QUICK_MUTATIONS = (
     "B4 a new master, too, keeps BORROW_LOWWATER seats for the network",
     "B5 a clock behind that of the servers gains no time",
     "B5 a clock that was set back ends the use of a borrowed seat",
+    "B6 a borrowed seat is still borrowed at the next master",
 )
 """The rules whose absence a few histories show."""
 
