@@ -294,7 +294,6 @@ def disks_in_turn() -> tuple[str, ...]:
     ended: list[PalError | None] = []
     for node in stage.nodes:
         _is_replaced(node)
-        node.start()
         stage.world.run_until(stage.world.now + 3 * stage.ttl_s)
         ended += stage.checkout(other, timeout_s=1.0)[1]
     is_full = all(isinstance(error, SeatsTaken) for error in ended)
