@@ -113,17 +113,20 @@ def _show(report: Report, options: argparse.Namespace) -> int:
     from palclient.core.reports import joined
 
     triad = report.triad
+    # A master sends a large pool in parts. In a file, each is the pool of another server.
+    is_in_parts = not options.report
+    if is_in_parts and (options.json or options.lmstat):
+        report = report._replace(usage=joined(report.usage))
     if options.json:
-        print_json(_as_json(report._replace(usage=joined(report.usage))))
+        print_json(_as_json(report))
     elif options.lmstat:
         at = datetime.now().astimezone()
-        usage = joined(report.usage)
-        for line in lmstat.lines(triad, usage, source=report.source, at=at):
+        for line in lmstat.lines(triad, tuple(report.usage), source=report.source, at=at):
             print_result(line)
     else:
         print_result(f"{'Report' if options.report else 'SERVERNAME'} from {report.source}")
         _print_status(triad)
-        _print_usage(report.usage)
+        _print_usage(report.usage, is_in_parts=is_in_parts)
         for finding in report.findings:
             # The table has the state of each server.
             if finding.mismatch.value != "no-answer":
@@ -201,11 +204,10 @@ def _why_none_serves(triad: TriadStatus) -> str:
     return f"No server serves licenses: {reason}."
 
 
-def _print_usage(usage: Iterable[FeatureUsage]) -> None:
+def _print_usage(usage: Iterable[FeatureUsage], *, is_in_parts: bool) -> None:
     shown = ""
     for pool in usage:
-        # A large pool comes in several parts.
-        if pool.feature != shown:
+        if pool.feature != shown or not is_in_parts:
             _print_pool(pool)
         shown = pool.feature
         print_table(

@@ -36,6 +36,7 @@ _LMSTAT = FileKind(
 
 _LINE_LIMIT = 2000  # characters; longer lines are no lines of a report
 
+_WRAPPED_LIST = re.compile(r",\s+(?=\d+@)")
 _find_date = re.compile(r"status on \w+ (\d+)/(\d+)/(\d{4})").search
 _match_servers = re.compile(r"\s*License server status: ([^\s()]+)\s*").fullmatch
 _match_node = re.compile(r"\s*([^\s/\\]+): (\S.*)").fullmatch
@@ -58,7 +59,7 @@ _match_pool = re.compile(
 ).fullmatch
 _match_reservation = re.compile(r"\s*(\d+) RESERVATIONs? for (\S+) (.+?)(?: \(\S+\))?\s*").fullmatch
 _match_user = re.compile(
-    r"\s*(?P<who>\S.*?)\s+\(v(?P<version>[^\s()]*)\) \(\S+/\S+ (?P<handle>\d+)\)"
+    r"\s*(?P<who>\S.*?)\s+(?:\(v(?P<version>[^\s()]*)\) )?\(\S+/\S+ (?P<handle>\d+)\)"
     r"(?:, start \w+ (?P<month>\d+)/(?P<day>\d+) (?P<time>\d+:\d\d)|(?P<queued> queued for))"
     r"(?P<rest>.*)"
 ).fullmatch
@@ -95,8 +96,7 @@ def read_lmstat(source: Source) -> LmstatReport:
     ('27000@lic1', 'CAD', 5, 2)
     """
     raw, path, _ = read_source(source, _LMSTAT)
-    # PowerShell's '>' writes UTF-16.
-    text = raw.decode("utf-16" if raw[:2] in {b"\xff\xfe", b"\xfe\xff"} else "utf-8", "replace")
+    text = _WRAPPED_LIST.sub(",", _decode(raw))
     servers: list[str] = []
     vendors: list[str] = []
     features: list[list[str]] = []
@@ -123,6 +123,15 @@ def read_lmstat(source: Source) -> LmstatReport:
     # Three independent servers have a list each.
     is_triad = len(nodes) == 3 and sum(map(bool, map(_match_servers, servers))) == 1
     return LmstatReport(status=_read_triad(nodes, vendors, is_triad=is_triad), usage=usage)
+
+
+def _decode(raw: bytes) -> str:
+    # PowerShell's '>' writes UTF-16.
+    if raw[:2] in {b"\xff\xfe", b"\xfe\xff"}:
+        return raw.decode("utf-16", "replace")
+    text = raw.decode("utf-8-sig", "surrogateescape")
+    # Each client sends names in its own encoding. Bytes that are not UTF-8 are read as Latin-1.
+    return text.translate({0xDC00 + byte: byte for byte in range(128, 256)})
 
 
 # ----------------------------------------------------------------------------------------- servers
@@ -208,7 +217,8 @@ def _read_pool(lines: list[str], today: _Date | None) -> FeatureUsage:
     head = _match_feature(lines[0])
     assert head is not None
     total = _match_total(head[2])
-    about = next(filter(None, map(_match_pool, lines)), None)
+    licenses = list(filter(None, map(_match_pool, lines)))
+    about = max(licenses, key=lambda found: _version_key(found[1]), default=None)
     reservations = tuple(
         Reservation(type=found[2], name=printable(found[3]), count=int(found[1]))
         for found in map(_match_reservation, lines)
@@ -232,9 +242,15 @@ def _read_pool(lines: list[str], today: _Date | None) -> FeatureUsage:
         reservations=reservations,
         version=_told(about[1], "0.0") if about else "",
         vendor=about[2] if about else "",
-        expires=_read_expiry(about[3]) if about and about[3] else "",
+        # As text, "permanent" comes after all dates.
+        expires=max((_read_expiry(found[3]) for found in licenses if found[3]), default=""),
         note="" if total else printable(head[2], limit=LINE_LIMIT),
     )
+
+
+def _version_key(version: str) -> list[float]:
+    """Order versions as decimal numbers, so that 8.10 is 8.1."""
+    return [float(number) for number in re.findall(r"\d+(?:\.\d+)?", version)]
 
 
 def _read_expiry(text: str) -> str:
@@ -260,7 +276,7 @@ def _read_user(found: re.Match[str], today: _Date | None) -> SeatHolder:
         ),
         count=int(count[1]) if count else 1,
         since="" if found["queued"] else _start(found, today),
-        version=_told(found["version"], "0.0"),
+        version=_told(found["version"] or "", "0.0"),
         linger_s=float(linger[1]) if linger else 0.0,
         linger_total_s=float(linger[2] or 0) if linger else 0.0,
     )
@@ -269,13 +285,17 @@ def _read_user(found: re.Match[str], today: _Date | None) -> SeatHolder:
 def _read_names(who: str) -> tuple[str, str, str, str]:
     """Return user, host, display and application, of which each may contain blanks.
 
-    Windows has the host as display, which tells where a user's name ends.
+    The first word that looks like a display tells where a user's name ends.
     """
     words = who.replace('"', "").split()
-    if len(words) > 3 and words[-1] == words[-2]:
-        return " ".join(words[:-2]), words[-2], words[-1], ""
-    user, host, display, *app = (*words, "", "", "")
-    return user, host, display, " ".join(app).strip()
+    at = next((at for at in range(1, len(words) - 1) if _is_display(words[at + 1], words[at])), 1)
+    host, display, *app = (*words[at:], "", "")
+    return " ".join(words[:at]), host, display, " ".join(app).strip()
+
+
+def _is_display(word: str, host: str) -> bool:
+    """Whether it is a terminal, a display of X11, or the host again, as on Windows."""
+    return f"{word}.".lower().startswith(("/dev/", ":", f"{host.lower()}.", f"{host.lower()}:"))
 
 
 def _start(found: re.Match[str], today: _Date | None) -> str:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from palclient import read_lmstat
+from palclient import cli, read_lmstat
 from palclient.errors import ConfigError
 from palclient.formats import lmstat
 from palclient.models import Endpoint, FeatureUsage, Holder, Reservation, Role, SeatHolder
@@ -139,6 +139,61 @@ def test_a_number_behind_the_display_is_the_process_id() -> None:
     user = "    ann PC9 PC9 43360 (v31) (lic2/28000 201), start Thu 1/7 9:04\n"
     (pool,) = read_lmstat(f"{USERS.splitlines()[0]}\n{user}".encode()).usage
     assert pool.holders[0].holder == Holder(user="ann", host="PC9", display="PC9", pid=43360)
+
+
+@pytest.mark.parametrize("more", ["", " 4711", " solver"])
+@pytest.mark.parametrize("display", ["PC9", "PC9.example.org", "pc9:0.0", "/dev/pts/3", ":0"])
+def test_the_display_tells_where_a_name_with_blanks_ends(display: str, more: str) -> None:
+    """Also if the vendor adds words behind it."""
+    user = f"    Bob de Vries PC9 {display}{more} (v31) (lic2/1 201), start Thu 1/7 9:04\n"
+    who = pool(f"{USERS.splitlines()[0]}\n{user}").holders[0].holder
+    assert (who.user, who.host, who.display) == ("Bob de Vries", "PC9", display)
+
+
+def test_a_user_without_a_version_is_read() -> None:
+    """Other readers take it as optional, too."""
+    user = "    ann pc7 :0 (lic2/1 201), start Thu 1/7 9:04, 2 licenses\n"
+    (seat,) = pool(f"{USERS.splitlines()[0]}\n{user}").holders
+    assert (seat.holder.user, seat.version, seat.count) == ("ann", "", 2)
+
+
+def test_a_feature_with_several_licenses_has_the_highest_version_and_the_last_day() -> None:
+    """Issue 14: the same values as from a triad."""
+    found = pool(
+        f'{USERS.splitlines()[0]}\n"CAD" v9.0, vendor: d, expiry: 1-feb-2030\n'
+        '"CAD" v12.0, vendor: d, expiry: 1-jan-2030\n"CAD" v8, vendor: d, expiry: 1-jan-2031\n'
+    )
+    assert (found.version, found.expires) == ("12.0", "2031-01-01")
+
+
+def test_a_list_of_servers_may_continue_on_the_next_line() -> None:
+    """The guide for administrators shows it so."""
+    wrapped = TRIAD.replace(",28000@LIC3", ",\r\n\r\n  28000@LIC3")
+    assert read_lmstat(wrapped.encode()) == read_lmstat(TRIAD.encode())
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "cp1252"])
+def test_the_encodings_of_windows_are_read(encoding: str) -> None:
+    """Neither the first line nor a name is lost."""
+    text = USERS.replace("ann", "j\xf6rg")
+    assert read_lmstat(text.encode(encoding)) == read_lmstat(text.encode())
+
+
+@pytest.mark.parametrize(
+    "form, second", [("--usage", "0 of 7"), ("--json", '"total": 7'), ("--lmstat", "of 7 licenses")]
+)
+def test_the_command_shows_a_feature_for_each_server_that_has_it(
+    form: str, second: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Issue 14: the command and the API agree."""
+    block = (
+        "License server status: 1@lic{0}\nlic{0}: license server UP (MASTER) v11.1\n"
+        "Users of f:  (Total of {0} licenses issued;  Total of 0 licenses in use)\n"
+    )
+    path = tmp_path / "report.txt"
+    path.write_text(block.format(5) + block.format(7))
+    assert cli.main(["status", "--from", str(path), form]) == 0
+    assert second in capsys.readouterr().out
 
 
 def test_a_report_with_masked_ports_has_its_users() -> None:
