@@ -9,6 +9,7 @@ import glob
 import ntpath
 import os
 import re
+import sys
 from dataclasses import dataclass, replace
 from fnmatch import filter as fnmatch_filter
 
@@ -18,6 +19,7 @@ from palclient.redirect.results import FileChange, FileOutcome, Status, Why, fai
 _WILDCARD = re.compile(r"[*?\[]")
 _INI_FILES = ("**", "*.[iI][nN][iI]")  # the pattern that a folder stands for
 _LONG_DRIVE = re.compile(r"[\\/]{2}[?.][\\/](?!UNC[\\/])", re.IGNORECASE)  # \\?\C:\...
+_JUNCTION = 0xA0000003  # IO_REPARSE_TAG_MOUNT_POINT
 _SCRATCH = ".palclient-"  # names of scratch files start so
 
 
@@ -140,7 +142,7 @@ def _match_folder(candidate: Candidate) -> Found:
     with os.scandir(candidate.path or ".") as entries:
         # Links to folders are not followed, since they may lead back.
         found = {
-            entry.name: entry.is_dir(follow_symlinks=False)
+            entry.name: _is_real_folder(entry)
             for entry in entries
             if not entry.name.startswith(_SCRATCH)
         }
@@ -159,6 +161,13 @@ def _match_folder(candidate: Candidate) -> Found:
         candidates=tuple(_descend(candidate, path, tail) for path in others),
         results=tuple(map(folder_outcome, folders)),
     )
+
+
+def _is_real_folder(entry: os.DirEntry[str]) -> bool:
+    # For Python a junction is a folder, and is_junction() needs 3.12.
+    if sys.platform == "win32" and entry.stat(follow_symlinks=False).st_reparse_tag == _JUNCTION:
+        return False
+    return entry.is_dir(follow_symlinks=False)
 
 
 def _descend(candidate: Candidate, path: str, tail: list[str]) -> Candidate:

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import ntpath
 import os
+from contextlib import nullcontext
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
-from palclient.redirect.discovery import host_or_folder, is_unc
+from palclient.redirect.discovery import Candidate, host_or_folder, is_unc, visit
 from palclient.redirect.plan import plan_redirect
 from palclient.redirect.results import Status
 from tests.privileges import as_nobody, open_folder
@@ -42,3 +45,16 @@ def test_the_prefix_of_long_paths_is_no_machine() -> None:
     """R8: otherwise one machine that is off would end the attempts at all others."""
     assert host_or_folder(r"\\?\UNC\PC7\c$\x.ini") == "pc7"
     assert not is_unc(r"\\?\C:\x.ini")
+
+
+@pytest.mark.parametrize("tag, is_searched", [(0, True), (0xA0000003, False), (0x9000001A, True)])
+def test_a_junction_is_skipped_like_a_link(tag: int, *, is_searched: bool) -> None:
+    """R1: Python calls it a folder. Other reparse points, such as OneDrive's, are no links."""
+    entry = SimpleNamespace(
+        name="below", is_dir=lambda **_: True, stat=lambda **_: SimpleNamespace(st_reparse_tag=tag)
+    )
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("sys.platform", "win32")
+        patch.setattr(os, "scandir", lambda _: nullcontext([entry]))
+        found = visit(Candidate(order=0, path="", parts=("**", "x.ini")), Mock())
+    assert ("below" in [one.path for one in found.candidates]) is is_searched
