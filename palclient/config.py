@@ -307,13 +307,7 @@ def _directories(
     else:
         found = "none: Python was started without a program"
         trail.append(SearchStep(place="directory of the application", found=found))
-    try:
-        others = environment.config_directories(app)
-    except ImportError:  # the one-file tool has only the standard library (R9)
-        found = "not searched: platformdirs is not installed"
-        trail.append(SearchStep(place="config directories of user and site", found=found))
-        return
-    yield from others
+    yield from environment.config_directories(app)
 
 
 def _read_if_exists(path: str, place: str, trail: list[SearchStep]) -> IniDocument | None:
@@ -445,21 +439,36 @@ def _application_directory() -> str | None:
 
 
 def _config_directories(app: str) -> tuple[tuple[str, str], ...]:
-    # Imported late: an INI file beside the application does not need it.
-    from platformdirs import PlatformDirs
-
     try:
+        # Imported late: an INI file beside the application does not need it.
+        from platformdirs import PlatformDirs
+
         directories = PlatformDirs(app, appauthor=False, multipath=True)
+        user, sites = directories.user_config_dir, directories.site_config_dir.split(os.pathsep)
+    except ImportError:
+        user, *sites = (os.path.join(parent, app) for parent in _config_parents())
     except ValueError as error:
         raise ConfigError(
             f"app must be valid as a directory name, got {app!r}: {error}."
         ) from error
     # The XDG specification ignores relative paths. An empty entry would be the working directory.
-    sites = [site for site in directories.site_config_dir.split(os.pathsep) if os.path.isabs(site)]
     return (
-        ("config directory of the user", directories.user_config_dir),
-        *(("config directory of the site", site) for site in sites),
+        ("config directory of the user", user),
+        *(("config directory of the site", site) for site in sites if os.path.isabs(site)),
     )
+
+
+def _config_parents() -> list[str]:
+    """Return the directories that `platformdirs` would, which the one-file tool lacks (R9)."""
+    if sys.platform == "win32":
+        user = os.environ.get("LOCALAPPDATA") or r"~\AppData\Local"
+        sites = os.environ.get("PROGRAMDATA") or r"C:\ProgramData"
+    else:
+        mac = ("~/Library/Application Support", "/Library/Application Support")
+        user, sites = mac if sys.platform == "darwin" else ("~/.config", "/etc/xdg")
+        user = os.environ.get("XDG_CONFIG_HOME") or user
+        sites = os.environ.get("XDG_CONFIG_DIRS") or sites
+    return [os.path.expanduser(user), *sites.split(os.pathsep)]
 
 
 def _registry() -> tuple[tuple[str, str], ...]:

@@ -233,14 +233,16 @@ def test_no_servername_anywhere_is_an_error_that_lists_the_places() -> None:
         assert part in str(caught.value)
 
 
-def test_without_platformdirs_the_other_places_are_searched() -> None:
-    """R9: the one-file tool has the standard library alone."""
-
-    def missing(app: str) -> tuple[tuple[str, str], ...]:
-        raise ModuleNotFoundError(app)
-
-    with pytest.raises(ConfigError, match="platformdirs is not installed"):
-        find_servername(environment=outside(folders=missing))
+@pytest.mark.parametrize("home, sites", [("", ""), ("/own", "/one:relative:/two/")])
+def test_without_platformdirs_the_same_places_are_searched(
+    home: str, sites: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """R9: the one-file tool has the standard library alone, and finds what applications find."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", home)
+    monkeypatch.setenv("XDG_CONFIG_DIRS", sites)
+    expected = current_environment().config_directories("risk")
+    monkeypatch.setitem(sys.modules, "platformdirs", None)
+    assert current_environment().config_directories("risk") == expected
 
 
 def test_a_change_of_the_file_is_noticed(tmp_path: Path) -> None:
