@@ -29,6 +29,10 @@ from palclient.formats.source import Source
 _GROUPS = ("GROUP", "HOST_GROUP")
 _TYPES = ("USER", "HOST", "DISPLAY", "INTERNET", "PROJECT", *_GROUPS)
 _ENTITLEMENT_TYPES = ("USER", "HOST", *_GROUPS)
+_QUALIFIERS = (
+    *("VERSION", "HOSTID", "EXPDATE", "KEY", "SIGN", "ISSUER", "NOTICE", "VENDOR_STRING"),
+    *("DIST_INFO", "USER_INFO", "ASSET_INFO"),
+)
 _NUMBERS = frozenset({"COUNT", "DAYS", "HOURS", "MEGABYTES", "SECONDS"})
 _RULES = {
     "INCLUDE": "FEATURE TYPE NAME",
@@ -323,6 +327,15 @@ def _is_address(text: str) -> bool:
 
 
 def _check_field(keyword: str, name: str, token: Token, log: DiagnosticLog) -> bool:
+    if name == "FEATURE" and (match := _match_qualified(token.text)):
+        key = match[2].upper()
+        # Not an error: newer license servers may know more.
+        if key not in _QUALIFIERS:
+            similar = difflib.get_close_matches(key[:40], _QUALIFIERS, n=1)
+            advice = f"Did you mean {similar[0]}?" if similar else "Check that the server knows it."
+            log.warning(token, f"Unknown qualifier {shown(match[2])}=.", advice)
+        elif not match[3]:
+            log.warning(token, f"{match[2]}= has no value.", "Write it directly after '='.")
     if name in _NUMBERS:
         if token.text.isascii() and token.text.isdecimal() and len(token.text) < 10:
             return True

@@ -437,3 +437,15 @@ def test_a_line_with_any_error_has_no_effect(line: str) -> None:
     options = read(f"EXCLUDE f USER bob\n{line}\n")
     assert len(options.errors) == 1
     assert [rule.keyword for rule in options.rules] == ["EXCLUDE"]
+
+
+@pytest.mark.parametrize("line", ["EXCLUDE {} USER ann", "TIMEOUT {} 900"])
+def test_what_limits_a_feature_is_checked(line: str) -> None:
+    """Issue 14: with a typing error there, a rule applies to nothing."""
+
+    def said(feature: str) -> str:
+        return "\n".join(map(str, read_options_file(line.format(feature).encode()).problems))
+
+    assert "Did you mean VERSION?" in said("F:VERSON=8.0")
+    assert "VERSION= has no value" in said("F:VERSION=")
+    assert said("F:asset_info=12") == said('"F VERSION=8.0"') == said("F")
