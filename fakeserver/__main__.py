@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 import signal
 import sys
 from dataclasses import replace
@@ -36,7 +37,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(error, file=sys.stderr)
         return EXIT_REFUSED
     except ValueError as error:
-        parser.error(str(error))
+        # Messages name the arguments of FakeTriad.
+        parser.error(re.sub(r"\b(ttl|heartbeat)_s[= ]", r"--\1 ", str(error)))
 
 
 def _tell_stand_ins(license_file: str | None) -> None:

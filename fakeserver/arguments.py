@@ -13,7 +13,8 @@ from fakeserver.model.config import GRANTS
 
 def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments that `triad_options` reads."""
-    parser.add_argument(
+    seats = parser.add_mutually_exclusive_group()
+    seats.add_argument(
         "--feature",
         action="append",
         default=[],
@@ -21,7 +22,7 @@ def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="NAME=SEATS",
         help="a feature and its seats; may be repeated",
     )
-    parser.add_argument(
+    seats.add_argument(
         "--license", metavar="FILE", help="read servers and features from this license file"
     )
     parser.add_argument("--options", metavar="FILE", help="apply this options file")

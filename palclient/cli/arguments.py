@@ -20,7 +20,9 @@ UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 def add_server_arguments(parser: argparse.ArgumentParser) -> None:
     """Add ``--servers`` and ``--ini``, which override the configuration."""
     parser.add_argument("--servers", metavar="SERVERNAME", help="use these license servers")
-    parser.add_argument("--ini", metavar="FILE", help="read SERVERNAME from this INI file")
+    parser.add_argument(
+        "--ini", metavar="FILE", type=file_name, help="read SERVERNAME from this INI file"
+    )
 
 
 @contextmanager

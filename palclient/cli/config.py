@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from palclient.cli.arguments import add_server_arguments
+from palclient.cli.arguments import add_server_arguments, file_name
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_error_json, print_json, print_message, print_result
 from palclient.errors import ConfigError
@@ -32,6 +32,7 @@ def add_to(commands: Any) -> None:
     parser.add_argument(
         "--ini-name",
         metavar="NAME",
+        type=file_name,
         action="append",
         help="the file name that the application searches for; may be repeated",
     )

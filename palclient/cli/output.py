@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 STYLES = {"red": "31", "green": "32", "cyan": "36"}
 # In messages of the SDK and of the fake triad.
 _API_ARGUMENT = re.compile(r"\bargument (servers|ini)=|\b(ttl|heartbeat)_s=")
-_INVALID_ARGUMENT = re.compile(r"\b(for|from_host|ttl|count)(?:_s)?(?= must be )")
+_INVALID_ARGUMENT = re.compile(r"\b(for|from_host|ttl|count|heartbeat|app)(?:_s)?(?= must be )")
 _REDRAW_S = 0.1  # between two drawings of a progress bar
 _COUNTER_COLUMNS = 50  # that a counter overwrites
 
