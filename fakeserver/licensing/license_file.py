@@ -134,9 +134,15 @@ def serving_order(files: Sequence[LicenseFile]) -> tuple[tuple[ServerLine, ...],
     True
     """
     first = files[0].servers
-    if len({tuple(map(_place, one.servers)) for one in files}) == 1:
+    alike = [one for one in files if places(one) == places(files[0])]
+    if len({tuple(map(_place, one.servers)) for one in alike}) == 1:
         return first, True
     return tuple(sorted(first, key=_place)), False
+
+
+def places(read: LicenseFile) -> list[tuple[str, int]]:
+    """Return host and port of each SERVER line, in alphabetical order."""
+    return sorted(map(_place, read.servers))
 
 
 def _place(server: ServerLine) -> tuple[str, int]:

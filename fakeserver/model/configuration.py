@@ -29,6 +29,7 @@ def digest_configuration(config: NodeConfig, options: OptionsFile | None) -> str
     """
     servers = (
         config.triad,
+        config.server_lines,
         config.primary_is_master,
         config.heartbeat_interval_s,
         config.heartbeat_s,

@@ -339,6 +339,7 @@ class NodeConfig:
         features: The seats of each pool.
         wall_epoch_s: The wall clock (seconds since 1970) when the monotonic clock was 0.
         lines: The license lines behind a pool. A pool without any covers all versions for ever.
+        server_lines: What the SERVER lines of its own license file say, to compare with others.
         options: The options file (G7).
         grants: ``REPLICATED`` or ``FLEXNET`` (E9).
         piece_records: The records in one piece of a table that is sent to another node.
@@ -355,6 +356,7 @@ class NodeConfig:
     wall_epoch_s: float = 0.0
     software: str = "fakeserver"
     lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)
+    server_lines: str = ""
     options: OptionsFile | None = None
     grants: str = REPLICATED
     piece_records: int = 500

@@ -28,6 +28,7 @@ class LicenseSource:
     features: Mapping[str, int]
     lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)
     facts: Mapping[str, object] = field(default_factory=dict)
+    server_lines: str = ""
     daemon: str = DAEMON
 
 
@@ -55,8 +56,13 @@ def read_license(settings: Settings) -> LicenseSource:
     }
     lines = license_file.licensed_lines(read)
     features = {feature: sum(line.seats for line in each) for feature, each in lines.items()}
+    server_lines = repr(
+        (license_file.places(read), read.primary_is_master, read.heartbeat_interval_s)
+    )
     daemon = read.vendors[0].name if read.vendors else DAEMON
-    return LicenseSource(features=features, lines=lines, facts=facts, daemon=daemon)
+    return LicenseSource(
+        features=features, lines=lines, facts=facts, daemon=daemon, server_lines=server_lines
+    )
 
 
 def read_options(path: str | None) -> OptionsFile | None:

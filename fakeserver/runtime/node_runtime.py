@@ -197,6 +197,7 @@ def _config(settings: Settings, license_: LicenseSource) -> events.NodeConfig:
         triad=(primary, secondary, tertiary),
         cluster=settings.cluster,
         features=license_.features,
+        server_lines=license_.server_lines,
         lines=license_.lines,
         heartbeat_s=settings.heartbeat_s,
         heartbeat_interval_s=settings.interval_s,

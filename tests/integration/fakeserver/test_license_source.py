@@ -480,3 +480,18 @@ def test_a_node_does_not_start_without_its_options_file(tmp_path: Path) -> None:
         FakeTriad(features={"X": 1}, options_file=tmp_path / "nowhere.opt"),
     ):
         pass
+
+
+@pytest.mark.parametrize("end", ["27005", "27000 PRIMARY_IS_MASTER", "27000 HEARTBEAT_INTERVAL=5"])
+def test_other_server_lines_are_told_and_are_no_other_order(tmp_path: Path, end: str) -> None:
+    """Issue 14: also though the first file alone defines the machines."""
+    text = "SERVER c ANY {}\nSERVER a ANY 27000\nSERVER b ANY 27000\nVENDOR palisade\n"
+    here = written(tmp_path, text.format(27000), "here.dat")
+    there = written(tmp_path, text.format(end), "there.dat")
+    with FakeTriad(
+        license_file=[here, there, here], ports=(0, 0, 0), hosts=["127.0.0.1"] * 3, in_process=True
+    ) as triad:
+        triad.wait_until_serving(15.0)
+        with Client(triad.servername) as client:
+            [finding] = compare_configuration(client.status().nodes)
+        assert finding.message.startswith(f"{triad.secondary.endpoint} has other SERVER lines")
