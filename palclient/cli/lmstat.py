@@ -58,6 +58,11 @@ def lines(
         return
     master = names[triad.nodes.index(triad.master)]
     yield f"Vendor daemon status (on {master}):"
+    # Only in a report that `read_lmstat` has read.
+    down = f"; {triad.master.detail}".split("; vendor daemon ")[1:]
+    yield from (f"  {' '.join(daemon.split())}" for daemon in down)
+    if down and not usage:
+        return
     known = next((pool.vendor for pool in usage if pool.vendor), VENDOR)
     # A list of features for each vendor daemon; also without any feature.
     for vendor in dict.fromkeys(pool.vendor or known for pool in usage) or (known,):

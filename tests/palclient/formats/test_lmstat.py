@@ -286,3 +286,15 @@ def test_a_large_report_takes_linear_time() -> None:
 def test_the_example_runs() -> None:
     """Style 12."""
     assert doctest.testmod(lmstat) == (0, 2)
+
+
+def test_a_vendor_daemon_that_is_down_stays_down_in_our_report(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Issue 14: no tool is told that all is well."""
+    path = tmp_path / "report.txt"
+    path.write_text(TRIAD.replace("UP v11.13.1", "DOWN"))
+    cli.main(["status", "--from", str(path), "--lmstat"])
+    ours = capsys.readouterr().out
+    assert ": UP" not in ours
+    assert read_lmstat(ours.encode()) == read_lmstat(path)
