@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
+from unittest import SkipTest
+
+from sybil import Document, Region
+from sybil.parsers.markdown import SkipParser
+from sybil.parsers.markdown.lexers import FencedCodeBlockLexer
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
-
-FENCE = re.compile(
-    r"^(?:<!-- not run: (?P<why_not>[^>]+) -->\n)?```(?P<kind>\w*)\n(?P<text>.*?)^```$"
-    r"(?:\n\n```text\n(?=(?P<prints>.*?)^```$))?",
-    flags=re.MULTILINE | re.DOTALL,
-)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,31 +26,45 @@ class Block:
         kind: The word after the fence, such as ``python``.
         text: What is between the fences.
         prints: The ``text`` block right after it, None if there is none.
-        why_not: Why no test runs it, from a comment above the fence, or None.
     """
 
     place: str
     kind: str
     text: str
     prints: str | None
-    why_not: str | None
 
 
-def blocks(page: Path) -> Iterator[Block]:
-    """Yield the fenced blocks of a page."""
-    content = page.read_text(encoding="utf-8")
-    at = 0
-    while found := FENCE.search(content, at):
-        line = content.count("\n", 0, found.start("kind")) + 1
-        yield Block(
-            place=f"{page.relative_to(ROOT).as_posix()}:{line}",
-            kind=found["kind"],
-            text=found["text"],
-            prints=found["prints"],
-            why_not=found["why_not"],
+def _fences(document: Document) -> Iterator[Region]:
+    """Yield the fenced blocks that sybil finds, each parsed as a ``Block``."""
+    page = Path(document.path).relative_to(ROOT).as_posix()
+    regions = list(FencedCodeBlockLexer(r"\w*")(document))
+    outputs = {
+        r.start: r.lexemes["source"].text for r in regions if r.lexemes["language"] == "text"
+    }
+    for region in regions:
+        line = document.text.count("\n", 0, region.start) + 1
+        region.parsed = Block(
+            place=f"{page}:{line}",
+            kind=region.lexemes["language"],
+            text=region.lexemes["source"].text,
+            prints=outputs.get(region.end + len("\n\n")),
         )
-        # After the closing fence: the next block may be the one that this one prints.
-        at = found.end("text") + len("```")
+        region.evaluator = lambda example: example.namespace["run"](example.parsed)
+        yield region
+
+
+def blocks(page: Path) -> list[Block]:
+    """Return the fenced blocks of a page, also those that it marks to be skipped."""
+    return [example.parsed for example in Document.parse(str(page), _fences)]
+
+
+def run_blocks(page: Path, run: Callable[[Block], None]) -> None:
+    """Let sybil call ``run`` for each block, but not after ``<!-- skip: next "the reason" -->``."""
+    document = Document.parse(str(page), _fences, SkipParser())
+    document.namespace["run"] = run
+    for example in document:
+        with suppress(SkipTest):
+            example.evaluate()
 
 
 def links(page: Path) -> Iterator[str]:

@@ -1,9 +1,9 @@
 """Examples on the pages run, links work, and signatures and commands match the code.
 
-A ``python`` block is run as a program in its own folder, or by pytest if it contains tests. An INI
-file in that folder names a running triad. A ``text`` block right after it is the expected output.
-Other blocks with code are run by a test of their page, or a comment above says why no test runs
-them: ``<!-- not run: needs Windows -->``.
+sybil runs a ``python`` block as a program in its own folder, or with pytest if it contains tests.
+An INI file in that folder names a running triad. A ``text`` block right after it is the expected
+output. Other blocks with code are run by a test of their page, or a comment above says why no test
+runs them: ``<!-- skip: next "needs Windows" -->``.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ import fakeserver
 import palclient
 from fakeserver import FakeTriad
 from palclient import cli, events, models
-from tools.markdown import PAGES, ROOT, Block, anchors, blocks, links
+from tools.markdown import PAGES, ROOT, Block, anchors, blocks, links, run_blocks
 
 API = (ROOT / "docs" / "reference" / "api.md").read_text(encoding="utf-8")
 RUN_LIMIT_S = 120.0
@@ -40,7 +40,8 @@ def all_blocks(*kinds: str) -> list[Block]:
     return [block for page in PAGES for block in blocks(page) if block.kind in kinds]
 
 
-PYTHON = [block for block in all_blocks("python") if not block.why_not]
+PYTHON = all_blocks("python")
+PYTHON_PAGES = sorted({block.place.partition(":")[0] for block in PYTHON})
 
 SHELLS = {"sh", "console", "bat", "powershell"}
 RUN_BY = {
@@ -74,13 +75,22 @@ def triad() -> Iterator[FakeTriad]:
 
 
 @pytest.mark.real
-@pytest.mark.parametrize("block", PYTHON, ids=[block.place for block in PYTHON])
-def test_the_examples_run(block: Block, triad: FakeTriad, tmp_path: Path) -> None:
+@pytest.mark.parametrize("page", PYTHON_PAGES)
+def test_the_examples_run(page: str, triad: FakeTriad, tmp_path: Path) -> None:
     """Style, rule 12: examples run and print what the page says."""
+    run_blocks(ROOT / page, lambda block: run_python(block, triad, tmp_path))
+
+
+def run_python(block: Block, triad: FakeTriad, parent: Path) -> None:
+    """Run a block in a new folder, if it is Python."""
+    if block.kind != "python":
+        return
+    folder = parent / block.place.partition(":")[2]
+    folder.mkdir()
     is_test = "import pytest" in block.text
-    program = tmp_path / ("test_example.py" if is_test else "example.py")
+    program = folder / ("test_example.py" if is_test else "example.py")
     program.write_text(block.text if is_test else PRELUDE + block.text, encoding="utf-8")
-    triad.write_ini(tmp_path / "palclient.ini")
+    triad.write_ini(folder / "palclient.ini")
     environment = {
         name: value for name, value in os.environ.items() if not name.startswith("PALCLIENT_")
     }
@@ -90,43 +100,49 @@ def test_the_examples_run(block: Block, triad: FakeTriad, tmp_path: Path) -> Non
     }  # loading all plugins takes seconds
     plugins = [f"-p{plugin}" for module, plugin in PLUGINS.items() if module in block.text]
     how = (
-        ["-m", "pytest", "-q", "-p", "no:cacheprovider", *plugins, "--rootdir", str(tmp_path)]
+        ["-m", "pytest", "-q", "-p", "no:cacheprovider", *plugins, "--rootdir", str(folder)]
         if is_test
         else ["-W", "error"]
     )
     done = subprocess.run(
         [sys.executable, *how, program.name],
-        cwd=tmp_path,
+        cwd=folder,
         env=environment,
         capture_output=True,
         text=True,
         timeout=RUN_LIMIT_S,
         check=False,
     )
-    assert (done.returncode, done.stderr) == (0, ""), done.stdout + done.stderr
+    assert (done.returncode, done.stderr) == (0, ""), f"{block.place}\n{done.stdout}{done.stderr}"
     if block.prints is not None:
-        assert done.stdout == block.prints
+        assert done.stdout == block.prints, block.place
 
 
 def test_there_are_examples() -> None:
     """The search for examples finds some."""
-    places = {block.place.partition(":")[0] for block in PYTHON}
-    assert {"README.md", "docs/tutorial.md", "docs/reference/api.md"} <= places
+    assert {"README.md", "docs/tutorial.md", "docs/reference/api.md"} <= set(PYTHON_PAGES)
     assert sum(block.prints is not None for block in PYTHON) >= 2
 
 
 def test_all_code_runs_or_says_why_not() -> None:
     """Issue "ready for people": no example is unchecked by accident."""
-    unchecked = [
+    reached: list[Block] = []
+    for path in PAGES:
+        run_blocks(path, reached.append)
+        text = path.read_text("utf-8")
+        assert not re.search(r"^ +```", text, re.MULTILINE), (
+            f"{path}: some tests miss indented blocks"
+        )
+    assert not [
         block.place
-        for block in all_blocks("py", "pycon", *SHELLS)
-        if not block.why_not and (block.place.partition(":")[0], block.kind) not in RUN_BY
+        for block in reached
+        if block.kind in {"py", "pycon", *SHELLS}
+        and (block.place.partition(":")[0], block.kind) not in RUN_BY
     ]
-    assert not unchecked
-    indented = [
-        page.name for page in PAGES if re.search(r"^ +```", page.read_text("utf-8"), re.MULTILINE)
-    ]
-    assert not indented, "the tests do not see indented blocks"
+    # sybil also accepts a skip without a reason, and one for many blocks.
+    text = "".join(path.read_text("utf-8") for path in PAGES)
+    reasons = re.findall(r'<!-- skip: next ".+" -->\n```', text)
+    assert len(reasons) == sum(len(blocks(path)) for path in PAGES) - len(reached)
     for (page, _), test in RUN_BY.items():
         assert Path(page).name in (ROOT / test).read_text(encoding="utf-8")
 

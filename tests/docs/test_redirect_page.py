@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tools.markdown import ROOT, blocks
+from tools.markdown import ROOT, Block, run_blocks
 
 PAGE = ROOT / "docs" / "howto" / "redirect-a-fleet.md"
 NEW = "27000@new1,27000@new2,27000@new3"
@@ -55,11 +55,13 @@ def run(command: str, folder: Path, names: Mapping[str, str]) -> tuple[int, str]
 
 def commands() -> Iterator[tuple[str, str | None]]:
     """Yield each command of the page, and the output that the page shows, or None."""
-    for block in blocks(PAGE):
+    blocks: list[Block] = []
+    run_blocks(PAGE, blocks.append)
+    for block in blocks:
         if block.kind == "console":
             command, _, output = block.text.removeprefix("$ ").partition("\n")
             yield command, output
-        elif block.kind == "sh" and not block.why_not:
+        elif block.kind == "sh":
             yield block.text, block.prints
 
 
