@@ -16,7 +16,7 @@ $(shell test ! -e $(READY) || $(BIN)/python -c '' 2>/dev/null || rm -rf $(VENV))
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-all fast lint quick types fmt bench load compare prove soak pyz lock clean venv
 .PHONY: test-lowest test-newest test-pythons test-desktop test-frozen test-hosts test-page
-.PHONY: test-engines docs release-check
+.PHONY: test-engines docs linkcheck release-check
 
 help:
 	@echo 'make demo      start three servers, kill the master, check that the seat is kept (15 s)'
@@ -41,6 +41,7 @@ help:
 	@echo 'make soak      run two hundred clients with failing servers, look for leaks (30 min)'
 	@echo 'make compare   compare failovers with Redis, etcd and ZooKeeper, if installed (15 min)'
 	@echo 'make docs      build the documentation as a site, with a search'
+	@echo 'make linkcheck check its links to other sites (needs the internet)'
 	@echo 'make release-check'
 	@echo '               build the packages, and try them in new environments'
 	@echo 'make pyz       build the redirect tool as one file, for Python 3.11 or later'
@@ -263,6 +264,9 @@ docs:
 	@$(DOCS)/bin/sphinx-build -W --keep-going -E -q -j auto -d build/doctrees docs build/site
 	@$(DOCS)/bin/python -m tools.check_site build/site
 	@echo 'The site is ready: build/site/index.html'
+
+linkcheck: docs
+	$(DOCS)/bin/sphinx-build -q -b linkcheck -d build/doctrees docs build/linkcheck
 
 # Uploads nothing. build/release has the packages afterwards.
 RELEASE := $(VENV)-release

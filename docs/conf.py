@@ -110,6 +110,12 @@ def menu() -> str:
     )
 
 
+def failures_menu() -> str:
+    """Return the directive that puts the pages of errors and exit codes below their overview."""
+    # By the number of digits, so that 2 comes before 126.
+    return "\n```{toctree}\n:hidden:\n:glob:\n\nfailures/*-?\nfailures/*-???\nfailures/*\n```\n"
+
+
 # --------------------------------------------------------------------------------------- docstrings
 
 
@@ -144,7 +150,7 @@ def directives_by_kind(package: ModuleType) -> dict[str, str]:
 
 
 # What the site adds at the end of a page.
-ADDED = {"index": menu, "reference/docstrings": docstrings}
+ADDED = {"index": menu, "reference/docstrings": docstrings, "reference/failures": failures_menu}
 
 # Files beside the folder ``docs``, and the pages that show them.
 PROJECT_PAGES = {"CHANGELOG.md": "project/changelog", "SECURITY.md": "project/security"}
@@ -177,6 +183,9 @@ def find_public_name(
 
 SOURCES = "source"
 """The folder of the site that shows the files outside ``docs`` to which pages link."""
+
+# These pages exist only in the built site.
+linkcheck_ignore = [rf"(\.\./)*{SOURCES}/"]
 
 
 class SourceLinks(SphinxTransform):
@@ -251,23 +260,19 @@ class CodesInTheIndex(SphinxTransform):
     def apply(self, **_: Any) -> None:
         """Add an entry for each heading that begins with such a code, and each code in a table."""
         for section in list(self.document.findall(nodes.section)):
-            names = re.findall(r"^PAL-D\d+", section[0].astext())
+            names = re.findall(r"^(?:PAL-D|Exit code )\d+", section[0].astext())
             for table in section.children:
                 if isinstance(table, nodes.table):
                     names += codes_of(table)
-            is_main = "main" if self.env.docname == "reference/failures" else ""
+            is_main = "main" if self.env.docname.startswith("reference/failures") else ""
             entries = [("single", name, section["ids"][0], is_main, None) for name in names]
             if entries:
                 section.insert(1, addnodes.index(entries=entries))
 
 
 def codes_of(table: nodes.table) -> list[str]:
-    """Return the error numbers in a table, or the exit codes in its first column."""
-    rows = list(table.findall(nodes.row))
-    if rows[0][0].astext() == "exit code":
-        codes = [re.findall(r"\d+", row[0].astext()) for row in rows]
-        return [f"exit code {code}" for found in codes for code in found]
-    cells = (cell.astext() for row in rows for cell in row.children)
+    """Return the error numbers in a table."""
+    cells = (cell.astext() for cell in table.findall(nodes.entry))
     return sorted({text for text in cells if re.fullmatch(r"-\d+", text)})
 
 

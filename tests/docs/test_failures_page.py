@@ -1,4 +1,4 @@
-"""The page of errors and exit codes has each of them, with the facts that the code gives.
+"""Each error class and each exit code has a page, with the facts that the code gives.
 
 ``PALCLIENT_REWRITE=1`` writes the generated lines; read the difference.
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import palclient
@@ -17,14 +16,14 @@ from palclient.cli.exit_codes import ExitCode, exit_code_of
 from palclient.core.error_messages import ADVICE, OUR_FAULT, SEATS
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "failures.md"
-SECTION = re.compile(r"^### (\w+)\n\n([^\n]*)\n\n(.+?)(?=^### |\Z)", re.MULTILINE | re.DOTALL)
-NUMBERS = re.compile(r"(?<=<!-- numbers -->\n).*?(?=<!-- end -->)", re.DOTALL)
+FOLDER = PAGE.with_suffix("")
 
 CLASSES = {
     name: value
     for name in palclient.__all__
     if isinstance(value := getattr(palclient, name), type) and issubclass(value, errors.PalError)
 }
+EXIT_CODES = [f"exit-code-{code.value}" for code in ExitCode]
 
 
 def facts(kind: type[errors.PalError]) -> str:
@@ -33,7 +32,8 @@ def facts(kind: type[errors.PalError]) -> str:
     number = "no number" if kind.code is None else f"number {kind.code}"
     if issubclass(kind, errors.CheckoutDenied):
         number = "the number of its reason"
-    return f"*Exit code {code.value}, {number}, {'' if kind.retryable else 'not '}retryable.*"
+    link = f"[Exit code {code.value}](exit-code-{code.value}.md)"
+    return f"*{link}, {number}, {'' if kind.retryable else 'not '}retryable.*"
 
 
 def numbers() -> str:
@@ -52,41 +52,37 @@ def numbers() -> str:
         )
     table = ["| number | reason | error | what to do |", "|---|---|---|---|"]
     for (code, reason, name), advice in sorted(rows.items(), reverse=True):
-        table.append(f"| {code} | {reason} | [{name}](#{name.lower()}) | {advice} |")
+        table.append(f"| {code} | {reason} | [{name}](failures/{name}.md) | {advice} |")
     return "\n".join([*table, ""])
 
 
-def rewritten(page: str) -> Iterator[str]:
-    """Yield the page with the generated lines as the code gives them now."""
-    at = 0
-    for section in SECTION.finditer(page):
-        if section[1] in CLASSES:
-            yield page[at : section.start(2)] + facts(CLASSES[section[1]])
-            at = section.end(2)
-    yield page[at:]
+def listed(names: list[str]) -> str:
+    """List these pages by their titles."""
+    titles = {name: (FOLDER / f"{name}.md").read_text("utf-8").splitlines()[0] for name in names}
+    return "".join(f"- [{title[2:]}](failures/{name}.md)\n" for name, title in titles.items())
 
 
-def test_each_error_has_its_facts() -> None:
-    """Issue "ready for people": a page for each error class, with cause and cure."""
-    page = PAGE.read_text("utf-8")
-    now = NUMBERS.sub(lambda _: numbers(), "".join(rewritten(page)))
+def check_part(page: Path, start: str, text: str, end: str) -> None:
+    """Fail if a page has something else than ``text`` between two marks."""
+    before, rest = page.read_text("utf-8").split(start, 1)
+    now = before + start + text + rest[rest.index(end) :]
     if os.environ.get("PALCLIENT_REWRITE"):
-        PAGE.write_text(now, "utf-8", newline="\n")
-        page = now
-    assert now == page
+        page.write_text(now, "utf-8", newline="\n")
+    assert now == page.read_text("utf-8")
 
 
-def test_each_error_has_a_cause_and_a_cure() -> None:
-    """A new error class needs a section; so does every class that was removed need none."""
-    sections = {name: text for name, _, text in SECTION.findall(PAGE.read_text("utf-8"))}
-    assert sections.keys() == CLASSES.keys()
-    for name, text in sections.items():
-        cause, _, cure = text.partition("**What to do:** ")
-        assert len(cause) > 40, name
-        assert len(cure) > 40, name
+def test_each_error_and_exit_code_has_a_page() -> None:
+    """Issue "ready for people": a page for each, with cause and cure, and no other page."""
+    pages = {page.stem: page.read_text("utf-8") for page in FOLDER.glob("*.md")}
+    assert pages.keys() == {*CLASSES, *EXIT_CODES}
+    for name, text in pages.items():
+        assert re.search(r"\*\*Cause:\*\* .{41,}\*\*What to do:\*\* .{41,}", text, re.DOTALL), name
 
 
-def test_each_exit_code_has_a_row() -> None:
-    """A command ends with no other code."""
-    rows = re.findall(r"^\| (\d+)(?: \+ N)? \| .+ \| .+ \|$", PAGE.read_text("utf-8"), re.MULTILINE)
-    assert [int(row) for row in rows] == sorted(code.value for code in ExitCode)
+def test_the_pages_have_the_facts_of_the_code() -> None:
+    """The line below the name of each class, and the lists of the overview."""
+    for name, kind in CLASSES.items():
+        check_part(FOLDER / f"{name}.md", f"# {name}\n\n", facts(kind), "\n")
+    check_part(PAGE, "<!-- exit codes -->\n", listed(EXIT_CODES), "<!-- end -->")
+    check_part(PAGE, "<!-- numbers -->\n", numbers(), "<!-- end -->")
+    check_part(PAGE, "<!-- classes -->\n", listed(sorted(CLASSES)), "<!-- end -->")
