@@ -36,7 +36,7 @@ def _fits(host: str, pattern: str) -> bool:
     # 10.0.0 is no short name of 10.0.0.7.
     if ":" in host or any(name.rpartition(".")[2].isdecimal() for name in (host, pattern)):
         return False
-    return fnmatchcase(host, f"{pattern}.*") or pattern.startswith(f"{host}.")
+    return fnmatchcase(host.partition(".")[0], pattern) or host == pattern.partition(".")[0]
 
 
 def _hosts(value: str) -> Iterator[str]:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import chain, islice, starmap
 from typing import Any, BinaryIO
 
 from palclient.errors import ConfigError
@@ -128,20 +128,15 @@ def _cleaned_up(file: BinaryIO, content: JournalContent) -> JournalContent:
     if is_undo:
         append_lines(file, [line])
         return replace(content, event=line)
-    append_lines(file, [*(outcome_line(*each) for each in became.items()), line])
+    append_lines(file, chain(starmap(outcome_line, became.items()), [line]))
     return replace(content, event=line, became={**content.became, **became})
 
 
 def _restored(content: JournalContent) -> dict[int, FileChange]:
     """Return what undoing a run does to each file."""
-    changes = {
-        number: change
-        for number, change in content.changes.items()
-        if content.became.get(number) != "untouched"
-    }
     return {
         number: replace(history[-1].reversed(), new_sha256=history[0].old_sha256)
-        for number, history in by_file(changes).items()
+        for number, history in by_file(content.changes).items()
     }
 
 
@@ -160,10 +155,9 @@ def _count_files(content: JournalContent) -> tuple[int, int]:
         number: os.path.normcase(change.target) for number, change in content.changes.items()
     }
     numbers = [number for number, became in content.became.items() if became == "written"]
-    files = len(set(changed.values()))
     # If the disk was full, the journal lacks outcomes.
     lost = _written(content) - len(numbers)
-    return min(files, len({changed.get(number) for number in numbers}) + lost), files
+    return min(content.files, len(set(map(changed.get, numbers))) + lost), content.files
 
 
 def _past_run(path: str, content: JournalContent) -> PastRun:

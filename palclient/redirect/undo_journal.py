@@ -208,7 +208,7 @@ def _content_to_continue(path: str, file: BinaryIO) -> JournalContent | None:
         file.truncate()
         return None
     try:
-        content = read_content(path)
+        content = read_content(path, with_changes=False)
         reason = f"{path}: the run of this journal was undone."
     except ConfigError as error:
         content, reason = None, error.message
@@ -222,7 +222,7 @@ def _content_to_continue(path: str, file: BinaryIO) -> JournalContent | None:
 def _outcomes(content: JournalContent) -> dict[int, bool | None]:
     """Return whether each change of a journal was written; None if that is not known."""
     known = {"written": True, "untouched": False}
-    return {number: known.get(content.became.get(number, "")) for number in content.changes}
+    return {number: known.get(content.became.get(number, "")) for number in range(content.count)}
 
 
 def outcome_line(number: int, became: str) -> dict[str, object]:
@@ -257,7 +257,7 @@ def seek_end(file: BinaryIO) -> None:
     """
     size = file.seek(0, os.SEEK_END)
     file.seek(max(0, size - _LINE_LIMIT_BYTES))
-    file.truncate(size - len(file.read().rpartition(b"\n")[2]))
+    file.truncate(size - sum(len(line) for line in file if not line.endswith(b"\n")))
     file.seek(0, os.SEEK_END)
 
 
@@ -312,7 +312,9 @@ class JournalContent:
     Attributes:
         run: the name of the run.
         began: when it began, as RFC 3339.
-        changes: the changes by their number.
+        changes: the changes that may have been written, by their number.
+        count: the number of all changes.
+        files: the number of their files; several runs may have planned a change of one.
         became: ``written``, ``untouched`` or ``unknown`` for each change with an outcome.
         event: the last line about the run as a whole: ``ended``, ``undone`` ...; empty if there is
             none.
@@ -320,7 +322,9 @@ class JournalContent:
 
     run: str
     began: str
-    changes: Mapping[int, FileChange]
+    changes: dict[int, FileChange]
+    count: int
+    files: int
     became: Mapping[int, str]
     event: Mapping[str, Any]
 
@@ -332,11 +336,7 @@ def read_journal(path: str) -> tuple[str, dict[int, FileChange]]:
         ConfigError: the file cannot be read, or is no journal.
     """
     content = read_content(path)
-    return content.run, {
-        number: change
-        for number, change in content.changes.items()
-        if content.became.get(number) != "untouched"
-    }
+    return content.run, content.changes
 
 
 def by_file(changes: Mapping[int, FileChange]) -> dict[int, tuple[FileChange, ...]]:
@@ -346,12 +346,17 @@ def by_file(changes: Mapping[int, FileChange]) -> dict[int, tuple[FileChange, ..
     """
     numbers: dict[str, list[int]] = {}
     for number, change in changes.items():
-        numbers.setdefault(os.path.normcase(change.target), []).append(number)
+        history = numbers.setdefault(os.path.normcase(change.target), [])
+        first = changes[history[0]] if history else change
+        # Somebody has saved the file with its first value, so nothing before is left to undo.
+        if change.old == first.old and change.old_sha256 != first.old_sha256:
+            history.clear()
+        history.append(number)
     return {each[-1]: tuple(changes[number] for number in each) for each in numbers.values()}
 
 
-def read_content(path: str) -> JournalContent:
-    """Read a journal.
+def read_content(path: str, *, with_changes: bool = True) -> JournalContent:
+    """Read a journal; ``with_changes=False`` saves the memory of ``changes`` and ``files``.
 
     An incomplete last line is ignored: the run was killed before it used that line.
 
@@ -362,27 +367,31 @@ def read_content(path: str) -> JournalContent:
     changes: dict[int, FileChange] = {}
     became: dict[int, str] = {}
     event: dict[str, Any] = {}
-    number = 0
+    files = set[str]()
+    number = count = 0
     try:
         with open(path, "rb") as file:
             for number, raw in enumerate(_complete_lines(file), start=1):
-                line = json.loads(raw)
+                line, outcomes = json.loads(raw), {}
                 if number == 1:
                     header = _checked_header(line)
                 elif "event" in line:
                     event = line
-                    became |= dict.fromkeys(_never_begun(line, changes, became), "untouched")
+                    outcomes = dict.fromkeys(_never_begun(line, count, became), "untouched")
                 elif "became" in line:
-                    became[_number(line)] = _checked_outcome(line["became"])
+                    outcomes = {_number(line): _checked_outcome(line["became"])}
                 else:
-                    changes[_number(line)] = _parse_change(line)
-                    # A later run continues the journal, and has not ended yet.
-                    event = {}
+                    # A run that continues the journal has not ended, whatever the last one did.
+                    event, count, change = {}, count + 1, _parse_change(line)
+                    if with_changes:
+                        changes[_number(line)] = change
+                        files.add(os.path.normcase(change.target))
+                became |= outcomes
+                # At once: each run that was killed may have left 100,000 of them.
+                for each in (each for each in outcomes if became[each] == "untouched"):
+                    changes.pop(each, None)
     except OSError as error:
-        message = f"{path}: cannot read the journal: {error.strerror or error}."
-        raise ConfigError(
-            message, path=path, advice="Check the name; each run prints where its journal is."
-        ) from error
+        raise _unreadable(path, error) from error
     except (KeyError, TypeError, ValueError, RecursionError) as error:
         raise _no_journal(path, number) from error
     if header is None:
@@ -391,20 +400,20 @@ def read_content(path: str) -> JournalContent:
         run=header["run"],
         began=str(header.get("began", "")),
         changes=changes,
+        count=count,
+        files=len(files),
         became=became,
         event=event,
     )
 
 
-def _never_begun(
-    event: Mapping[str, Any], changes: Mapping[int, FileChange], became: Mapping[int, str]
-) -> set[int]:
+def _never_begun(event: Mapping[str, Any], count: int, became: Mapping[int, str]) -> set[int]:
     """Return the changes that a run had not begun with when it was interrupted."""
     # If the disk was full, the journal lacks outcomes: then any change may have been written.
     is_whole = list(became.values()).count("written") == event["written"]
     if event["event"] != "ended" or not is_whole:
         return set()
-    return changes.keys() - became.keys() - set(event["unsure"])
+    return {number for number in range(count) if number not in became} - set(event["unsure"])
 
 
 def _complete_lines(file: BinaryIO) -> Iterator[bytes]:
@@ -430,7 +439,7 @@ def _number(line: Any) -> int:
 def _checked_outcome(became: object) -> str:
     if became not in {"written", "untouched", "unknown"}:
         raise ValueError("unknown outcome")
-    return str(became)
+    return shared(str(became))
 
 
 def _no_journal(path: str, line: int) -> ConfigError:
@@ -439,6 +448,14 @@ def _no_journal(path: str, line: int) -> ConfigError:
         path=path,
         line=line,
         advice="Name the file that the run printed. If it is empty, the run has changed nothing.",
+    )
+
+
+def _unreadable(path: str, error: OSError) -> ConfigError:
+    return ConfigError(
+        f"{path}: cannot read the journal: {error.strerror or error}.",
+        path=path,
+        advice="Check the name; each run prints where its journal is.",
     )
 
 
@@ -475,7 +492,7 @@ def _parse_change(line: Any) -> FileChange:
     splices = [
         Splice(start=start, old=decode(old), new=decode(new)) for start, old, new in line["splices"]
     ]
-    facts |= {name: shared(facts[name]) for name in ("old", "new", *_DIGESTS)}
+    facts |= {name: shared(facts[name]) for name in (*_TEXTS, *_DIGESTS)}
     return FileChange(splices=shared(tuple(splices)), **facts)
 
 

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import sys
+import tracemalloc
 from collections.abc import Callable, Iterator, Sequence
 from difflib import unified_diff
 from itertools import product
@@ -295,6 +296,10 @@ def test_an_old_value_is_compared_as_text(
         ("27000@lic1.corp.example", "*.corp.example", True),
         ("27000@lic1.corp.example", "lic1.other.example", False),
         ("27000@lic1", "*.corp.example", False),
+        ("27000@lic1.corp.example.org", "*.corp.example", False),
+        ("27000@lic1.corp.example.org", "lic1.corp.example", False),
+        ("27000@lic1.corp.example", "lic1.corp.example.org", False),
+        ("27000@lic2.site1.example", "lic*1", False),
         ("27000@lic10.corp.example", "lic1", False),
         ("27000@10.0.0.7", "10.0.0.7", True),
         ("27000@10.0.0.7", "10.0.0.*", True),
@@ -1058,6 +1063,54 @@ def test_a_later_run_continues_the_journal_of_a_killed_one(tmp_path: Path, kept:
     assert [path.read_text()[-2:] for path in sorted(tmp_path.glob("*.ini"))] == [
         f"1{number}" for number in range(4)
     ]
+
+
+def killed_run(folder: Path, journal: Path, written: int) -> None:
+    """Leave what a run leaves that is killed after so many files: also a scratch file."""
+    changes = plan_redirect(folder, to=NEW).changes
+    Journal.create(str(journal), "ab", changes).close()
+    journal.write_bytes(b"".join(journal.read_bytes().splitlines(keepends=True)[:-1]))
+    remember_run(str(journal), "ab")
+    for change in changes[:written]:
+        apply_change(change, "ab", lambda: True)
+    (folder / scratch_name(changes[written], "ab")).touch()
+
+
+def test_each_kill_of_a_run_is_noticed(tmp_path: Path) -> None:
+    """R5: what the journal says about the end of one run does not hold for the next."""
+    for number in range(4):
+        ini(tmp_path, f"{number}.ini")
+    for kills in (1, 2, 3):
+        killed_run(tmp_path, tmp_path / "journal", written=1)
+        assert [(run.written, run.files) for run in clean_up_killed_runs()] == [(kills, 4)]
+        assert not list(tmp_path.glob(".palclient-*"))
+
+
+@pytest.mark.parametrize("written", [0, 1])
+def test_undo_restores_a_file_that_was_saved_between_two_runs(tmp_path: Path, written: int) -> None:
+    """R5: an application saves its settings, with the old SERVERNAME."""
+    path, journal = ini(tmp_path, "a.ini"), tmp_path / "journal"
+    ini(tmp_path, "b.ini")
+    killed_run(tmp_path, journal, written)
+    saved = ini(tmp_path, "a.ini", f"{TEXT}\r\nwidth=800").read_bytes()
+    clean_up_killed_runs()
+    plan_redirect(tmp_path, to=NEW).apply(journal=journal)
+    assert len(undo_redirect(journal).of(Status.CHANGED)) == 2
+    assert path.read_bytes() == saved
+    assert len(undo_redirect(journal).of(Status.RIGHT)) == 2
+
+
+def test_a_run_does_not_keep_the_changes_of_earlier_runs_in_memory(tmp_path: Path) -> None:
+    """Issue 18: its own plan for 100,000 files takes most of the 150 MB."""
+    changes, journal = plan_redirect(ini(tmp_path), to=NEW).changes, str(tmp_path / "journal")
+    Journal.create(journal, "ab", changes * 2000).close()
+    tracemalloc.start()
+    try:
+        Journal.create(journal, "cd", changes).close()
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes / 2000 < 400
 
 
 def test_undo_goes_back_to_the_first_of_several_runs_with_one_journal(tmp_path: Path) -> None:
