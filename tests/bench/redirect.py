@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import os
+import subprocess
 import sys
 import tempfile
 import time
@@ -19,9 +20,26 @@ from palclient.formats.ini import read_ini
 from palclient.formats.servername import parse_servername
 from palclient.redirect.plan import plan_redirect
 from palclient.redirect.results import Status
-from tests.bench.pairs import Row, in_turn
+from tests.bench.pairs import Figure, Row, in_turn
+from tests.children import clean_environment
 
 FILES, FILE_BYTES = 10_000, 4096
+FLEET_FILES = 100_000
+# Runs the command, and prints its peak memory. With a file, it is killed when it has changed that.
+# A small process in between: the peak of a child is at least the size of its parent.
+MEASURED = """
+import os, resource, subprocess, sys, time
+last, *arguments = sys.argv[1:]
+before = last and os.stat(last).st_mtime_ns
+command = [sys.executable, "-m", "palclient", "redirect", *arguments]
+with subprocess.Popen(command, stdout=subprocess.DEVNULL) as run:
+    while last and run.poll() is None:
+        if os.stat(last).st_mtime_ns != before:
+            run.kill()
+        time.sleep(0.01)
+assert run.returncode == (-9 if last else 0)
+print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)
+"""
 SHARE_FILES, SHARE_S = 200, 0.03
 SHARE_CALLS = "stat lstat access scandir replace unlink chmod chown fsync".split()
 ROUNDS = 4  # each writes 20,000 files
@@ -65,6 +83,44 @@ def redirects(rounds: int) -> list[Row]:
                 )
             )
     return rows
+
+
+def fleets(rounds: int) -> list[Row | Figure]:
+    """Redirect 100,000 files by the command; then again, with a kill after a tenth of them."""
+    if not sys.platform.startswith("linux"):
+        return []
+    with tempfile.TemporaryDirectory() as folder:
+        paths, specs = _fleet(Path(folder), FLEET_FILES), cycle(reversed(SPECS))
+        peaks_mb = []
+
+        def run(to: str, *more: str, kill_at: str = "") -> float:
+            began = time.perf_counter()
+            done = subprocess.run(
+                [sys.executable, "-c", MEASURED, kill_at, "--to", to, *more, folder],
+                env=clean_environment({"XDG_STATE_HOME": folder}),
+                capture_output=True,
+                check=False,
+            )
+            assert done.returncode == 0, done.stderr
+            peaks_mb.append(round(int(done.stdout) * 1024 / 1e6))
+            return time.perf_counter() - began
+
+        what = f"redirect of {FLEET_FILES:,} files"
+        row = in_turn(
+            min(rounds, 2),
+            lambda: run(next(specs)),
+            partial(_copied, paths),
+            what=f"{what} beside plain copies, {_file_system(folder)}",
+            goal="<= 1",
+        )
+        same = (next(specs), "--journal", str(Path(folder, "journal")))
+        run(*same, kill_at=sorted(paths)[FLEET_FILES // 10])
+        run(*same)
+    return [
+        row,
+        Figure(what=f"{what}: memory", ours=max(peaks_mb[:-1]), unit="MB", goal="< 150"),
+        Figure(what=f"{what}: memory after a kill", ours=peaks_mb[-1], unit="MB", goal="< 150"),
+    ]
 
 
 def shares(rounds: int) -> list[Row]:
@@ -120,7 +176,8 @@ def _fleet(folder: Path, files: int = FILES) -> list[str]:
     for number in range(files):
         path = folder / f"pc{number // 100}" / f"{number}.ini"
         path.parent.mkdir(exist_ok=True)
-        path.write_bytes(content)
+        # No two are equal: a plan needs less memory for equal files.
+        path.write_bytes(content.replace(b"client", b"%06d" % number))
         paths.append(str(path))
     return paths
 
