@@ -25,9 +25,10 @@ pytestmark = [
 ]
 
 PROGRAM = "import os, sys; print(os.getpid(), flush=True); sys.stdin.readline()"
+# print() fails in a signal handler that has interrupted another print().
 SAVING = """
-import signal
-save = lambda number, frame: print("got", signal.Signals(number).name, flush=True)
+import os, signal
+save = lambda number, frame: os.write(1, f"got {signal.Signals(number).name}\\n".encode())
 signal.signal(signal.SIGUSR2, save)
 signal.signal(signal.SIGINT, save)
 """

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
+from palclient import Client
 from tests.children import Child, wait_until
 from tests.engines.recipes import FEATURE, TRIAD, check_ending, in_use, start
 
@@ -47,7 +48,7 @@ pytestmark = [
 PROGRAM = """
 import os, signal, subprocess, sys, time
 def on_signal(number, frame):
-    print("got", signal.Signals(number).name, flush=True)
+    os.write(1, f"got {signal.Signals(number).name}\\n".encode())
     if number == signal.SIGTERM and sys.argv[1] != "stubborn":
         sys.exit(3)
 signal.signal(signal.SIGTERM, on_signal)
@@ -106,8 +107,11 @@ def test_a_container_exceeds_its_grace_period(triad: FakeTriad, tmp_path: Path) 
 @pytest.mark.triad(features={FEATURE: 1})
 def test_a_container_that_waits_for_a_seat_is_ended(triad: FakeTriad, tmp_path: Path) -> None:
     """It gives up its place in the queue."""
-    with container(triad, tmp_path) as first, container(triad, tmp_path) as second:
-        first.wait_for("")
+    with (
+        Client(triad.servername) as colleague,
+        colleague.checkout(FEATURE),
+        container(triad, tmp_path) as second,
+    ):
         wait_until(lambda: triad.usage()["features"][0]["queued"] == 1, "the second waits")
         os.kill(process_1(second), signal.SIGTERM)
         assert second.end() == 128 + signal.SIGTERM
