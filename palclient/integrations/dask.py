@@ -10,7 +10,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Collection, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Self
@@ -22,9 +22,10 @@ from distributed.core import Status
 
 from palclient import logs
 from palclient.client.shared_seat import shared_lease
-from palclient.errors import PalError
+from palclient.errors import ConfigError, PalError
 from palclient.events import Waiting
 from palclient.integrations.held_seats import (
+    BUDGET_CLOSED,
     RETRY_S,
     SHORT_TTL_S,
     HeldSeats,
@@ -52,6 +53,7 @@ IDLE_S = 2.0
 LOOK_S = 0.25
 # More tasks than this do not wait at a time.
 MOST_WAITING = 1_000_000
+LEASE_TIMEOUT = "distributed.scheduler.locks.lease-timeout"
 
 
 class SeatPlugin(WorkerPlugin):
@@ -258,7 +260,7 @@ class SeatBudget:
     The job begins with the seats that are free, and gets the others as they are returned. Dask's
     own ``Semaphore`` counts the loans on the scheduler: that of a killed worker ends after
     ``distributed.scheduler.locks.lease-timeout``. If a task was paused for longer, the end of the
-    ``with`` block raises ``LeaseLost``.
+    ``with`` block raises ``LeaseLost``. So do all tasks if this process is paused for longer.
 
     Args:
         feature: The name in the FEATURE line of the license file.
@@ -274,6 +276,10 @@ class SeatBudget:
     def __init__(
         self, feature: str, seats: int, *, wait: float | None = 0.0, **arguments: Any
     ) -> None:
+        # How long the scheduler waits for a renewal.
+        timeout = dask.config.get(LEASE_TIMEOUT)
+        if timeout == "inf":
+            raise ConfigError(f"A budget of seats needs a finite {LEASE_TIMEOUT}, got 'inf'.")
         self._changed = threading.Event()
         self._is_closed = False
         self._held = HeldSeats(feature, seats, on_change=self._changed.set, wait=wait, **arguments)
@@ -281,14 +287,15 @@ class SeatBudget:
             feature=feature,
             name=f"palclient-{uuid.uuid4()}",
             limit=seats,
-            # How long the scheduler waits for a renewal.
-            loan_s=parse_timedelta(dask.config.get("distributed.scheduler.locks.lease-timeout")),
+            loan_s=parse_timedelta(timeout),
         )
         self._withheld = 0
         try:
             # The scheduler uses the time limit of who registers first.
             self._loans.semaphore.register()
             self._adjust()
+            self._holder = _lender(self._loans).holder
+            self._holder.acquire()
         except BaseException:
             self._held.close()
             raise
@@ -310,14 +317,18 @@ class SeatBudget:
 
     def close(self) -> None:
         """Return the seats.  Tasks that ask for one afterwards fail with ``LeaseLost``."""
+        if self._is_closed:
+            return
         self._is_closed = True
         self._changed.set()
-        self._thread.join(2 * LOAN_SLICE_S)
         try:
+            # First, so that no task gets what was withheld.
+            self._holder.release()
+            self._thread.join(2 * LOAN_SLICE_S)
             while self._withheld:
                 self._give_back()
             self._loans.wait_returned()
-            self._loans.close()
+            _lender(self._loans).close()
         finally:
             self._held.close()
 
@@ -384,8 +395,8 @@ class Loans:
         lender = _lender(self)
         try:
             loan = lender.borrow()
-        except (RuntimeError, ValueError) as error:
-            # The scheduler does not know the semaphore, or only what `close` has left of it.
+        except RuntimeError as error:
+            # The scheduler does not know the semaphore any more.
             raise budget_closed(self.feature) from error
         try:
             yield loan
@@ -399,12 +410,6 @@ class Loans:
         with self.queue:
             while self.semaphore.get_value() and monotonic() < until:
                 time.sleep(LOOK_S / 5)
-
-    def close(self) -> None:
-        """End all loans."""
-        _lender(self).close()
-        # Else a late task would register the semaphore again, and borrow a seat that nobody holds.
-        Semaphore(0, self.name).register()
 
 
 class Lender:
@@ -421,13 +426,15 @@ class Lender:
         self.semaphore.refresh_callback.callback = self._renew
         self._loans: set[Loan] = set()
         self.queue = Semaphore(MOST_WAITING, f"{loans.name}-queue")
+        # The process that holds the seats has the lease of this one. Without it nothing is lent.
+        self.holder = Semaphore(1, f"{loans.name}-holder")
         self._queue_was_empty = 0.0
         # The loans without a task, and since when; the last in is first out.
         self._idle: list[tuple[Loan, float]] = []
         self._is_watched = False
 
     def borrow(self) -> Loan:
-        """Return a loan.  Raises if the semaphore was closed."""
+        """Return a loan.  Raises if the budget has ended."""
         # One step, so that it needs no lock.
         with suppress(IndexError):
             while True:
@@ -450,18 +457,25 @@ class Lender:
         """End all loans of all processes."""
         self.semaphore.close()
         self.queue.close()
+        # Not closed: a renewal that is on its way would then leave a lease that never ends.
+        self.holder.refresh_callback.stop()
 
     def _ask(self, timeout: float) -> Loan | None:
         loan = Loan(self._feature, self._loan_s, monotonic())
-        if not self.semaphore.acquire(timeout=timeout):
-            return None
-        self._loans.add(loan)
-        return loan
+        with ExitStack() as undo:
+            if is_lent := self.semaphore.acquire(timeout=timeout):
+                self._loans.add(loan)
+                undo.callback(self._release, loan)
+            # Afterwards: what the holder has withheld becomes free when the holder is gone.
+            if not self.holder.get_value():
+                raise budget_closed(self._feature)
+            undo.pop_all()
+        return loan if is_lent else None
 
     def _wait(self) -> Loan:
         with self.queue:
             while not (loan := self._ask(min(LOAN_SLICE_S, self._loan_s / 5))):
-                self._register()
+                pass
             return loan
 
     def _release(self, loan: Loan) -> Any:
@@ -471,20 +485,11 @@ class Lender:
     async def _renew(self) -> None:
         asked, loans = monotonic(), list(self._loans)
         await self._refresh()
-        if loans:
-            # The scheduler accepts renewals of a closed semaphore, but does not register it again.
-            try:
-                await self._register()
-            except ValueError:
-                self.semaphore.refresh_callback.stop()
-                for loan in loans:
-                    loan.end("the budget was closed")
+        if loans and not await self.holder.get_value():
+            for loan in loans:
+                loan.end(BUDGET_CLOSED)
         for loan in loans:
             loan.confirm(asked)
-
-    def _register(self) -> Any:
-        """Raise ValueError if the budget was closed.  To be awaited on the event loop."""
-        return Semaphore(self.semaphore.max_leases, self.semaphore.name).register()
 
     def _watch(self) -> None:
         if not self._is_watched:

@@ -16,6 +16,7 @@ from palclient.transport import monotonic
 SHORT_TTL_S = 30.0
 # How soon a checkout is tried again that no master has answered.
 RETRY_S = 5.0
+BUDGET_CLOSED = "the budget was closed, or its process does not answer"
 
 
 class HeldSeats:
@@ -146,7 +147,7 @@ class Loan:
 def budget_closed(feature: str) -> LeaseLost:
     """Return the error for a task that asks a closed budget for a seat."""
     return LeaseLost(
-        f"{feature}: the budget of seats for this task was closed.",
-        reason="the budget was closed",
+        f"{feature}: this task gets no seat: {BUDGET_CLOSED}.",
+        reason=BUDGET_CLOSED,
         last_confirmed_s_ago=0.0,
     )

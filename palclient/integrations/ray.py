@@ -17,7 +17,7 @@ from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
 from palclient.client.arguments import checked_timeout
 from palclient.errors import ConfigError, PalError
-from palclient.integrations.held_seats import HeldSeats, Loan, budget_closed
+from palclient.integrations.held_seats import BUDGET_CLOSED, HeldSeats, Loan, budget_closed
 from palclient.transport import monotonic
 
 # A loan ends when its task has not renewed it for so long, because its process was killed.
@@ -128,7 +128,7 @@ class SeatBudget:
             try:
                 is_held = ray.get(self._lender.renew.remote(number))
             except RayActorError:
-                loan.end("the budget was closed")
+                loan.end(BUDGET_CLOSED)
             else:
                 if is_held:
                     loan.confirm(asked)

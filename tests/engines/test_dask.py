@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeTriad
-from palclient import CheckoutDenied, Client, LeaseLost, NoServerReachable
+from palclient import CheckoutDenied, Client, ConfigError, LeaseLost, NoServerReachable
 from tests.children import wait_until
 from tests.engines.recipes import (
     FEATURE,
@@ -78,10 +78,12 @@ class Unlicensed:
         return nullcontext()
 
 
-def die(budget: Any) -> None:
-    """Kill the worker that holds a seat."""
+def die_once(budget: Any, mark: Path) -> None:
+    """Kill the worker that holds a seat, but not its successor, which repeats the task."""
     with budget.seat():
-        os.kill(os.getpid(), signal.SIGKILL)
+        if not mark.exists():
+            mark.touch()
+            os.kill(os.getpid(), signal.SIGKILL)
 
 
 # ------------------------------------------------------------------------------------------ recipes
@@ -313,7 +315,7 @@ def test_a_budget_survives_an_interrupted_connection(
 
 
 @pytest.mark.slow
-def test_the_loan_of_a_killed_worker_ends(triad: FakeTriad) -> None:
+def test_the_loan_of_a_killed_worker_ends(triad: FakeTriad, tmp_path: Path) -> None:
     """The seat itself stays with the job."""
     from palclient.integrations.dask import SeatBudget
 
@@ -324,7 +326,8 @@ def test_the_loan_of_a_killed_worker_ends(triad: FakeTriad) -> None:
     ):
         # A worker that is killed while it still starts is not started again by its nanny.
         assert client.submit(borrow, 6, budget).result() == 6
-        assert client.submit(die, budget, retries=0).exception() is not None
+        client.submit(die_once, budget, tmp_path / "killed").result()
+        assert (tmp_path / "killed").exists()
         assert in_use(triad) == 1
         assert client.submit(borrow, 7, budget).result() == 7
 
@@ -344,3 +347,56 @@ def test_a_paused_task_notices_that_its_loan_ended(triad: FakeTriad, tmp_path: P
         assert isinstance(task.exception(), LeaseLost)
         with budget.seat() as loan:
             loan.ensure_held()
+
+
+PUBLISH = f"""
+import sys
+import dask
+from distributed import Client
+from palclient.integrations.dask import SeatBudget
+
+dask.config.set({{"distributed.scheduler.locks.lease-timeout": {LOAN_S}}})
+with Client(sys.argv[1]) as client, SeatBudget("RISK_IND80", 5, ttl=1) as budget:
+    client.publish_dataset(budget=budget)
+    print("ready", flush=True)
+    sys.stdin.readline()
+"""
+
+
+@pytest.mark.slow
+def test_a_budget_lends_nothing_while_its_process_is_paused(
+    triad: FakeTriad, tmp_path: Path
+) -> None:
+    """Its seats expire, and the workers go on without it."""
+    (tmp_path / "dask_job.py").write_text(PUBLISH)
+    with (
+        cluster(1, loan_s=LOAN_S) as client,
+        start(triad, tmp_path, "dask_job", client.scheduler.address) as child,
+    ):
+        child.wait_for("ready")
+        budget = client.get_dataset("budget")
+
+        def is_refused() -> bool:
+            return isinstance(client.submit(borrow, 1, budget, pure=False).exception(), LeaseLost)
+
+        wait_until(lambda: not is_refused(), "a task gets a seat")
+        os.kill(child.pid, signal.SIGSTOP)
+        try:
+            check_ending(triad, "Dask budget", "the client is paused")
+            wait_until(is_refused, "a task gets no seat")
+            assert is_refused()
+        finally:
+            os.kill(child.pid, signal.SIGCONT)
+        wait_until(lambda: in_use(triad) == 3 and not is_refused(), "it lends again")
+
+
+def test_a_budget_refuses_loans_that_never_end(triad: FakeTriad) -> None:
+    """It would notice neither a killed worker nor a killed client."""
+    import dask
+
+    from palclient.integrations.dask import SeatBudget
+
+    endless = {"distributed.scheduler.locks.lease-timeout": "inf"}
+    with dask.config.set(endless), pytest.raises(ConfigError, match="needs a finite"):
+        SeatBudget(FEATURE, 1, servers=triad.servername)
+    assert in_use(triad) == 0
