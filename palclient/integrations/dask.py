@@ -53,6 +53,8 @@ IDLE_S = 2.0
 LOOK_S = 0.25
 # More tasks than this do not wait at a time.
 MOST_WAITING = 1_000_000
+# The states of a task that waits for a thread of its worker, or for its resources.
+NOT_BEGUN = ("ready", "constrained")
 LEASE_TIMEOUT = "distributed.scheduler.locks.lease-timeout"
 
 
@@ -114,7 +116,7 @@ class SeatPlugin(WorkerPlugin):
 
     def transition(self, key: Any, start: str, finish: str, **_: Any) -> None:  # noqa: ARG002
         """Pass on a task that the scheduler sent before it knew that the worker has no seat."""
-        if finish == "ready" and self._seat is not None:
+        if finish in NOT_BEGUN and self._seat is not None:
             self._seat.pass_on(key)
 
 
@@ -183,7 +185,7 @@ class WorkerSeat:
             else:
                 self._first_news.set_exception(error)
         elif error is not None:
-            self._warn(f"has no seat: {error}")
+            self._warn(f"has no seat: {error}".removesuffix("."))
 
     def _warn(self, what: str) -> None:
         """Show a warning in the clients of the cluster."""
@@ -223,7 +225,7 @@ class Gate:
         if self._worker.status == Status.running:
             self._worker.status = Status.paused
         for key, task in list(self._worker.state.tasks.items()):
-            if task.state == "ready":
+            if task.state in NOT_BEGUN:
                 self.pass_on(key)
 
     def resume(self, seat: WorkerSeat) -> None:
@@ -239,7 +241,7 @@ class Gate:
     def pass_on(self, key: Any) -> None:
         """Have the scheduler give a task that has not begun to another worker."""
         task = self._worker.state.tasks.get(key)
-        if self.is_paused and task is not None and task.state == "ready":
+        if self.is_paused and task is not None and task.state in NOT_BEGUN:
             self._worker.batched_send(
                 {"op": "reschedule", "key": key, "stimulus_id": f"palclient-no-seat-{key}"}
             )

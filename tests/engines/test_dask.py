@@ -40,7 +40,7 @@ LOAN_S = 2.0
 
 
 @contextmanager
-def cluster(workers: int, threads: int = 1, loan_s: float = 30.0) -> Iterator[Any]:
+def cluster(workers: int, threads: int = 1, loan_s: float = 30.0, **more: Any) -> Iterator[Any]:
     """Start a scheduler and workers, and return a client of them."""
     import dask
     from distributed import Client as DaskClient
@@ -50,7 +50,7 @@ def cluster(workers: int, threads: int = 1, loan_s: float = 30.0) -> Iterator[An
     with (
         dask.config.set({"distributed.scheduler.locks": locks}),
         LocalCluster(
-            n_workers=workers, threads_per_worker=threads, dashboard_address=None
+            n_workers=workers, threads_per_worker=threads, dashboard_address=None, **more
         ) as cluster,
         DaskClient(cluster) as client,
     ):
@@ -122,6 +122,29 @@ def test_a_worker_without_a_seat_runs_no_tasks(triad: FakeTriad) -> None:
         wait_until(lambda: triad.usage()["features"][0]["queued"] == 1, "a new worker waits")
         # A worker that joins is sent tasks before the scheduler knows that it has no seat.
         assert set(client.gather(tasks)) <= {holder, *holders(triad)}
+
+
+@pytest.mark.slow
+@pytest.mark.triad(features={FEATURE: 1})
+def test_a_worker_without_a_seat_passes_on_tasks_that_need_resources(triad: FakeTriad) -> None:
+    """Dask keeps them in a queue of their own."""
+    from distributed import Event
+
+    from palclient.integrations.dask import SeatPlugin
+
+    def is_kept(dask_worker: Any) -> bool:
+        return bool(dask_worker.state.constrained)
+
+    with Client(triad.servername) as colleague, cluster(1, resources={"GPU": 1}) as client:
+        go = Event()
+        _running = client.submit(go.wait, 60, resources={"GPU": 1}, priority=1)
+        task = client.submit(work, 1, resources={"GPU": 1})
+        wait_until(lambda: any(client.run(is_kept).values()), "the task waits on the worker")
+        with colleague.checkout(FEATURE):
+            client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername))
+            wait_until(lambda: not any(client.run(is_kept).values()), "it has passed it on")
+        go.set()
+        assert {task.result()} == holders(triad)
 
 
 @pytest.mark.slow
