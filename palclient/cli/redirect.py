@@ -350,6 +350,7 @@ def _plan(paths: list[str], options: argparse.Namespace) -> RedirectPlan:
             only_from=options.only_from,
             from_host=options.from_host,
             add=options.add,
+            with_diff=options.dry_run,
             **common,
         )
 

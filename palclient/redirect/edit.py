@@ -48,6 +48,7 @@ class EditRequest:
     from_hosts: tuple[str, ...] = ()
     add: str | None = None
     keeping: Keeping = KEEP
+    with_diff: bool = True
 
     def matches(self, value: str) -> bool:
         """Whether a file with this SERVERNAME is to be changed, or is right already."""
@@ -140,7 +141,15 @@ def _plan(
         for entry in entries
     )
     return _checked_change(
-        path, target, document, new, splices, line=first.line, old=first.value, warnings=warnings
+        path,
+        target,
+        document,
+        new,
+        splices,
+        with_diff=request.with_diff,
+        line=first.line,
+        old=first.value,
+        warnings=warnings,
     )
 
 
@@ -170,7 +179,9 @@ def _add_servername(
     line, start = document.locate(at)
     splice = Splice(start=start, old=b"", new=document.encode(text))
     line += text[: text.index(entry)].count(line_end)
-    return _checked_change(path, target, document, request.to, (splice,), line=line)
+    return _checked_change(
+        path, target, document, request.to, (splice,), with_diff=request.with_diff, line=line
+    )
 
 
 def _checked_change(
@@ -180,6 +191,7 @@ def _checked_change(
     new: ServerName,
     splices: tuple[Splice, ...],
     *,
+    with_diff: bool,
     line: int,
     old: str = "",
     warnings: tuple[IniWarning, ...] = (),
@@ -199,7 +211,7 @@ def _checked_change(
         splices=shared(splices),
         old_sha256=shared(sha256(document.raw)),
         new_sha256=shared(sha256(content)),
-        diff=shared(unified_diff(document, content, splices)),
+        diff=shared(unified_diff(document, content, splices)) if with_diff else "",
         warnings=warnings,
     )
 

@@ -51,6 +51,7 @@ def plan_redirect(
     only_from: str | ServerName | Iterable[str | ServerName] = (),
     from_host: str | Iterable[str] = (),
     add: str | None = None,
+    with_diff: bool = True,
     allow_group_change: bool = False,
     preserve_mtime: bool = False,
     jobs: int | None = None,
@@ -68,6 +69,7 @@ def plan_redirect(
         from_host: skip files that name none of these hosts, with or without their domain; they may
             be patterns (``lic*``). With ``only_from``, one of both must fit.
         add: the section in which files without SERVERNAME get one; missing files are created.
+        with_diff: False leaves the diff of the plan empty, which saves time and memory.
         allow_group_change: change files of this user also if their group cannot be kept.
         preserve_mtime: keep the time of the last modification of each file.
         jobs: how many files are read at the same time, 1 to 64; None for as many as speed it up.
@@ -78,7 +80,6 @@ def plan_redirect(
         ServerNameError: ``to`` is no valid SERVERNAME (R2).
         ConfigError: another argument is out of range, or two exclude each other.
     """
-    keeping = Keeping(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
     sources, from_hosts = _listed(only_from), _listed(from_host)
     to = _check_edit(to, port, add, has_source=bool(sources or from_hosts))
     request = EditRequest(
@@ -87,12 +88,11 @@ def plan_redirect(
         sources=source_values(sources, to, port) if sources or from_hosts else frozenset(),
         from_hosts=tuple(map(host_pattern, from_hosts)),
         add=add and add.strip(),
-        keeping=keeping,
+        with_diff=with_diff,
+        keeping=Keeping(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime),
     )
-    limits = Limits(jobs=jobs, path_timeout=path_timeout)
-    paths = [paths] if isinstance(paths, str | os.PathLike) else paths
-    results = _plan_files([os.fsdecode(path) for path in paths], request, limits, on_progress)
-    return RedirectPlan(results=results, run=os.urandom(4).hex(), keeping=keeping)
+    results = _plan_files(paths, request, Limits(jobs=jobs, path_timeout=path_timeout), on_progress)
+    return RedirectPlan(results=results, run=os.urandom(4).hex(), keeping=request.keeping)
 
 
 def make_ini(path: Path, to: str | ServerName, *, section: str = "License") -> None:
@@ -307,9 +307,10 @@ def _check_edit(
 
 
 def _plan_files(
-    paths: list[str], request: EditRequest, limits: Limits, on_progress: Progress | None
+    given: Path | Iterable[Path], request: EditRequest, limits: Limits, on_progress: Progress | None
 ) -> tuple[FileChange | FileOutcome, ...]:
     """Return what is to happen to each file, in the order in which the user named them."""
+    paths = list(map(os.fsdecode, [given] if isinstance(given, str | os.PathLike) else given))
     named = [Candidate(order=order, path=path, is_named=True) for order, path in enumerate(paths)]
     found = _search(named, request, limits, on_progress)
     empty = set(range(len(paths))) - {order for order, _ in found}

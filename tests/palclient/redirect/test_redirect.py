@@ -1113,6 +1113,15 @@ def test_a_run_does_not_keep_the_changes_of_earlier_runs_in_memory(tmp_path: Pat
     assert peak_bytes / 2000 < 400
 
 
+def test_a_plan_without_a_diff_changes_the_same(tmp_path: Path) -> None:
+    """Issue 18: the diffs of 100,000 files take a quarter of the memory."""
+    path = ini(tmp_path)
+    plan = plan_redirect([path, tmp_path / "new.ini"], to=NEW, add="License", with_diff=False)
+    assert not plan.diff()
+    assert len(plan.apply().of(Status.CHANGED)) == 2
+    assert path.read_bytes() == TEXT.replace(OLD, NEW).encode()
+
+
 def test_undo_goes_back_to_the_first_of_several_runs_with_one_journal(tmp_path: Path) -> None:
     """Issue 18: also with other servers each time, and for a file that the first run created."""
     path, added, journal = ini(tmp_path), tmp_path / "added.ini", tmp_path / "journal"
