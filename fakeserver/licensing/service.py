@@ -472,9 +472,14 @@ def _grant_of(seat: SeatRecord) -> Grant:
 
 def _return_event(seat: SeatRecord, *, reason: str = "") -> UsageEvent:
     """The event of a checkout that held seats until now; ``seat`` is its first one."""
-    details = {"seq": seat.seq}
+    grant, details = _grant_of(seat), {"seq": seat.seq}
     return UsageEvent(
-        word="IN", feature=seat.feature, checkout=_grant_of(seat), reason=reason, details=details
+        word="IN",
+        feature=seat.feature,
+        checkout=grant,
+        holder=grant.holder,
+        reason=reason,
+        details=details,
     )
 
 
@@ -487,7 +492,12 @@ def _request_event(
 ) -> UsageEvent:
     """The event of a checkout that asks for seats."""
     return UsageEvent(
-        word=word, feature=request.feature, checkout=request, reason=reason, details=details
+        word=word,
+        feature=request.feature,
+        checkout=request,
+        holder=request.holder,
+        reason=reason,
+        details=details,
     )
 
 

@@ -18,6 +18,7 @@ class UsageEvent:
 
     Attributes:
         checkout: What was requested, or granted.
+        holder: Its holder, which a grant would decode for each log again.
         reason: Empty where the word is enough.
         details: Further members of the report log.
     """
@@ -25,13 +26,14 @@ class UsageEvent:
     word: Literal["OUT", "IN", "DENIED", "QUEUED", "DEQUEUED"]
     feature: str
     checkout: Checkout | Grant
+    holder: Mapping[str, object]
     reason: str = ""
     details: Mapping[str, object] = field(default_factory=dict)
 
     @property
     def text(self) -> str:
         """The line of the debug log, in FLEXnet's layout."""
-        holder, count = self.checkout.holder, self.checkout.count
+        holder, count = self.holder, self.checkout.count
         user, host = as_word(str(holder.get("user", ""))), as_word(str(holder.get("host", "")))
         text = f'{self.word}: "{as_word(self.feature)}" {user}@{host}'
         notes = [f"({count} licenses)"] if count > 1 else []
@@ -51,7 +53,7 @@ class UsageEvent:
             "feature": self.feature,
             "version": self.checkout.version,
             "count": self.checkout.count,
-            "holder": self.checkout.holder,
+            "holder": self.holder,
             **reason,
             **self.details,
         }

@@ -8,6 +8,7 @@ arrives late must not revive a returned checkout.
 from __future__ import annotations
 
 import json
+from collections import OrderedDict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from itertools import chain
@@ -229,8 +230,8 @@ class Table:
         self._free = {feature: (1 << total) - 1 for feature, total in features.items()}
         # Held seats beyond the size of their pool: a node had more of them in its license file.
         self._beyond = dict.fromkeys(features, 0)
-        # Ordered by time of death.
-        self._dead: dict[str, tuple[DeadId, float]] = {}
+        # By time of death. A plain dict finds its first entry more slowly with each removal.
+        self._dead: OrderedDict[str, tuple[DeadId, float]] = OrderedDict()
         self.seq = 0
         self.apply(records, now)
 
@@ -380,7 +381,7 @@ class Table:
     def forget_dead(self, *, before: float) -> None:
         """Drop the ids that died before this moment."""
         while self._dead and next(iter(self._dead.values()))[1] < before:
-            del self._dead[next(iter(self._dead))]
+            self._dead.popitem(last=False)
 
     def _update_held(self, gained: Mapping[str, list[SeatRecord]]) -> None:
         """Correct which seats these checkouts hold. ``gained`` may contain older records."""
@@ -415,7 +416,7 @@ class Table:
         self._dead.pop(record.id, None)
         self._dead[record.id] = record, now
         if len(self._dead) > DEAD_LIMIT:
-            del self._dead[next(iter(self._dead))]
+            self._dead.popitem(last=False)
 
 
 def _lowest(bits: int, count: int) -> list[int]:
