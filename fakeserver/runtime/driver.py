@@ -17,6 +17,7 @@ from functools import partial
 from itertools import count, filterfalse
 from typing import Any, Protocol
 
+from fakeserver.consensus.durable_state import BARRIER_OP
 from fakeserver.faults.behavior import PeerFilter
 from fakeserver.faults.failpoints import Finder
 from fakeserver.http import codec
@@ -25,6 +26,7 @@ from fakeserver.model import events, peer_messages
 from fakeserver.model.config import named
 from fakeserver.model.json_fields import to_json
 from fakeserver.model.roles import Role
+from fakeserver.model.seats import FRESH, Version
 from fakeserver.node.inactive import node_info
 from fakeserver.runtime.clock import now_s, wall_s
 from fakeserver.runtime.journal import Recorder
@@ -39,6 +41,12 @@ FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 COPY_PAUSE_S = 0.005
 """Between two steps of a compaction of the log, so that requests and heartbeats are not late."""
+
+SECOND_ACK_S = 0.005
+"""How long the tertiary's acknowledgement waits if it is the second one (decision 18).
+
+No client needs it, and the tertiary gets the operations of this time in one message.
+"""
 
 LINE_LIMITS = {"heartbeat": 1, "vote": 1, "append": 1_000, "table": 1, "transfer": 1}
 """The number of messages of each kind that may wait for one peer.
@@ -137,6 +145,7 @@ class NodeDriver:
         self._arrived: dict[int, events.ClientCall] = {}
         self._peer_answers: dict[int, peer_messages.Message] = {}
         self._sent: tuple[peer_messages.Message | None, bytes] = (None, b"")
+        self._acknowledged = FRESH
         self._timer: asyncio.TimerHandle | None = None
         self._copying: asyncio.TimerHandle | None = None
         self._wall_epoch_s = wall_s() - now_s()
@@ -465,9 +474,24 @@ class NodeDriver:
             message = peer_messages.decode(kind, codec.read_object(body))
         except (ValueError, codec.Refused) as error:
             log.warning("ignored an unreadable reply to a %s message: %s", kind, error)
+            return
+        if message.sender in self.filter.lost_from:
+            return
+        reply = events.PeerReply(message=message)
+        is_second = False
+        if isinstance(message, peer_messages.AppendReply) and message.accepted:
+            version = Version(message.term, message.op)
+            is_second = version <= self._acknowledged and message.op > BARRIER_OP
+            self._acknowledged = max(self._acknowledged, version)
+        if is_second and message.sender is Role.TERTIARY:
+            loop = asyncio.get_running_loop()
+            loop.call_later(SECOND_ACK_S, self._handle_late, self._node, reply)
         else:
-            if message.sender not in self.filter.lost_from:
-                self.handle(events.PeerReply(message=message))
+            self.handle(reply)
+
+    def _handle_late(self, node: Decider, reply: events.PeerReply) -> None:
+        if node is self._node:
+            self.handle(reply)
 
     def end(self, reason: str, exit_code: int) -> None:
         """Halt, for this reason."""

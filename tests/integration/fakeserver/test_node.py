@@ -818,3 +818,29 @@ def test_a_dead_heartbeat_connection_renews_the_others_to_this_peer(
             assert renewed == of_secondary[1:]
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    "senders, at_once", [((Role.SECONDARY, Role.TERTIARY), 1), ((Role.TERTIARY, Role.SECONDARY), 2)]
+)
+def test_only_a_second_acknowledgement_of_the_tertiary_waits(
+    tmp_path: Path, senders: tuple[Role, Role], at_once: int
+) -> None:
+    """Decision 18: it is late, not lost, and no client waits for it."""
+
+    async def main() -> None:
+        replies: asyncio.Queue[Role] = asyncio.Queue()
+
+        def script(event: Event) -> None:
+            if isinstance(event, PeerReply):
+                replies.put_nowait(event.message.sender)
+
+        async with served(tmp_path, script) as (_, driver, _):
+            for sender in senders:
+                about = {"reply": True, "sender": sender.value, "cluster": "c", "term": 1}
+                reply = about | {"sent_at": 0.0, "accepted": True, "op": 5}
+                driver._deliver("append", json.dumps(reply).encode())
+            assert replies.qsize() == at_once
+            assert (await replies.get(), await replies.get()) == senders
+
+    asyncio.run(main())
