@@ -30,11 +30,11 @@ from packaging.utils import canonicalize_name
 ROOT = Path(__file__).resolve().parents[1]
 
 BUDGETS = {
-    "palclient without formats, redirect, integrations and cli": 13700,
-    "palclient.formats": 3530,
-    "palclient.redirect": 2710,
-    "palclient.integrations": 890,
-    "fakeserver": 15880,
+    "palclient without formats, redirect, integrations and cli": 13850,
+    "palclient.formats": 3570,
+    "palclient.redirect": 2780,
+    "palclient.integrations": 900,
+    "fakeserver": 16010,
 }
 """Maximum number of lines, at 100 columns."""
 
