@@ -83,18 +83,25 @@ class SyntheticHolders:
     async def _take(self, feature: str, checkout_id: str) -> None:
         """Renew the checkouts that fill a pool, and make those that this master does not know."""
         total, free = await self._count(feature)
-        for part_id in _part_ids(checkout_id, total):
-            if await self._renew((part_id,)) and free > 0 and feature in self._fillers:
+        ids = _part_ids(checkout_id, total)
+        unknown = await self._renew(ids)
+        for part_id in ids:
+            if part_id in unknown and free > 0 and self._fillers.get(feature) == checkout_id:
                 count = min(free, FILLED_AT_ONCE)
                 free -= count
                 await self._ask(
                     Checkout(id=part_id, feature=feature, version="0", count=count, holder=HOLDER)
                 )
+                # To fill a large pool takes longer than a lease lasts.
+                unknown = await self._renew(ids)
 
     async def _renew(self, ids: tuple[str, ...]) -> set[str]:
         """Renew leases. Return those that the master does not know."""
-        answer = await self._ask(Renew(ids=ids))
-        results: Any = answer.body["results"] if answer is not None and answer.status == 200 else {}
+        results: Any = {}
+        for first in range(0, len(ids), IDS_LIMIT):
+            answer = await self._ask(Renew(ids=ids[first : first + IDS_LIMIT]))
+            if answer is not None and answer.status == 200:
+                results |= answer.body["results"]
         return {checkout_id for checkout_id, result in results.items() if "ttl_s" not in result}
 
     def _work(self) -> None:
@@ -110,7 +117,7 @@ class SyntheticHolders:
                 await self._take(feature, checkout_id)
 
 
-def _part_ids(checkout_id: str, total: int) -> list[str]:
+def _part_ids(checkout_id: str, total: int) -> tuple[str, ...]:
     """Return the ids of the checkouts that fill ``total`` seats; the same at each node."""
     firsts = range(FILLED_AT_ONCE, total, FILLED_AT_ONCE)
-    return [checkout_id, *[f"{checkout_id}+{first}" for first in firsts]]
+    return (checkout_id, *[f"{checkout_id}+{first}" for first in firsts])

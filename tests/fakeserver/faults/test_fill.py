@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from fakeserver import FakeTriad
+from fakeserver.faults.synthetic_holders import SyntheticHolders
+from fakeserver.model.events import Answer, Checkout, Renew, Request
 from tests.fakeserver.faults.outside import in_use, take
 
 pytestmark = pytest.mark.real
@@ -33,3 +37,23 @@ def test_a_pool_of_more_seats_than_one_checkout_takes_is_filled_and_freed() -> N
         assert in_use(triad) == 10_500
         triad.heal()
         assert in_use(triad) == 0
+
+
+def test_the_first_seats_are_renewed_while_a_large_pool_is_filled() -> None:
+    """F, fill: it takes longer than a lease lasts."""
+    # By id: the checkouts since its last renewal.
+    ages: dict[str, int] = {}
+
+    async def ask(request: Request) -> Answer:
+        results: dict[str, object] = {}
+        if isinstance(request, Checkout):
+            ages.update({each: age + 1 for each, age in ages.items()} | {request.id: 0})
+            assert max(ages.values()) <= 1
+        elif isinstance(request, Renew):
+            ages.update({each: 0 for each in request.ids if each in ages})
+            results = {each: {"ttl_s": 1} if each in ages else {} for each in request.ids}
+        pools = [{"feature": "X", "total": 5_000, "in_use": 0}]
+        return Answer(token=0, status=200, body={"features": pools, "results": results})
+
+    asyncio.run(SyntheticHolders(ask, ttl_s=60).fill("X", "a"))
+    assert len(ages) == 5
