@@ -8,20 +8,23 @@ queue. A node that lacks more than the recent operations fetches them itself: `t
 from __future__ import annotations
 
 from collections import deque
-from itertools import chain
+from itertools import chain, islice
 
 from fakeserver.consensus.durable_state import BARRIER_OP
 from fakeserver.consensus.election_rules import LONG_AGO
 from fakeserver.model.lineage import Lineage, extended
 from fakeserver.model.peer_messages import Append, AppendReply, HeartbeatReply
 from fakeserver.model.roles import Role
-from fakeserver.model.seats import Record, Version
+from fakeserver.model.seats import Record, SeatRecord, Version
 
 RECENT_LIMIT = 2_000
 """Operations kept to fill a gap: a second of full load."""
 
-APPEND_PIECES = 20
-"""The most that one append contains, in pieces of a table: some 2 MB. More is fetched in pieces."""
+APPEND_PIECES = 32
+"""The most that one append contains, in pieces of a table. More is fetched in pieces."""
+
+HOLDERS_LIMIT = 2_000_000
+"""Characters of all holders in one append. A node refuses a message of more than 16 MB."""
 
 
 class Follower:
@@ -68,7 +71,7 @@ class Replication:
         self._cluster = cluster
         self._lineage = lineage
         self._resend_s = resend_s
-        self._records_limit = APPEND_PIECES * piece_records
+        self._piece_records = piece_records
         self._recent: deque[tuple[int, tuple[Record, ...]]] = deque(maxlen=RECENT_LIMIT)
 
     def add(self, records: tuple[Record, ...]) -> None:
@@ -76,6 +79,11 @@ class Replication:
         self.op += 1
         self.next_version = Version(self.term, self.op + 1)
         self._recent.append((self.op, records))
+
+    def unconfirmed_records(self) -> int:
+        """Count the recent records that no second node has yet."""
+        unconfirmed = islice(reversed(self._recent), max(0, self.op - self.committed))
+        return sum([len(records) for _, records in unconfirmed])
 
     def due(self, now: float) -> list[tuple[Role, Append]]:
         """Return what to send now, and to whom. Nodes that lack the same get the same message."""
@@ -134,9 +142,10 @@ class Replication:
         if acked is not None and is_kept:
             # From the end, since a follower rarely lacks more than a few of the recent operations.
             missing = [self._recent[index][1] for index in range(acked - self.op, 0)]
-            if sum(map(len, missing)) <= self._records_limit:
+            if sum(map(len, missing)) <= APPEND_PIECES * self._piece_records:
                 records = tuple(chain.from_iterable(missing))
-                return self._append(now, base_op=acked, records=records, lineage=())
+                if len(records) <= self._piece_records or _holders_size(records) <= HOLDERS_LIMIT:
+                    return self._append(now, base_op=acked, records=records, lineage=())
         base_op = 0 if self.op == BARRIER_OP else self.op
         lineage = extended(self._lineage, Version(self.term, self.op))
         return self._append(now, base_op=base_op, records=(), lineage=lineage)
@@ -154,3 +163,9 @@ class Replication:
             records=records,
             lineage=lineage,
         )
+
+
+def _holders_size(records: tuple[Record, ...]) -> int:
+    """The characters of the holders, once for each checkout."""
+    grants = [record.grant for record in records if isinstance(record, SeatRecord)]
+    return sum(map(len, {grant.id: grant.holder_json for grant in grants if grant}.values()))

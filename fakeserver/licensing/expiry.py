@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from heapq import heapify, heappop, heappush, heapreplace
 
 NEVER = float("inf")
@@ -51,9 +52,11 @@ class EndTimes:
         """Forget a lease that was returned, if it is known."""
         self._ends.pop(checkout_id, None)
 
-    def take_ended(self, now: float) -> list[str]:
-        """Remove leases that have ended, earliest first. The next call returns the rest."""
-        ended: list[str] = []
+    def take_ended(self, now: float) -> Iterator[str]:
+        """Remove leases that have ended, earliest first. The next call yields the rest.
+
+        The caller may stop early: `next_look` then remains due.
+        """
         for _ in range(STEPS_LIMIT):
             if not self._heap:
                 break
@@ -66,8 +69,7 @@ class EndTimes:
             elif end <= now:
                 heappop(self._heap)
                 del self._ends[checkout_id]
-                ended.append(checkout_id)
+                yield checkout_id
             else:
                 break
         self.next_look = self._heap[0][0] if self._heap else NEVER
-        return ended

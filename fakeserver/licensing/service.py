@@ -21,7 +21,7 @@ from fakeserver.licensing.usage_report import UsageReport
 from fakeserver.model import license_lines, timing
 from fakeserver.model.events import Checkout, NodeConfig, Renew, Request, Return, Usage
 from fakeserver.model.json_fields import to_json
-from fakeserver.model.limits import IDS_LIMIT
+from fakeserver.model.limits import IDS_LIMIT, SEATS_LIMIT
 from fakeserver.model.problems import ProblemReply, problem, utc_text
 from fakeserver.model.seats import DeadId, Grant, Record, SeatRecord, Table, Version, new_grant
 from fakeserver.model.values import fast_dataclass
@@ -31,6 +31,17 @@ if TYPE_CHECKING:
 
 RENEWALS_PER_TTL = 3
 """A client should renew so often that three tries fit into one ttl."""
+
+EXPIRED_AT_ONCE = 100
+"""Leases in one event: some 5 ms with their lines in two logs. A heartbeat takes several events."""
+
+BACKLOG_LIMIT = SEATS_LIMIT // 2
+"""From so many records that no second node has, only single seats are granted and taken back.
+
+Else a few requests could keep a master from its heartbeats for seconds.
+"""
+
+BUSY = problem("overloaded", "Thousands of seats wait for a second node.", retry_after_s=0.05)
 
 
 @fast_dataclass
@@ -120,7 +131,7 @@ class LicenseService:
     def expire(self, now: float) -> tuple[tuple[Record, ...], tuple[UsageEvent, ...]]:
         """Return the records that free expired leases and places, and what to log.
 
-        Handles a limited number of leases; `next_expiry` says when the next ones are due.
+        Handles a limited number of seats; `next_expiry` says when the next ones are due.
         """
         self._schedule_some()
         if self._counts is not None:
@@ -139,6 +150,8 @@ class LicenseService:
                 request = self._queue.leave(checkout_id.removeprefix(WAITS))
                 usage += [_request_event("DEQUEUED", request, reason="SILENT")] if request else []
             records += self._table.freed(checkout_id, self.replication.next_version)
+            if len(records) >= STEPS_LIMIT or len(usage) >= EXPIRED_AT_ONCE:
+                break
         if self._counts is not None:
             self._counts.update(records)
         return tuple(records), tuple(usage)
@@ -185,6 +198,8 @@ class LicenseService:
             return _deny(request, problem("expired", detail, feature=request.feature))
         if isinstance(eligible, ProblemReply):
             return _deny(request, eligible)
+        if request.count > 1 and self.replication.unconfirmed_records() >= BACKLOG_LIMIT:
+            return Decision(reply=BUSY)
         free = self._table.free(request.feature)
         return self._decide_new(request, free, waited_s, now, eligible=eligible)
 
@@ -402,7 +417,8 @@ class LicenseService:
         records: list[Record] = []
         usage: list[UsageEvent] = []
         needs_op = 0
-        for checkout_id in dict.fromkeys(request.ids):
+        ids = tuple(dict.fromkeys(request.ids))
+        for checkout_id in self._returnable(ids):
             seat, dead = self._table.holding(checkout_id), self._table.dead(checkout_id)
             results[checkout_id] = seat is not None
             freed, left = self._leave_queue(checkout_id, "GIVEN UP")
@@ -416,15 +432,30 @@ class LicenseService:
                 usage.append(_return_event(seat))
             records.append(DeadId(id=checkout_id, version=version))
             self._ends.drop(checkout_id)
-        body: dict[str, object] = {"results": results}
-        if request.single:
-            body = {"returned": results[request.ids[0]]}
+        if len(results) < len(ids):
+            reply = replace(BUSY, body={**BUSY.body, "may_have_acted": True})
+        elif request.single:
+            reply = ProblemReply(status=200, body={"returned": results[ids[0]]})
+        else:
+            reply = ProblemReply(status=200, body={"results": results})
         return Decision(
-            reply=ProblemReply(status=200, body=body),
+            reply=reply,
             needs_op=version.op if records else needs_op,
             records=tuple(records),
             usage=tuple(usage),
         )
+
+    def _returnable(self, ids: tuple[str, ...]) -> tuple[str, ...]:
+        """The first ids, as far as `BACKLOG_LIMIT` allows. The client must ask again for more."""
+        backlog = 0
+        for index, checkout_id in enumerate(ids):
+            seat = self._table.holding(checkout_id)
+            if seat and seat.grant and seat.grant.count > 1:
+                backlog = backlog or self.replication.unconfirmed_records()
+                if backlog >= BACKLOG_LIMIT:
+                    return ids[:index]
+                backlog += seat.grant.count
+        return ids
 
     def _free_or_linger(
         self, seat: SeatRecord, version: Version, now: float

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Literal, get_args, get_type_hints
 from fakeserver.model import json_fields
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.roles import Role
-from fakeserver.model.seats import Record, Version, record_from_json, record_to_json
+from fakeserver.model.seats import Record, Version, records_from_json, records_to_json
 from fakeserver.model.values import fast_dataclass
 
 Kind = Literal["heartbeat", "vote", "append", "table", "transfer"]
@@ -221,11 +221,16 @@ def encode(message: Message) -> dict[str, object]:
     return members
 
 
+def _write_entries(entries: tuple[Any, ...]) -> list[object]:
+    if entries and isinstance(entries[0], Record):
+        return records_to_json(entries)
+    return [_WRITERS[type(entry)](entry) for entry in entries]
+
+
 _WRITERS: dict[type, Callable[[Any], object]] = {
     Role: lambda role: role.value,
     Version: list,
-    tuple: lambda entries: [_WRITERS[type(entry)](entry) for entry in entries],
-    **dict.fromkeys(get_args(Record), record_to_json),
+    tuple: _write_entries,
 }
 """By the type of a value that JSON does not have."""
 
@@ -261,9 +266,7 @@ _READERS: dict[object, json_fields.Reader] = {
         [_version(entry, name) for entry in json_fields.read_list(value, name)]
     ),
     tuple[Role, ...]: lambda value, name: tuple(map(Role, json_fields.read_list(value, name))),
-    tuple[Record, ...]: lambda value, name: tuple(
-        map(record_from_json, json_fields.read_list(value, name))
-    ),
+    tuple[Record, ...]: lambda value, name: records_from_json(json_fields.read_list(value, name)),
 }
 """By the type of a member."""
 

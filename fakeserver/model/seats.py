@@ -136,6 +136,44 @@ def record_from_json(value: object) -> Record:
     raise ValueError(f"Not a record of the seat table: {value!r:.200}")
 
 
+def records_to_json(records: Iterable[Record]) -> list[object]:
+    """Return the records as a JSON array; `records_from_json` reads it back.
+
+    A seat that equals the one before it but for its index is written as this index. So the holder
+    of a thousand seats is written once.
+    """
+    values: list[object] = []
+    last = None
+    for record in records:
+        if isinstance(record, DeadId):
+            values.append(record_to_json(record))
+            last = None
+        else:
+            shared = record.seq, record.version, record.feature, record.grant
+            values.append(record.index if shared == last else record_to_json(record))
+            last = shared
+    return values
+
+
+def records_from_json(values: Iterable[object]) -> tuple[Record, ...]:
+    """Read what `records_to_json` wrote. Raises ValueError if it is something else."""
+    records: list[Record] = []
+    last: Record | None = None
+    for value in values:
+        if type(value) is int and isinstance(last, SeatRecord) and 0 <= value <= NUMBER_LIMIT:
+            last = SeatRecord(
+                feature=last.feature,
+                index=value,
+                version=last.version,
+                seq=last.seq,
+                grant=last.grant,
+            )
+        else:
+            last = record_from_json(value)
+        records.append(last)
+    return tuple(records)
+
+
 def _seat(feature: str, index: int, term: int, op: int, seq: int, *granted: Any) -> SeatRecord:
     grant = None
     if granted:

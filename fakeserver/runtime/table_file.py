@@ -19,7 +19,7 @@ from typing import Any, BinaryIO
 
 from fakeserver.model.events import AdoptPieces, AppendPiece, AppendRecords
 from fakeserver.model.lineage import Lineage
-from fakeserver.model.seats import Record, Version, has_borrowed, record_from_json, record_to_json
+from fakeserver.model.seats import Record, Version, has_borrowed, records_from_json, records_to_json
 from fakeserver.model.table_log import Entry, TableLog
 from fakeserver.runtime.state_lines import (
     StateRefused,
@@ -166,7 +166,8 @@ class TableFile:
 
     def end_copy(self) -> None:
         """Replace the log by its copy, which has the same state."""
-        if self._copy is None or self._file is None:
+        # While one copy was flushed, it may have been dropped and another one begun.
+        if self._copy is None or self._file is None or self._copied < len(self._to_copy):
             return
         if self._fsync or self._has_borrowed:
             os.fsync(self._copy.fileno())
@@ -194,7 +195,7 @@ def _members(entry: Entry) -> dict[str, object]:
     """The JSON members of an entry; `_entry` reads them back."""
     if isinstance(entry, AdoptPieces):
         return {"adopted": entry.lineage}
-    records = [record_to_json(record) for record in entry.records]
+    records = records_to_json(entry.records)
     if isinstance(entry, AppendRecords):
         return {"lineage": entry.lineage, "records": records}
     return {"since": entry.since, "piece": records}
@@ -229,10 +230,10 @@ def _entry(fields: Mapping[str, Any]) -> Entry:
     if "adopted" in fields:
         return AdoptPieces(lineage=_lineage(fields["adopted"]))
     if _is_batch(fields):
-        records = tuple([record_from_json(record) for record in fields["records"]])
+        records = records_from_json(fields["records"])
         return AppendRecords(records=records, lineage=_lineage(fields["lineage"]))
     since = fields["since"] and Version(*fields["since"])
-    records = tuple([record_from_json(record) for record in fields["piece"]])
+    records = records_from_json(fields["piece"])
     return AppendPiece(records=records, since=since)
 
 

@@ -43,7 +43,7 @@ def test_many_leases_end_in_pieces() -> None:
         ends.extend(str(number), 1.0)
     pieces = []
     while ends.next_look <= 2.0:
-        pieces.append(len(ends.take_ended(2.0)))
+        pieces.append(len(list(ends.take_ended(2.0))))
     assert pieces == [STEPS_LIMIT, STEPS_LIMIT, 500]
 
 

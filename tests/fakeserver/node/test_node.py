@@ -179,7 +179,7 @@ def test_an_operation_that_is_too_large_for_one_message_travels_in_pieces() -> N
     """E2, E4: a node refuses a message above its limit, however often the master repeats it."""
     triad = ready_triad(piece_records=7)
     sent = MessageLog(triad)
-    token = triad.ask(PRIMARY, Return(ids=tuple(map(identity, range(200)))))
+    token = triad.ask(PRIMARY, Return(ids=tuple(map(identity, range(250)))))
     triad.run(0.3)
     assert triad.answers[token].status == 200
     assert max(sent.records()) == 7

@@ -206,6 +206,17 @@ def test_a_compacted_log_has_the_same_state_and_is_shorter(folder: Path, *, fsyn
     assert load(folder) == replace(WHOLE, records=(newest, FREE), lineage=THIRD)
 
 
+def test_the_late_flush_of_a_dropped_copy_does_not_end_the_next_one(folder: Path) -> None:
+    """E7: the log would be replaced by a part of the table."""
+    before = load(folder)
+    with closing(disk(folder)) as own:
+        own.load()
+        own.open_log()
+        own.table.start_copy(before.records, before.lineage)
+        own.table.end_copy()
+    assert load(folder) == before
+
+
 def test_a_copy_that_another_nodes_table_overtakes_is_dropped(folder: Path) -> None:
     """E2, E7: it would have what the new table replaces."""
     with closing(disk(folder)) as own:
