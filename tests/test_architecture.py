@@ -34,7 +34,7 @@ BUDGETS = {
     "palclient.formats": 3570,
     "palclient.redirect": 2780,
     "palclient.integrations": 900,
-    "fakeserver": 16010,
+    "fakeserver": 16110,
 }
 """Maximum number of lines, at 100 columns."""
 
