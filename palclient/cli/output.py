@@ -56,9 +56,15 @@ def print_result(text: str = "") -> None:
 
 def print_json(value: object) -> None:
     """Print the result as JSON to stdout.  Ctrl-C would leave half a document, and is ignored."""
-    text = json.dumps(value, indent=2)
+    print_json_parts([json.dumps(value, indent=2)])
+
+
+def print_json_parts(parts: Iterable[str]) -> None:
+    """Print a document as `print_json` does, from the parts of its text."""
     with _ignored_interrupts():
-        _print(text, sys.stdout)
+        for part in parts:
+            _print(part, sys.stdout, end="")
+        _print("", sys.stdout)
 
 
 @contextmanager
@@ -229,10 +235,10 @@ def _console(stream: TextIO | None) -> Console | None:
     )
 
 
-def _print(text: str, stream: TextIO | None) -> None:
+def _print(text: str, stream: TextIO | None, end: str = "\n") -> None:
     # A stream is None if whoever started this process closed it.
     if stream is not None:
-        print(_encodable(_with_options(text), stream), file=stream, flush=True)
+        print(_encodable(_with_options(text), stream), end=end, file=stream, flush=bool(end))
 
 
 def _with_options(text: str) -> str:

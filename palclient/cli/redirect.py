@@ -10,6 +10,7 @@ import os
 import sys
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from palclient.cli.arguments import (
@@ -30,6 +31,7 @@ from palclient.cli.output import (
 from palclient.cli.redirect_input import read_path_list
 from palclient.cli.redirect_output import (
     open_table,
+    print_diff,
     print_journals,
     print_machines,
     print_report_json,
@@ -43,9 +45,9 @@ from palclient.errors import ConfigError, TriadUnavailable
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from palclient.redirect.plan import RedirectPlan
-    from palclient.redirect.results import RedirectReport, Status
+    from palclient.redirect.results import Status
     from palclient.redirect.run_history import PastRun
+    from palclient.redirect.spooled_plan import SpooledPlan, SpooledReport
 
 EPILOG = """exit codes, of which the first that applies counts: 2 wrong usage, an invalid
 SERVERNAME, or --verify found the wrong servers; 5, 6 --verify: a server does not answer, or none is
@@ -268,18 +270,18 @@ def _run(options: argparse.Namespace) -> int:
     with open_table(options.report) if options.report else nullcontext() as table:
         plan = _plan(paths, options)
         if options.verify:
-            _verify(dict.fromkeys(change.new for change in plan.changes), options)
+            _verify((change.new for change in plan.changes), options)
         words = status_words(
             is_undo=options.undo is not None, is_trial=options.dry_run or options.check
         )
-        report, is_interrupted = _apply(plan, options)
+        report = _apply(plan, options)
         failure = write_table(table, report, words) if table is not None else ""
         if failure:
             note = f"{options.report}: the table is incomplete: {failure}."
             report = replace(report, notes=(*report.notes, note))
         # Also if the table is incomplete: the INI files have been changed.
         _print_report(report, plan, words, options)
-    if is_interrupted:
+    if report.is_interrupted:
         print_message("Interrupted.")
         return ExitCode.INTERRUPTED
     return _exit_code(report, options, has_failed=bool(failure))
@@ -323,36 +325,30 @@ def _exclude(option: str, others: dict[str, object]) -> None:
         raise ConfigError(f"{option} cannot be combined with {', '.join(given)}.")
 
 
-def _read_paths(options: argparse.Namespace) -> list[str]:
-    paths = [*options.paths, *(path for name in options.lists for path in read_path_list(name))]
+def _read_paths(options: argparse.Namespace) -> Iterable[str]:
+    lists = [read_path_list(name) for name in options.lists]
     if options.only_failed is not None:
-        paths += read_path_list(options.only_failed, only_failed=True)
-    return paths
+        lists.append(read_path_list(options.only_failed, only_failed=True))
+    return chain(options.paths, *lists)
 
 
-def _plan(paths: list[str], options: argparse.Namespace) -> RedirectPlan:
-    from palclient.redirect.plan import plan_redirect, plan_undo
+def _plan(paths: Iterable[str], options: argparse.Namespace) -> SpooledPlan:
+    from palclient.redirect.atomic_write import Keeping
+    from palclient.redirect.file_batches import Limits
+    from palclient.redirect.plan import edit_request
+    from palclient.redirect.spooled_plan import plan_files, plan_restores
 
     with progress_bar("reading") as on_progress, _unchanged_if_interrupted():
-        common: dict[str, Any] = {
-            "allow_group_change": options.allow_group_change,
-            "preserve_mtime": options.preserve_mtime,
-            "jobs": options.jobs,
-            "path_timeout": options.path_timeout,
-            "on_progress": on_progress,
-        }
-        if options.undo is not None:
-            return plan_undo(options.undo, **common)
-        return plan_redirect(
-            paths,
-            to=options.to,
-            port=options.port,
-            only_from=options.only_from,
-            from_host=options.from_host,
-            add=options.add,
-            with_diff=options.dry_run,
-            **common,
+        limits = Limits(jobs=options.jobs, path_timeout=options.path_timeout)
+        keeping = Keeping(
+            allow_group_change=options.allow_group_change, preserve_mtime=options.preserve_mtime
         )
+        with_diff = options.dry_run
+        if options.undo is not None:
+            return plan_restores(options.undo, keeping, limits, on_progress, with_diff=with_diff)
+        edit = options.to, options.port, options.only_from, options.from_host
+        request = edit_request(*edit, add=options.add, with_diff=with_diff, keeping=keeping)
+        return plan_files(paths, request, limits, on_progress)
 
 
 @contextmanager
@@ -372,7 +368,7 @@ def _verify(values: Iterable[str], options: argparse.Namespace) -> None:
     from palclient.formats.servername import parse_servername
 
     try:
-        for value in [options.to] if options.to else values:
+        for value in [options.to] if options.to else dict.fromkeys(values):
             require_triad(parse_servername(value), only_master=options.verify == "master")
     except (TriadUnavailable, ConfigError) as error:
         if not options.force:
@@ -394,14 +390,15 @@ def _make_ini(options: argparse.Namespace) -> int:
     return ExitCode.OK
 
 
-def _apply(plan: RedirectPlan, options: argparse.Namespace) -> tuple[RedirectReport, bool]:
-    """Write the plan unless this is a trial; return the report, and whether Ctrl-C ended it."""
-    from palclient.redirect.results import RedirectInterrupted, RedirectReport
+def _apply(plan: SpooledPlan, options: argparse.Namespace) -> SpooledReport:
+    """Write the plan unless this is a trial; return the report, also after Ctrl-C."""
+    from palclient.redirect.file_batches import Limits
     from palclient.redirect.run_history import remember_run
+    from palclient.redirect.spooled_plan import SpooledReport, foresee
     from palclient.redirect.undo_journal import default_path
 
     if options.dry_run or options.check:
-        return RedirectReport(outcomes=plan.foreseen()), False
+        return SpooledReport.collect(foresee(plan.results))
     is_undo = options.undo is not None
     journal = options.journal or default_path(plan.run)
     if plan.changes and not is_undo:
@@ -413,48 +410,40 @@ def _apply(plan: RedirectPlan, options: argparse.Namespace) -> tuple[RedirectRep
         progress_bar("restoring" if is_undo else "writing") as on_progress,
         _unchanged_if_interrupted(options.undo or journal),
     ):
-        try:
-            report = plan.apply(
-                journal=journal,
-                jobs=options.jobs,
-                path_timeout=options.path_timeout,
-                on_progress=on_progress,
-            )
-        except RedirectInterrupted as interrupt:
-            return interrupt.report, True
-    return report, False
+        limits = Limits(jobs=options.jobs, path_timeout=options.path_timeout)
+        return plan.apply(journal, limits, on_progress)
 
 
 def _print_report(
-    report: RedirectReport,
-    plan: RedirectPlan,
+    report: SpooledReport,
+    plan: SpooledPlan,
     words: Mapping[Status, str],
     options: argparse.Namespace,
 ) -> None:
-    if report.found_any and not report.matched_any and report.is_complete:
+    if report.sample.found_any and not report.sample.matched_any and report.sample.is_complete:
         note = "No file has a SERVERNAME that --from or --from-host names, nor the new one."
         report = replace(report, notes=(*report.notes, note))
     if options.json:
-        print_report_json(report, words, diff=plan.diff() if options.dry_run else None)
+        print_report_json(report, words, changes=plan.changes if options.dry_run else None)
         return
-    if options.dry_run and plan.changes:
-        print_result(plan.diff().removesuffix("\n"))
+    if options.dry_run:
+        print_diff(plan.changes)
     if options.by_machine:
         print_machines(report, words)
     print_summary(report, words, command=options.parser.prog, to_stderr=options.dry_run)
 
 
-def _exit_code(report: RedirectReport, options: argparse.Namespace, *, has_failed: bool) -> int:
+def _exit_code(report: SpooledReport, options: argparse.Namespace, *, has_failed: bool) -> int:
     from palclient.redirect.results import Status
 
     # Files that failed must not hide that others need changing.
-    if options.check and report.of(Status.CHANGED):
+    if options.check and report.counts[Status.CHANGED]:
         return ExitCode.NEEDS_CHANGE
-    if has_failed or not report.is_complete:
+    if has_failed or not report.sample.is_complete:
         return ExitCode.FAILED
-    if options.undo is not None or report.matched_any:
+    if options.undo is not None or report.sample.matched_any:
         return ExitCode.OK
-    if report.found_any:
+    if report.sample.found_any:
         return ExitCode.NOTHING_MATCHED if options.check else ExitCode.OK
     # Nothing had failed in the earlier run.
     is_done = options.only_failed is not None and not report.outcomes

@@ -2,26 +2,30 @@
 
 from __future__ import annotations
 
+import codecs
 import csv
-import json
-import os
 import re
 import sys
+from contextlib import nullcontext, suppress
+from itertools import chain
 from typing import TYPE_CHECKING
 
+from palclient.cli.json_stream import JsonReader
 from palclient.cli.redirect_output import unescaped_cell
 from palclient.errors import ConfigError
 from palclient.redirect.results import Status, Why
+from palclient.redirect.spool import Spool
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
-_LIST_LIMIT_BYTES = 64 << 20  # a list of a hundred thousand long paths has 10 MB
+_LIST_LIMIT_BYTES = 256 << 20  # the JSON of a dry run of 100,000 files has 150 MB in UTF-16
+_CHUNK_BYTES = 1024
 # The head of a report. Spreadsheets in some languages save it with semicolons or tabs.
 _REPORT_HEAD = re.compile(r'"?path"?([,;\t])"?status"?[,;\t]')
 
 
-def read_path_list(name: str, *, only_failed: bool = False) -> list[str]:
+def read_path_list(name: str, *, only_failed: bool = False) -> Spool[str]:
     r"""Read the paths in the file ``name``, or in stdin for ``-``.
 
     There is one path a line, in UTF-8 or, as PowerShell writes it, UTF-16. Blanks around a path and
@@ -37,59 +41,82 @@ def read_path_list(name: str, *, only_failed: bool = False) -> list[str]:
     Raises:
         ConfigError: the list cannot be read, is too long, or is no report.
     """
-    text = _decode(name, _read(name))
-    if "\0" in text and not only_failed:
-        return [path for path in text.split("\0") if path]
-    rows = _report_rows(text)
-    if rows is not None:
-        return [str(row["path"]) for row in rows if not only_failed or _has_failed(row)]
+    text = Spool(_decode(name, _read(name)))
+    if not only_failed and any("\0" in chunk for chunk in text):
+        return Spool(path for path in _split(text, "\0") if path)
+    with suppress(KeyError, TypeError, ValueError, RecursionError):
+        rows = _report_rows(text)
+        return Spool(str(row["path"]) for row in rows if not only_failed or _has_failed(row))
     if only_failed:
         message = f"{name}: this is no report of palclient redirect."
         raise ConfigError(message, path=name, advice="Name a file of --report, or saved --json.")
-    lines = (line.strip() for line in re.split("[\r\n]+", text))
-    return [_unquoted(line) for line in lines if line and line[0] not in "#;"]
+    lines = (line.strip() for line in _split(text, "[\r\n]+"))
+    return Spool(_unquoted(line) for line in lines if line and line[0] not in "#;")
 
 
-def _decode(name: str, raw: bytes) -> str:
-    if raw.startswith((b"\xff\xfe", b"\xfe\xff")):
-        return raw.decode("utf-16", "replace")
+def _split(text: Iterable[str], separator: str) -> Iterator[str]:
+    """Split a text that comes in chunks at the pattern ``separator``."""
+    begun: list[str] = []
+    for chunk in text:
+        *ends, rest = re.split(separator, chunk)
+        for end in ends:
+            yield "".join((*begun, end))
+            begun.clear()
+        begun.append(rest)
+    yield "".join(begun)
+
+
+def _decode(name: str, chunks: Iterator[bytes]) -> Iterator[str]:
+    first = next(chunks, b"")
+    encoding, errors = sys.getfilesystemencoding(), sys.getfilesystemencodeerrors()
+    if first.startswith((b"\xff\xfe", b"\xfe\xff")):
+        encoding, errors = "utf-16", "replace"
     try:
-        return os.fsdecode(raw.removeprefix(b"\xef\xbb\xbf"))
+        raw = chain([first.removeprefix(codecs.BOM_UTF8)], chunks)
+        yield from codecs.iterdecode(raw, encoding, errors)
     # Only on Windows: elsewhere any bytes may be the name of a file.
     except UnicodeDecodeError as error:
         message = f"{name}: the list is neither UTF-8 nor UTF-16."
         raise ConfigError(message, path=name, advice="Save it as UTF-8.") from error
 
 
-def _read(name: str) -> bytes:
+def _read(name: str) -> Iterator[bytes]:
+    size = 0
     try:
-        if name == "-":
-            raw = sys.stdin.buffer.read(_LIST_LIMIT_BYTES + 1)
-        else:
-            with open(name, "rb") as file:
-                raw = file.read(_LIST_LIMIT_BYTES + 1)
+        with nullcontext(sys.stdin.buffer) if name == "-" else open(name, "rb") as file:
+            while size <= _LIST_LIMIT_BYTES:
+                chunk = file.read(_CHUNK_BYTES)
+                size += len(chunk)
+                yield chunk
+                # A terminal would wait for a second Ctrl-D.
+                if len(chunk) < _CHUNK_BYTES:
+                    break
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
         raise ConfigError(f"{name}: cannot read the list: {reason}.", path=name) from error
-    if len(raw) > _LIST_LIMIT_BYTES:
+    if size > _LIST_LIMIT_BYTES:
         raise ConfigError(
             f"{name}: the list must have at most {_LIST_LIMIT_BYTES} bytes.", path=name
         )
-    return raw
 
 
-def _report_rows(text: str) -> Iterable[Mapping[str, object]] | None:
-    """Return the files of a report, or None if ``text`` is another list."""
-    if head := _REPORT_HEAD.match(text):
-        rows = csv.DictReader(text.splitlines(keepends=True), delimiter=head[1])
-        return [{name: unescaped_cell(row.get(name) or "") for name in _COLUMNS} for row in rows]
-    if text.lstrip().startswith("{"):
-        try:
-            rows = json.loads(text)["files"]
-            return [{name: row[name] for name in _COLUMNS} for row in rows]
-        except (KeyError, TypeError, ValueError, RecursionError):
-            return None
-    return None
+def _report_rows(text: Spool[str]) -> Iterator[Mapping[str, object]]:
+    """Yield the files of a report; raise what `read_path_list` expects if ``text`` is none."""
+    if head := _REPORT_HEAD.match(next(iter(text), "")):
+        for row in csv.DictReader(_split(text, "(?<=[\r\n])"), delimiter=head[1]):
+            yield {name: unescaped_cell(row.get(name) or "") for name in _COLUMNS}
+        return
+    reader, has_files = JsonReader(text), False
+    for member in reader.members("{}"):
+        if member == "files":
+            has_files = True
+            for _ in reader.members("[]"):
+                row = reader.read()
+                yield {name: row[name] for name in _COLUMNS}
+        else:
+            reader.skip()
+    if not has_files or reader.peek():
+        raise ValueError("no report")
 
 
 _COLUMNS = ("path", "status", "why")

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import csv
+import json
 import os
 import re
 from collections import Counter
 from dataclasses import asdict
+from functools import lru_cache
+from itertools import groupby, islice
+from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from palclient.cli.json_stream import member_parts
 from palclient.cli.output import (
     as_argument,
     print_json,
+    print_json_parts,
     print_message,
     print_result,
     print_table,
@@ -21,15 +27,18 @@ from palclient.errors import ConfigError
 from palclient.formats.excerpt import printable
 from palclient.redirect.discovery import host_or_folder, is_unc
 from palclient.redirect.results import Status, Why
+from palclient.redirect.spool import BATCH, Spool, batched
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from typing import Literal, TextIO
 
-    from palclient.redirect.results import RedirectReport
+    from palclient.redirect.results import FileChange, FileOutcome
     from palclient.redirect.run_history import PastRun
+    from palclient.redirect.spooled_plan import SpooledReport
 
 _SHOWN = 20  # files of each kind in the summary; the CSV table and the JSON have all
+_PRINTED = 256  # files or machines that are printed at once, as a diff or as JSON
 _COLUMNS = ("path", "status", "why", "reason", "line", "old", "new", "warnings", "machine")
 # Of every report, also of one without the last column.
 _HEAD = ",".join(_COLUMNS[:-1]).encode("utf-8-sig")
@@ -61,7 +70,7 @@ def undo_command(command: str, journal: str) -> str:
 
 
 def print_summary(
-    report: RedirectReport, words: Mapping[Status, str], *, command: str, to_stderr: bool
+    report: SpooledReport, words: Mapping[Status, str], *, command: str, to_stderr: bool
 ) -> None:
     """Print warnings, skipped and failed files to stderr, and then the counts.
 
@@ -78,16 +87,30 @@ def print_summary(
     print_line = print_message if to_stderr else print_result
     print_line(_counts(report, words))
     if report.journal is not None and any(
-        outcome.status is Status.CHANGED or outcome.why is Why.SILENT for outcome in report.outcomes
+        outcome.status is Status.CHANGED or outcome.why is Why.SILENT
+        for outcome in report.sample.outcomes
     ):
         print_line(f"To undo: {undo_command(command, report.journal)}")
 
 
-def print_machines(report: RedirectReport, words: Mapping[Status, str]) -> None:
+def print_machines(report: SpooledReport, words: Mapping[Status, str]) -> None:
     """Print the counts of each machine."""
-    rows = [(name, *counts.values()) for name, counts in _count_machines(report).items()]
+    machines = _count_machines(report, _machines(report))
+    rows = ((name, *counts.values()) for name, counts in machines)
     line = "{}: " + ", ".join(f"{{}} {word}" for word in words.values())
-    print_table(rows, columns=("machine", *words.values()), line=line)
+    # A table is in memory as a whole.
+    for batch in batched(rows, BATCH):
+        print_table(batch, columns=("machine", *words.values()), line=line)
+
+
+def print_diff(changes: Iterable[FileChange]) -> None:
+    """Print the changes as a unified diff."""
+    for part in _diff_parts(changes):
+        print_result(part.removesuffix("\n"))
+
+
+def _diff_parts(changes: Iterable[FileChange]) -> Iterator[str]:
+    return map("".join, batched((change.hunk for change in changes), _PRINTED))
 
 
 def print_journals(runs: Sequence[PastRun], *, as_json: bool) -> None:
@@ -104,18 +127,18 @@ def print_journals(runs: Sequence[PastRun], *, as_json: bool) -> None:
         )
 
 
-def _warnings(report: RedirectReport) -> Iterator[tuple[str, str, str]]:
-    warnings = [
+def _warnings(report: SpooledReport) -> Iterator[tuple[str, str, str]]:
+    warnings = (
         (f"{outcome.path}, line {warning.line}", warning.message)
         for outcome in report.outcomes
         for warning in outcome.warnings
-    ]
+    )
     return _first("warning", warnings)
 
 
-def _files(report: RedirectReport, status: Status) -> Iterator[tuple[str, str, str]]:
+def _files(report: SpooledReport, status: Status) -> Iterator[tuple[str, str, str]]:
     """Return the files of ``status``, except those skipped for a common reason among others."""
-    files = [
+    files = (
         (
             outcome.path
             if outcome.line is None or "line " in outcome.reason
@@ -124,30 +147,30 @@ def _files(report: RedirectReport, status: Status) -> Iterator[tuple[str, str, s
         )
         for outcome in report.of(status)
         if outcome.why not in _COMMON or len(report.outcomes) == 1
-    ]
+    )
     return _first(status.value, files)
 
 
-def _first(kind: str, found: list[tuple[str, str]]) -> Iterator[tuple[str, str, str]]:
-    for place, reason in found[:_SHOWN]:
+def _first(kind: str, found: Iterator[tuple[str, str]]) -> Iterator[tuple[str, str, str]]:
+    for place, reason in islice(found, _SHOWN):
         yield kind, place, reason
-    if len(found) > _SHOWN:
-        yield kind, f"{len(found) - _SHOWN} more", "--report FILE.csv or --json lists all"
+    if more := sum(1 for _ in found):
+        yield kind, f"{more} more", "--report FILE.csv or --json lists all"
 
 
-def _counts(report: RedirectReport, words: Mapping[Status, str]) -> str:
-    skipped = report.of(Status.SKIPPED)
+def _counts(report: SpooledReport, words: Mapping[Status, str]) -> str:
+    skipped = report.counts[Status.SKIPPED]
     reasons = Counter(
         _COMMON.get(outcome.why, outcome.reason) if outcome.why else outcome.reason
-        for outcome in skipped
+        for outcome in report.of(Status.SKIPPED)
     )
     why = "; ".join(f"{count} {reason}" for reason, count in reasons.most_common(3))
     parts = (
-        f"{len(report.of(Status.CHANGED))} {words[Status.CHANGED]}",
-        f"{len(report.of(Status.RIGHT))} {words[Status.RIGHT]}",
-        f"{len(skipped)} skipped"
+        f"{report.counts[Status.CHANGED]} {words[Status.CHANGED]}",
+        f"{report.counts[Status.RIGHT]} {words[Status.RIGHT]}",
+        f"{skipped} skipped"
         + (f" ({printable(why)}{'; ...' if len(reasons) > 3 else ''})" if skipped else ""),
-        f"{len(report.of(Status.FAILED))} failed",
+        f"{report.counts[Status.FAILED]} failed",
     )
     count = len(report.outcomes)
     return f"{count} file{'' if count == 1 else 's'}: {', '.join(parts)}."
@@ -179,7 +202,7 @@ def open_table(path: str) -> TextIO:
         ) from error
 
 
-def write_table(file: TextIO, report: RedirectReport, words: Mapping[Status, str]) -> str:
+def write_table(file: TextIO, report: SpooledReport, words: Mapping[Status, str]) -> str:
     """Write a line for each file and close the table.
 
     Returns:
@@ -191,9 +214,10 @@ def write_table(file: TextIO, report: RedirectReport, words: Mapping[Status, str
                 file.truncate(0)
             table = csv.writer(file)
             table.writerow(_COLUMNS)
+            machine_of = _machines(report)
+            rows = (_row(outcome, words, machine_of) for outcome in report.outcomes)
             table.writerows(
-                [_escaped_cell(str(cell or "")) for cell in row.values()]
-                for row in _rows(report, words)
+                [_escaped_cell(str(cell or "")) for cell in row.values()] for row in rows
             )
     except OSError as error:
         return error.strerror or str(error)
@@ -210,22 +234,33 @@ def unescaped_cell(text: str) -> str:
 
 
 def print_report_json(
-    report: RedirectReport, words: Mapping[Status, str], *, diff: str | None
+    report: SpooledReport, words: Mapping[Status, str], *, changes: Iterable[FileChange] | None
 ) -> None:
-    """Print the whole report as JSON, with the diff of a dry run."""
-    counts = {status.name.lower(): len(report.of(status)) for status in Status}
-    machines = _count_machines(report).items()
-    value: dict[str, object] = {
-        **_as_members(counts, words),
-        "journal": report.journal,
-        "notes": list(report.notes),
-        "machines": {name: _as_members(each, words) for name, each in machines},
-        "files": [
-            row | {"warnings": [warning.message for warning in outcome.warnings]}
-            for row, outcome in zip(_rows(report, words), report.outcomes, strict=True)
-        ],
-    }
-    print_json(value if diff is None else value | {"diff": diff})
+    """Print the whole report as JSON, with the diff of the ``changes`` of a dry run."""
+    print_json_parts(_json_parts(report, words, changes))
+
+
+def _json_parts(
+    report: SpooledReport, words: Mapping[Status, str], changes: Iterable[FileChange] | None
+) -> Iterator[str]:
+    counts = {status.name.lower(): report.counts[status] for status in Status}
+    head = {**_as_members(counts, words), "journal": report.journal, "notes": report.notes}
+    machine_of = _machines(report)
+    machines = (
+        (name, _as_members(each, words)) for name, each in _count_machines(report, machine_of)
+    )
+    files = (
+        _row(outcome, words, machine_of) | {"warnings": [each.message for each in outcome.warnings]}
+        for outcome in report.outcomes
+    )
+    yield json.dumps(head, indent=2).removesuffix("\n}")
+    yield from member_parts("machines", "{}", map(dict, batched(machines, _PRINTED)))
+    yield from member_parts("files", "[]", batched(files, _PRINTED))
+    if changes is not None:
+        yield ',\n  "diff": "'
+        yield from (json.dumps(part)[1:-1] for part in _diff_parts(changes))
+        yield '"'
+    yield "\n}"
 
 
 def _as_members(counts: dict[str, int], words: Mapping[Status, str]) -> dict[str, int]:
@@ -234,48 +269,62 @@ def _as_members(counts: dict[str, int], words: Mapping[Status, str]) -> dict[str
     return {**counts, "changed": 0, changed: counts["changed"]}
 
 
-def _rows(report: RedirectReport, words: Mapping[Status, str]) -> Iterator[dict[str, object]]:
-    machines = _machines(report)
-    for outcome in report.outcomes:
-        values = (
-            outcome.path,
-            words[outcome.status],
-            outcome.why.value if outcome.why else "",
-            outcome.reason,
-            outcome.line,
-            outcome.old,
-            outcome.new,
-            " ".join(f"line {warning.line}: {warning.message}" for warning in outcome.warnings),
-            machines[outcome.path],
-        )
-        yield dict(zip(_COLUMNS, values, strict=True))
+def _row(
+    outcome: FileOutcome, words: Mapping[Status, str], machine_of: Callable[[str], str]
+) -> dict[str, object]:
+    values = (
+        outcome.path,
+        words[outcome.status],
+        outcome.why.value if outcome.why else "",
+        outcome.reason,
+        outcome.line,
+        outcome.old,
+        outcome.new,
+        " ".join(f"line {warning.line}: {warning.message}" for warning in outcome.warnings),
+        machine_of(outcome.path),
+    )
+    return dict(zip(_COLUMNS, values, strict=True))
 
 
-def _count_machines(report: RedirectReport) -> dict[str, dict[str, int]]:
-    """Return how many files of each machine have each status."""
-    machines = _machines(report)
-    counts: dict[str, dict[str, int]] = {}
-    for outcome in report.outcomes:
-        none = {status.name.lower(): 0 for status in Status}
-        counts.setdefault(machines[outcome.path], none)[outcome.status.name.lower()] += 1
-    return counts
+def _count_machines(
+    report: SpooledReport, machine_of: Callable[[str], str]
+) -> Iterator[tuple[str, dict[str, int]]]:
+    """Yield how many files of each machine have each status, in the order of their first files."""
+    names = {status: status.name.lower() for status in Status}
+    files = Spool(
+        ((machine_of(one.path), at, names[one.status]) for at, one in enumerate(report.outcomes)),
+        key=itemgetter(0),
+    )
+    machines = Spool[tuple[int, str, dict[str, int]]](key=itemgetter(0))
+    for machine, same in groupby(files, itemgetter(0)):
+        first, counts = len(files), dict.fromkeys(names.values(), 0)
+        for _, at, status in same:
+            first = min(first, at)
+            counts[status] += 1
+        machines.append((first, machine, counts))
+    return (each[1:] for each in machines)
 
 
-def _machines(report: RedirectReport) -> dict[str, str]:
-    r"""Return the machine of each path.
+def _machines(report: SpooledReport) -> Callable[[str], str]:
+    r"""Return a function that names the machine of a path.
 
     That is the host of a UNC path (``\\pc7\c$\...``). Of other paths it is the first folder in
     which they differ, such as ``pc7`` of ``/mnt/clients/pc7/app/client.ini``.
     """
-    folders = {
-        outcome.path: Path(outcome.path).absolute().parent.parts
-        for outcome in report.outcomes
-        if not is_unc(outcome.path)
-    }
-    common = len(os.path.commonprefix(list(folders.values())))  # noqa: RUF071  # of tuples
-    return {
-        path: host_or_folder(path)
-        if path not in folders
-        else (folders[path][common:] or (str(Path(*folders[path])),))[0]
-        for path in (outcome.path for outcome in report.outcomes)
-    }
+    parts_of = lru_cache(1)(lambda folder: Path(folder).absolute().parts)
+
+    def folder_of(path: str) -> tuple[str, ...]:
+        folder, name = os.path.split(path)
+        return Path(path).absolute().parent.parts if name in {"", "."} else parts_of(folder)
+
+    folders = (folder_of(outcome.path) for outcome in report.outcomes if not is_unc(outcome.path))
+    common = next(folders, ())
+    for folder in folders:
+        while folder[: len(common)] != common:
+            common = common[:-1]
+    common_folder = (str(Path(*common)),)
+    return lambda path: (
+        host_or_folder(path)
+        if is_unc(path)
+        else (folder_of(path)[len(common) :] or common_folder)[0]
+    )

@@ -60,9 +60,9 @@ def apply_change(
 
 
 def plan_restore(
-    history: Sequence[FileChange], keeping: Keeping = KEEP
+    history: Sequence[FileChange], keeping: Keeping, *, with_diff: bool
 ) -> FileChange | FileOutcome:
-    """Return the change that undoes the changes of one file, with its diff.
+    """Return the change that undoes the changes of one file.
 
     If the file no longer has what they have written, return its outcome. Blocks for reading it, and
     writes nothing.
@@ -70,6 +70,7 @@ def plan_restore(
     Args:
         history: the changes in their order; some may not have been written.
         keeping: what the file keeps.
+        with_diff: False leaves the diff of the change empty.
     """
     first = history[0]
     undo = replace(history[-1].reversed(), new=first.old, new_sha256=first.old_sha256)
@@ -79,34 +80,41 @@ def plan_restore(
         digest = None if raw is None else sha256(raw)
         if digest == undo.new_sha256:
             return replace(outcome_of(undo, Status.RIGHT), old=undo.new)
-        splices = None if raw is None else _splices_back(raw, history)
+        splices = None if raw is None else _splices_back(raw, digest, history)
         if raw is None or splices is None:
             reason = "somebody else has changed the file since the run that is to be undone"
             return outcome_of(undo, Status.SKIPPED, Why.CHANGED_SINCE, reason)
         links = refuse_unwritable(undo.target).st_nlink
         doubt = "" if undo.new_sha256 is None else owner_doubt(undo.target, keeping)
-        diff = shared(unified_diff(read_ini(raw), spliced(raw, splices), splices))
+        diff = unified_diff(read_ini(raw), spliced(raw, splices), splices) if with_diff else ""
         return replace(
-            undo, old_sha256=digest, splices=splices, doubt=doubt, diff=diff, links=links
+            undo,
+            old_sha256=digest,
+            splices=shared(splices),
+            doubt=doubt,
+            diff=shared(diff),
+            links=links,
         )
     except (OSError, ValueError) as error:
         return failure(undo.path, error)
 
 
-def _splices_back(raw: bytes, history: Sequence[FileChange]) -> tuple[Splice, ...] | None:
+def _splices_back(
+    raw: bytes, digest: str | None, history: Sequence[FileChange]
+) -> tuple[Splice, ...] | None:
     """Return what turns ``raw`` into the content before the first change; None if nothing does."""
-    content, digest, undone = raw, sha256(raw), list[FileChange]()
+    content, undone = raw, list[FileChange]()
     for change in reversed(history):
         if digest == change.new_sha256:
-            before = change.reversed().applied_to(content)
+            undone.append(change.reversed())
+            before = undone[-1].applied_to(content)
             if before is None:
                 return None
             content, digest = before, change.old_sha256 or ""
-            undone.append(change)
     if not undone or digest != (history[0].old_sha256 or ""):
         return None
     if len(undone) == 1:
-        return undone[0].reversed().splices
+        return undone[0].splices
     return (Splice(start=0, old=raw, new=content),)
 
 

@@ -10,13 +10,16 @@ import ntpath
 import os
 import re
 import sys
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
-from fnmatch import filter as fnmatch_filter
+from fnmatch import fnmatch
+from itertools import chain
 
 from palclient.redirect.edit import EditRequest, folder_outcome, plan_edit, plan_new_file
 from palclient.redirect.results import FileChange, FileOutcome, Status, Why, failure
 
 _WILDCARD = re.compile(r"[*?\[]")
+_NAME = re.compile(rb"[^\0]+")
 _INI_FILES = ("**", "*.[iI][nN][iI]")  # the pattern that a folder stands for
 _LONG_DRIVE = re.compile(r"[\\/]{2}[?.][\\/](?!UNC[\\/])", re.IGNORECASE)  # \\?\C:\...
 _JUNCTION = 0xA0000003  # IO_REPARSE_TAG_MOUNT_POINT
@@ -51,9 +54,9 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """The result of a visit: more candidates, or what is to happen to files."""
+    """The result of a visit: more candidates, or what is to happen to files.  Read it once."""
 
-    candidates: tuple[Candidate, ...] = ()
+    candidates: Iterable[Candidate] = ()
     results: tuple[FileChange | FileOutcome, ...] = ()
 
 
@@ -139,28 +142,28 @@ def _match_folder(candidate: Candidate) -> Found:
         except FileNotFoundError:
             return Found()
         return Found(candidates=(_descend(candidate, path, tail),))
+    sets_folders_apart = head == "**" or (candidate.is_recursive and not tail)
+    # Names with a NUL after each: as objects, those of a large folder would take megabytes.
+    folders, others = bytearray(), bytearray()
     with os.scandir(candidate.path or ".") as entries:
-        # Links to folders are not followed, since they may lead back.
-        found = {
-            entry.name: _is_real_folder(entry)
-            for entry in entries
-            if not entry.name.startswith(_SCRATCH)
-        }
+        for entry in entries:
+            if not entry.name.startswith(_SCRATCH) and (head == "**" or fnmatch(entry.name, head)):
+                # Links to folders are not followed, since they may lead back.
+                names = folders if sets_folders_apart and _is_real_folder(entry) else others
+                names += os.fsencode(entry.name) + b"\0"
     if head == "**":
         here = replace(candidate, parts=tuple(tail) or ("*",))
-        below = (
-            os.path.join(candidate.path, name) for name, is_folder in found.items() if is_folder
-        )
-        return Found(candidates=(here, *(replace(candidate, path=path) for path in below)))
-    is_last = candidate.is_recursive and not tail
-    folders, others = list[str](), list[str]()
-    for name in fnmatch_filter(found, head):
-        path = os.path.join(candidate.path, name)
-        (folders if is_last and found[name] else others).append(path)
+        below = (replace(candidate, path=path) for path in _paths(candidate.path, folders))
+        return Found(candidates=chain([here], below))
     return Found(
-        candidates=tuple(_descend(candidate, path, tail) for path in others),
-        results=tuple(map(folder_outcome, folders)),
+        candidates=(_descend(candidate, path, tail) for path in _paths(candidate.path, others)),
+        # At once, on this thread: it asks the system.
+        results=tuple(map(folder_outcome, _paths(candidate.path, folders))),
     )
+
+
+def _paths(folder: str, names: bytearray) -> Iterator[str]:
+    return (os.path.join(folder, os.fsdecode(name[0])) for name in _NAME.finditer(names))
 
 
 def _is_real_folder(entry: os.DirEntry[str]) -> bool:
@@ -172,4 +175,10 @@ def _is_real_folder(entry: os.DirEntry[str]) -> bool:
 
 def _descend(candidate: Candidate, path: str, tail: list[str]) -> Candidate:
     is_named = not tail and not candidate.is_recursive
-    return replace(candidate, path=path, parts=tuple(tail), is_named=is_named)
+    return Candidate(
+        order=candidate.order,
+        path=path,
+        parts=tuple(tail),
+        is_named=is_named,
+        is_recursive=candidate.is_recursive,
+    )

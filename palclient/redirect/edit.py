@@ -5,9 +5,10 @@ from __future__ import annotations
 import errno
 import os
 import re
-from collections.abc import Iterable
-from dataclasses import dataclass, replace
-from functools import lru_cache
+import stat
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
+from functools import lru_cache, partial
 
 from palclient.errors import IniError, ServerNameError
 from palclient.formats.ini import IniDocument, IniEntry, IniWarning, read_ini
@@ -49,6 +50,10 @@ class EditRequest:
     add: str | None = None
     keeping: Keeping = KEEP
     with_diff: bool = True
+    # For one plan only: links may change until the next.
+    real_folder: Callable[[str], str] = field(
+        default_factory=lambda: lru_cache(64)(partial(os.path.realpath, strict=True))
+    )
 
     def matches(self, value: str) -> bool:
         """Whether a file with this SERVERNAME is to be changed, or is right already."""
@@ -70,7 +75,7 @@ def source_values(texts: Iterable[str], to: ServerName | None, port: int | None)
 def plan_edit(path: str, request: EditRequest) -> FileChange | FileOutcome:
     """Return the change of the file ``path``, or its outcome if nothing is to change."""
     try:
-        real = os.path.realpath(path, strict=True)
+        real = _real_path(path, request)
         target = path if real == path else real
         found = _plan(path, target, read_ini(target), request)
         if isinstance(found, FileChange):
@@ -81,6 +86,15 @@ def plan_edit(path: str, request: EditRequest) -> FileChange | FileOutcome:
     except (OSError, ValueError) as error:
         return folder_outcome(path) if os.path.isdir(path) else failure(path, error)
     return found
+
+
+def _real_path(path: str, request: EditRequest) -> str:
+    """Follow the links in ``path``, and those of its folder only once for all files in it."""
+    folder, name = os.path.split(path)
+    # On Windows one call does it all, and corrects the spelling of the name.
+    if os.name == "posix" and name and stat.S_ISREG(os.lstat(path).st_mode):
+        return os.path.join(request.real_folder(folder), name)
+    return os.path.realpath(path, strict=True)
 
 
 def plan_new_file(path: str, request: EditRequest) -> FileChange | FileOutcome:
@@ -128,7 +142,8 @@ def _plan(
     new = request.to or _with_port(old or document.servername(), request.port)
     has_warnings = len(entries) < len(everywhere) or document.encoding != "8-bit"
     warnings = document.warnings() if has_warnings else ()
-    entries = [entry for entry in entries if not _is_right(entry.value, new)]
+    text = str(new)
+    entries = [entry for entry in entries if _normalized(entry.value) != text.lower()]
     if not entries:
         return replace(outcome, warnings=warnings)
     warnings += tuple(_comment_warning(entry) for entry in entries if _has_comment(entry.value))
@@ -136,7 +151,7 @@ def _plan(
         Splice(
             start=entry.span[0],
             old=document.raw[slice(*entry.span)],
-            new=document.encode(str(new)),
+            new=document.encode(text),
         )
         for entry in entries
     )
@@ -235,9 +250,10 @@ def _parse(value: str) -> ServerName | None:
         return None
 
 
-def _is_right(value: str, new: ServerName) -> bool:
+@lru_cache(maxsize=64)
+def _normalized(value: str) -> str | None:
     old = _parse(value)
-    return old is not None and str(old).lower() == str(new).lower()
+    return None if old is None else str(old).lower()
 
 
 def _with_port(old: ServerName, port: int | None) -> ServerName:

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from typing import TypeVar
+from itertools import islice
+from typing import Any, TypeVar
 
 from palclient.errors import ConfigError
 from palclient.redirect.discovery import host_or_folder
 from palclient.redirect.job_limit import MOST
 from palclient.redirect.results import FileChange, FileOutcome, Status, Why
-from palclient.redirect.worker_pool import TimedOut, WorkerPool
+from palclient.redirect.spool import Items
+from palclient.redirect.worker_pool import THREADS_LIMIT, TimedOut, WorkerPool
 from palclient.values import as_float, as_int, quoted
 
 Task = TypeVar("Task")
 Result = TypeVar("Result")
 Progress = Callable[[int, int], None]
 NumberedChange = tuple[int, FileChange]
+ChangeTask = TypeVar("ChangeTask", bound=tuple[int, FileChange, *tuple[Any, ...]])
 
+AHEAD = THREADS_LIMIT + MOST  # tasks in a pool: some wait, however many threads are stuck
 PATH_TIMEOUT_S = 10.0
 _LONGEST_S = 3600
 
@@ -61,19 +65,23 @@ class Limits:
 
 
 def run_changes(
-    changes: Sequence[FileChange],
-    work: Callable[[NumberedChange, Callable[[], bool]], Result],
+    tasks: Items[ChangeTask],
+    work: Callable[[ChangeTask, Callable[[], bool]], Result],
     limits: Limits,
     on_progress: Progress | None = None,
-) -> Iterator[tuple[int, Result | FileOutcome]]:
-    """Yield the result of ``work`` for each change, with its number, as they end."""
-    pool = limits.pool(work, lambda task: task[1].target)
-    for task in enumerate(changes):
-        pool.add(task)
-    for done, ((number, change), result) in enumerate(pool.results(), start=1):
+) -> Generator[tuple[int, Result | FileOutcome], None, None]:
+    """Yield the result of ``work`` for each task, with its number, as they end.
+
+    A task is a number, a change, and what else ``work`` needs.
+    """
+    pool, waiting = limits.pool(work, lambda task: task[1].target), iter(tasks)
+    pool.add_all(islice(waiting, AHEAD))
+    for done, (task, result) in enumerate(pool.results(), start=1):
+        number, change = task[0], task[1]
+        pool.add_all(islice(waiting, 1))
         if isinstance(result, TimedOut):
             yield number, limits.timeout_outcome(change.path, result)
         else:
             yield number, result
         if on_progress is not None:
-            on_progress(done, len(changes))
+            on_progress(done, len(tasks))

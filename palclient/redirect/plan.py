@@ -3,30 +3,20 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from itertools import count
 
 from palclient.errors import ConfigError
 from palclient.formats.lexical import PORT_LIMIT
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.redirect.apply import (
-    apply_change,
-    interrupted_outcome,
-    plan_restore,
-    predicted_outcome,
-    remove_scratch,
-)
 from palclient.redirect.atomic_write import KEEP, Keeping, create_file
-from palclient.redirect.discovery import Candidate, Found, nothing_found, visit
 from palclient.redirect.edit import EditRequest, source_values
 from palclient.redirect.file_batches import (
     PATH_TIMEOUT_S,
     Limits,
-    NumberedChange,
     Progress,
-    run_changes,
 )
 from palclient.redirect.hosts import host_pattern
 from palclient.redirect.results import (
@@ -34,10 +24,15 @@ from palclient.redirect.results import (
     FileOutcome,
     RedirectInterrupted,
     RedirectReport,
-    Status,
 )
-from palclient.redirect.undo_journal import Journal, by_file, default_path, read_journal
-from palclient.redirect.worker_pool import TimedOut, WorkerPool
+from palclient.redirect.spooled_plan import (
+    SpooledPlan,
+    SpooledReport,
+    foresee,
+    plan_files,
+    plan_restores,
+    status_of,
+)
 from palclient.values import as_int, quoted
 
 Path = str | os.PathLike[str]
@@ -80,19 +75,37 @@ def plan_redirect(
         ServerNameError: ``to`` is no valid SERVERNAME (R2).
         ConfigError: another argument is out of range, or two exclude each other.
     """
+    keeping = Keeping(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
+    request = edit_request(
+        to, port, only_from, from_host, add=add, with_diff=with_diff, keeping=keeping
+    )
+    names = map(os.fsdecode, [paths] if isinstance(paths, str | os.PathLike) else paths)
+    plan = plan_files(names, request, Limits(jobs=jobs, path_timeout=path_timeout), on_progress)
+    return RedirectPlan(results=tuple(plan.results), run=plan.run, keeping=keeping)
+
+
+def edit_request(
+    to: str | ServerName | None,
+    port: int | None,
+    only_from: str | ServerName | Iterable[str | ServerName],
+    from_host: str | Iterable[str],
+    *,
+    add: str | None,
+    with_diff: bool,
+    keeping: Keeping,
+) -> EditRequest:
+    """Check these arguments of `plan_redirect`.  Raises as it does."""
     sources, from_hosts = _listed(only_from), _listed(from_host)
     to = _check_edit(to, port, add, has_source=bool(sources or from_hosts))
-    request = EditRequest(
+    return EditRequest(
         to=to,
         port=as_int(port),
         sources=source_values(sources, to, port) if sources or from_hosts else frozenset(),
         from_hosts=tuple(map(host_pattern, from_hosts)),
         add=add and add.strip(),
         with_diff=with_diff,
-        keeping=Keeping(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime),
+        keeping=keeping,
     )
-    results = _plan_files(paths, request, Limits(jobs=jobs, path_timeout=path_timeout), on_progress)
-    return RedirectPlan(results=results, run=os.urandom(4).hex(), keeping=request.keeping)
 
 
 def make_ini(path: Path, to: str | ServerName, *, section: str = "License") -> None:
@@ -128,21 +141,13 @@ def plan_undo(
     Raises:
         ConfigError: the journal cannot be read or is none, or an argument is out of range.
     """
-    path = os.path.abspath(os.fsdecode(journal))
-    run, changes = read_journal(path)
-    numbers, histories = zip(*by_file(changes).items(), strict=True) if changes else ((), ())
     keeping = Keeping(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
-    found = dict(
-        run_changes(
-            [history[-1] for history in histories],
-            lambda task, _: plan_restore(histories[task[0]], keeping),
-            Limits(jobs=jobs, path_timeout=path_timeout),
-            on_progress,
-        )
+    limits = Limits(jobs=jobs, path_timeout=path_timeout)
+    plan = plan_restores(os.fsdecode(journal), keeping, limits, on_progress, with_diff=True)
+    results, undone = tuple(plan.results), dict(plan.undone or ())
+    return RedirectPlan(
+        results=results, run=plan.run, keeping=keeping, undone=undone, journal=plan.journal
     )
-    results = tuple(found[number] for number in range(len(histories)))
-    undone = {number: changes[number] for number in numbers}
-    return RedirectPlan(results=results, run=run, keeping=keeping, undone=undone, journal=path)
 
 
 def undo_redirect(
@@ -157,9 +162,9 @@ def undo_redirect(
     Files that somebody else has changed since are skipped. An interrupted undo can be repeated.
     See `plan_undo` for arguments and errors.
     """
-    return plan_undo(journal, jobs=jobs, path_timeout=path_timeout).apply(
-        jobs=jobs, path_timeout=path_timeout, on_progress=on_progress
-    )
+    limits = Limits(jobs=jobs, path_timeout=path_timeout)
+    plan = plan_restores(os.fsdecode(journal), KEEP, limits, None, with_diff=False)
+    return _in_memory(plan.apply(None, limits, on_progress))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -193,10 +198,7 @@ class RedirectPlan:
 
     def foreseen(self) -> tuple[FileOutcome, ...]:
         """Return the outcomes if every change succeeds, with warnings where that is in doubt."""
-        return tuple(
-            predicted_outcome(result) if isinstance(result, FileChange) else result
-            for result in self.results
-        )
+        return tuple(foresee(self.results))
 
     def diff(self) -> str:
         """Return the changes as a unified diff, for people."""
@@ -224,62 +226,27 @@ class RedirectPlan:
             RedirectInterrupted: Ctrl-C was pressed. The error has the report.
         """
         limits = Limits(jobs=jobs, path_timeout=path_timeout)
-        path = None
-        if self.undone is not None:
-            restored = sum(outcome.status is Status.RIGHT for outcome in self.outcomes)
-            left = len(self.results) - restored if self.changes else 0
-            record = Journal.reopen(self.journal or "", left)
-            # Of a run that was killed, or of undoing it.
-            changes = tuple(self.undone.values())
-            list(run_changes(changes, lambda task, _: remove_scratch(task[1], self.run), limits))
-        elif not self.changes:
-            return RedirectReport(outcomes=self.outcomes)
-        else:
-            path = os.path.abspath(os.fsdecode(journal or default_path(self.run)))
-            record = Journal.create(path, self.run, self.changes)
-        try:
-            written, is_interrupted = self._write(limits, on_progress, record)
-        finally:
-            notes = record.close()
-        numbers = count()
-        outcomes = tuple(
-            written.get(next(numbers)) or interrupted_outcome(result)
-            if isinstance(result, FileChange)
-            else result
-            for result in self.results
+        plan = SpooledPlan(
+            results=self.results,
+            counts=Counter(map(status_of, self.results)),
+            run=self.run,
+            keeping=self.keeping,
+            undone=None if self.undone is None else self.undone.items(),
+            journal=self.journal,
         )
-        report = RedirectReport(outcomes=outcomes, journal=path, notes=notes)
-        if is_interrupted:
-            raise RedirectInterrupted(report)
-        return report
+        return _in_memory(plan.apply(journal, limits, on_progress))
 
-    def _write(
-        self, limits: Limits, on_progress: Progress | None, journal: Journal
-    ) -> tuple[dict[int, FileOutcome], bool]:
-        """Return the outcomes by the number of the change, and whether Ctrl-C was pressed."""
-        written: dict[int, FileOutcome] = {}
-        noted, run = self._journal_numbers(journal.first), journal.run or self.run
 
-        def write(task: NumberedChange, is_wanted: Callable[[], bool]) -> FileOutcome:
-            number, change = task
-            journal.add_start(noted[number])
-            outcome = apply_change(change, run, is_wanted, self.keeping)
-            journal.add_outcome(noted[number], outcome)
-            # Here, since an interrupt may keep the other thread from reading the result.
-            return written.setdefault(number, outcome)
-
-        try:
-            written.update(run_changes(self.changes, write, limits, on_progress))
-        except KeyboardInterrupt:
-            return written, True
-        return written, False
-
-    def _journal_numbers(self, first: int) -> Sequence[int]:
-        """Return the number that each of the changes has in the journal."""
-        if self.undone is None:
-            return range(first, first + len(self.changes))
-        pairs = zip(self.undone, self.results, strict=True)
-        return [number for number, result in pairs if isinstance(result, FileChange)]
+def _in_memory(spooled: SpooledReport) -> RedirectReport:
+    """Return the report, or raise it with ``RedirectInterrupted``."""
+    try:
+        outcomes, is_interrupted = tuple(spooled.outcomes), spooled.is_interrupted
+    except KeyboardInterrupt:
+        outcomes, is_interrupted = tuple(spooled.outcomes), True
+    report = RedirectReport(outcomes=outcomes, journal=spooled.journal, notes=spooled.notes)
+    if is_interrupted:
+        raise RedirectInterrupted(report)
+    return report
 
 
 def _listed(texts: str | ServerName | Iterable[str | ServerName] | None) -> tuple[str, ...]:
@@ -304,45 +271,3 @@ def _check_edit(
                 f"The section to add must be a name in ASCII without ']', got {add!a}."
             )
     return parse_servername(to, source="--to") if isinstance(to, str) else to
-
-
-def _plan_files(
-    given: Path | Iterable[Path], request: EditRequest, limits: Limits, on_progress: Progress | None
-) -> tuple[FileChange | FileOutcome, ...]:
-    """Return what is to happen to each file, in the order in which the user named them."""
-    paths = list(map(os.fsdecode, [given] if isinstance(given, str | os.PathLike) else given))
-    named = [Candidate(order=order, path=path, is_named=True) for order, path in enumerate(paths)]
-    found = _search(named, request, limits, on_progress)
-    empty = set(range(len(paths))) - {order for order, _ in found}
-    found += [(order, nothing_found(named[order])) for order in empty]
-    found.sort(key=lambda pair: (pair[0], pair[1].path))
-    # A file with several names can be changed only once: the first name counts.
-    files: dict[str, FileChange | FileOutcome] = {}
-    for _, result in found:
-        path = result.target if isinstance(result, FileChange) else os.path.abspath(result.path)
-        files.setdefault(os.path.normcase(path), result)
-    return tuple(files.values())
-
-
-def _search(
-    named: list[Candidate], request: EditRequest, limits: Limits, on_progress: Progress | None
-) -> list[tuple[int, FileChange | FileOutcome]]:
-    """Return what is to happen to each file, with the position of the argument that led to it."""
-    pool: WorkerPool[Candidate, Found] = limits.pool(
-        lambda candidate, _: visit(candidate, request), lambda candidate: candidate.path
-    )
-    results: list[tuple[int, FileChange | FileOutcome]] = []
-    known = len(named)
-    for candidate in named:
-        pool.add(candidate)
-    for done, (candidate, found) in enumerate(pool.results(), start=1):
-        if isinstance(found, TimedOut):
-            results.append((candidate.order, limits.timeout_outcome(candidate.argument, found)))
-        else:
-            known += len(found.candidates)
-            for more in found.candidates:
-                pool.add(more)
-            results += [(candidate.order, result) for result in found.results]
-        if on_progress is not None:
-            on_progress(done, known)
-    return results

@@ -219,7 +219,7 @@ def with_remarks(outcome: FileOutcome, remarks: Iterable[str]) -> FileOutcome:
         IniWarning(line=outcome.line or 1, column=1, message=f"{remark[0].upper()}{remark[1:]}.")
         for remark in remarks
     ]
-    return replace(outcome, warnings=(*outcome.warnings, *warnings))
+    return replace(outcome, warnings=(*outcome.warnings, *warnings)) if warnings else outcome
 
 
 def failure(path: str, error: OSError | ValueError) -> FileOutcome:

@@ -6,14 +6,17 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import chain, islice, starmap
-from typing import Any, BinaryIO
+from itertools import chain, groupby, islice, starmap
+from operator import itemgetter
+from typing import BinaryIO
 
 from palclient.errors import ConfigError
 from palclient.redirect.apply import clean_up
-from palclient.redirect.file_batches import Limits, run_changes
-from palclient.redirect.results import FileChange, FileOutcome
+from palclient.redirect.file_batches import Limits, NumberedChange, run_changes
+from palclient.redirect.results import FileOutcome
+from palclient.redirect.spool import Items, Spool
 from palclient.redirect.undo_journal import (
+    Became,
     JournalContent,
     append_lines,
     by_file,
@@ -98,52 +101,47 @@ def _cleaned_up(file: BinaryIO, content: JournalContent) -> JournalContent:
     event = content.event.get("event", "interrupted")
     is_undo = event in {"undoing", "undone"}
     changes = _restored(content) if is_undo else content.changes
-    unsure: Any = content.event.get("unsure")
-    is_first_try = unsure is None
-    if is_first_try:
-        unsure = [number for number in changes if is_undo or number not in content.became]
-    numbers = [number for number in unsure if number in changes]
-    found = dict(
-        run_changes(
-            [changes[number] for number in numbers],
-            lambda task, _: clean_up(task[1], content.run),
-            _CLEANING,
-        )
+    is_first_try = content.event.get("unsure") is None
+    listed = set(content.event.get("unsure") or ())
+    tasks = Spool(
+        (number, change)
+        for number, change in changes
+        if number in listed or (is_first_try and (is_undo or content.became[number] == Became.OPEN))
     )
-    # A file on a machine that did not answer has an outcome instead.
-    silent = [numbers[each] for each, result in found.items() if isinstance(result, FileOutcome)]
-    # A machine that is gone for good must not hold up each run.
-    unsure = silent if is_first_try else []
-    names: dict[object, str] = {True: "written", False: "untouched"}
-    became = {
-        numbers[each]: "unknown"
-        if isinstance(result, FileOutcome)
-        else names.get(result, "unknown")
-        for each, result in found.items()
-        if numbers[each] not in unsure
-    }
-    written = _written(content) + list(became.values()).count("written")
+    names: dict[object, Became] = {True: Became.WRITTEN, False: Became.UNTOUCHED}
+    found, became, unsure = Spool[tuple[int, Became]](), bytearray(content.became), list[int]()
+    written = _written(content)
+    for number, result in run_changes(
+        tasks, lambda task, _: clean_up(task[1], content.run), _CLEANING
+    ):
+        # A file on a machine that did not answer has an outcome instead. It is tried only once
+        # more: a machine that is gone for good must not hold up each run.
+        if isinstance(result, FileOutcome) and is_first_try:
+            unsure.append(number)
+        else:
+            became[number] = outcome = names.get(result, Became.UNKNOWN)
+            found.append((number, outcome))
+            written += outcome is Became.WRITTEN
     files = len(changes) if is_first_try else int(content.event["files"])
     line = event_line(event, written=written, files=files, unsure=unsure)
     if is_undo:
         append_lines(file, [line])
         return replace(content, event=line)
-    append_lines(file, chain(starmap(outcome_line, became.items()), [line]))
-    return replace(content, event=line, became={**content.became, **became})
+    append_lines(file, chain(starmap(outcome_line, found), [line]))
+    return replace(content, event=line, became=bytes(became))
 
 
-def _restored(content: JournalContent) -> dict[int, FileChange]:
+def _restored(content: JournalContent) -> Items[NumberedChange]:
     """Return what undoing a run does to each file."""
-    return {
-        number: replace(history[-1].reversed(), new_sha256=history[0].old_sha256)
-        for number, history in by_file(content.changes).items()
-    }
+    return Spool(
+        (number, replace(history[-1].reversed(), new_sha256=history[0].old_sha256))
+        for number, history in by_file(content.changes)
+    )
 
 
 def _written(content: JournalContent) -> int:
     """Return how many changes were written, as far as the journal says."""
-    written = list(content.became.values()).count("written")
-    return int(content.event.get("written", written))
+    return int(content.event.get("written", content.became.count(Became.WRITTEN)))
 
 
 def _count_files(content: JournalContent) -> tuple[int, int]:
@@ -151,13 +149,13 @@ def _count_files(content: JournalContent) -> tuple[int, int]:
 
     Several runs with one journal may have changed a file more than once.
     """
-    changed = {
-        number: os.path.normcase(change.target) for number, change in content.changes.items()
-    }
-    numbers = [number for number, became in content.became.items() if became == "written"]
+    files = written = 0
+    for _, same in groupby(content.targets, itemgetter(0)):
+        files += 1
+        written += any(content.became[number] == Became.WRITTEN for _, number in same)
     # If the disk was full, the journal lacks outcomes.
-    lost = _written(content) - len(numbers)
-    return min(content.files, len(set(map(changed.get, numbers))) + lost), content.files
+    lost = _written(content) - content.became.count(Became.WRITTEN)
+    return min(files, written + lost), files
 
 
 def _past_run(path: str, content: JournalContent) -> PastRun:

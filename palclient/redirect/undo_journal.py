@@ -17,13 +17,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from enum import IntEnum
 from functools import partial
 from io import FileIO
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from palclient.errors import ConfigError
 from palclient.redirect.results import FileChange, FileOutcome, Splice, Status, shared
+from palclient.redirect.spool import Items, Spool, View
 
 _FORMAT = 1
 _LINE_LIMIT_BYTES = 8 << 20  # an INI file has at most 1 MiB, which may be here twice, in base64
@@ -32,6 +36,19 @@ _TEXTS = ("path", "target", "old", "new")
 _DIGESTS = ("old_sha256", "new_sha256")
 _BEGIN = b'{"palclient_redirect"'
 _HEADER_LIMIT_BYTES = 500
+_CHANGES_LIMIT = 1 << 26  # each takes a byte of memory; the journal of so many has 30 GB
+
+
+class Became(IntEnum):
+    """What a journal says about a change.  ``OPEN``: nothing."""
+
+    OPEN = 0
+    WRITTEN = 1
+    UNTOUCHED = 2
+    UNKNOWN = 3
+
+
+_OUTCOMES = {each.name.lower(): each for each in Became if each is not Became.OPEN}
 
 
 class Journal:
@@ -52,20 +69,20 @@ class Journal:
         *,
         is_undo: bool,
         run: str = "",
-        earlier: Mapping[int, bool | None] | None = None,
+        earlier: bytes = b"",
     ) -> None:
         self.run = run
-        self.first = max(earlier, default=-1) + 1 if earlier else 0
+        self.first = len(earlier)
         self._path = path
         self._file = file
         self._files = files
         self._is_undo = is_undo
-        # Whether each change was written; None while it is. Several threads add to this.
-        self._became = dict(earlier or {})
+        # A `Became` for each change; UNKNOWN while it is written. Several threads set them.
+        self._became = bytearray(each or Became.UNKNOWN for each in earlier)
         self._error: OSError | None = None
 
     @classmethod
-    def create(cls, path: str, run: str, changes: Sequence[FileChange]) -> Journal:
+    def create(cls, path: str, run: str, changes: Items[FileChange]) -> Journal:
         """Write all ``changes`` to a journal and flush it to the disk.
 
         An existing journal is continued. ``run`` names the run if there is none.
@@ -81,7 +98,7 @@ class Journal:
         try:
             content = None if is_new else _content_to_continue(path, file)
             end = file.tell()
-            earlier = {} if content is None else _outcomes(content)
+            earlier = b"" if content is None else content.became
             journal = cls(
                 path,
                 file,
@@ -135,19 +152,21 @@ class Journal:
 
     def add_start(self, number: int) -> None:
         """Note that the file of the change with this number may get a scratch file."""
-        self._became[number] = None
+        _make_room(self._became, number)
+        self._became[number] = Became.UNKNOWN
 
     def add_outcome(self, number: int, outcome: FileOutcome) -> None:
         """Add the outcome of the change with this number.  `close` reports an error."""
-        self._became[number] = is_written = outcome.status is Status.CHANGED
+        became = Became.WRITTEN if outcome.status is Status.CHANGED else Became.UNTOUCHED
+        self._became[number] = became
         if not self._is_undo:
-            self._add(outcome_line(number, "written" if is_written else "untouched"))
+            self._add(outcome_line(number, became))
 
     def close(self) -> tuple[str, ...]:
         """Close the journal; return sentences for the user."""
         event, became = "undone" if self._is_undo else "ended", self._became.copy()
-        written = sum(each is True for each in became.values())
-        unsure = sorted(number for number, each in became.items() if each is None)
+        written = became.count(Became.WRITTEN)
+        unsure = [number for number, each in enumerate(became) if each == Became.UNKNOWN]
         if self._files:
             self._add(event_line(event, written=written, files=self._files, unsure=unsure))
         if self._file is not None:
@@ -219,15 +238,13 @@ def _content_to_continue(path: str, file: BinaryIO) -> JournalContent | None:
     return content
 
 
-def _outcomes(content: JournalContent) -> dict[int, bool | None]:
-    """Return whether each change of a journal was written; None if that is not known."""
-    known = {"written": True, "untouched": False}
-    return {number: known.get(content.became.get(number, "")) for number in range(content.count)}
+def _make_room(became: bytearray, number: int) -> None:
+    became.extend(bytes(max(0, number + 1 - len(became))))
 
 
-def outcome_line(number: int, became: str) -> dict[str, object]:
-    """Return the line about a change: ``written``, ``untouched``, or ``unknown``."""
-    return {"n": number, "became": became}
+def outcome_line(number: int, became: Became) -> dict[str, object]:
+    """Return the line about a change."""
+    return {"n": number, "became": became.name.lower()}
 
 
 def event_line(
@@ -312,25 +329,24 @@ class JournalContent:
     Attributes:
         run: the name of the run.
         began: when it began, as RFC 3339.
-        changes: the changes that may have been written, by their number.
-        count: the number of all changes.
-        files: the number of their files; several runs may have planned a change of one.
-        became: ``written``, ``untouched`` or ``unknown`` for each change with an outcome.
+        changes: the changes that may have been written, with their numbers.
+        targets: the file and number of every change, sorted; several runs may have planned a change
+            of one file.
+        became: a `Became` for each change, by its number.
         event: the last line about the run as a whole: ``ended``, ``undone`` ...; empty if there is
             none.
     """
 
     run: str
     began: str
-    changes: dict[int, FileChange]
-    count: int
-    files: int
-    became: Mapping[int, str]
+    changes: Items[tuple[int, FileChange]]
+    targets: Items[tuple[str, int]]
+    became: bytes
     event: Mapping[str, Any]
 
 
-def read_journal(path: str) -> tuple[str, dict[int, FileChange]]:
-    """Return the name of the run and the changes that it may have written, by their number.
+def read_journal(path: str) -> tuple[str, Items[tuple[int, FileChange]]]:
+    """Return the name of the run and the changes that it may have written, with their numbers.
 
     Raises:
         ConfigError: the file cannot be read, or is no journal.
@@ -339,24 +355,31 @@ def read_journal(path: str) -> tuple[str, dict[int, FileChange]]:
     return content.run, content.changes
 
 
-def by_file(changes: Mapping[int, FileChange]) -> dict[int, tuple[FileChange, ...]]:
-    """Return the changes of each file in their order, by the number of the last one.
+def by_file(changes: Iterable[tuple[int, FileChange]]) -> Items[tuple[int, list[FileChange]]]:
+    """Return the changes of each file in their order, with the number of the last one.
 
     Several runs with one journal may have changed a file several times.
     """
-    numbers: dict[str, list[int]] = {}
-    for number, change in changes.items():
-        history = numbers.setdefault(os.path.normcase(change.target), [])
-        first = changes[history[0]] if history else change
-        # Somebody has saved the file with its first value, so nothing before is left to undo.
-        if change.old == first.old and change.old_sha256 != first.old_sha256:
-            history.clear()
-        history.append(number)
-    return {each[-1]: tuple(changes[number] for number in each) for each in numbers.values()}
+
+    def target(numbered: tuple[int, FileChange]) -> str:
+        return os.path.normcase(numbered[1].target)
+
+    files = Spool[tuple[int, int, list[FileChange]]](key=itemgetter(0))
+    for _, same in groupby(Spool(changes, key=target), target):
+        numbers, history = list[int](), list[FileChange]()
+        for number, change in same:
+            first = history[0] if history else change
+            # Somebody has saved the file with its first value, so nothing before is left to undo.
+            if change.old == first.old and change.old_sha256 != first.old_sha256:
+                history.clear()
+            numbers.append(number)
+            history.append(change)
+        files.append((numbers[0], numbers[-1], history))
+    return View(len(files), lambda: (each[1:] for each in files))
 
 
 def read_content(path: str, *, with_changes: bool = True) -> JournalContent:
-    """Read a journal; ``with_changes=False`` saves the memory of ``changes`` and ``files``.
+    """Read a journal; ``with_changes=False`` leaves ``changes`` and ``targets`` empty.
 
     An incomplete last line is ignored: the run was killed before it used that line.
 
@@ -364,32 +387,29 @@ def read_content(path: str, *, with_changes: bool = True) -> JournalContent:
         ConfigError: the file cannot be read, or is no journal.
     """
     header: Any = None
-    changes: dict[int, FileChange] = {}
-    became: dict[int, str] = {}
+    changes, targets = Spool[tuple[int, FileChange]](), Spool[tuple[str, int]](key=itemgetter(0))
+    became = bytearray()
     event: dict[str, Any] = {}
-    files = set[str]()
-    number = count = 0
+    number = 0
     try:
         with open(path, "rb") as file:
             for number, raw in enumerate(_complete_lines(file), start=1):
-                line, outcomes = json.loads(raw), {}
+                line = json.loads(raw)
                 if number == 1:
                     header = _checked_header(line)
                 elif "event" in line:
                     event = line
-                    outcomes = dict.fromkeys(_never_begun(line, count, became), "untouched")
+                    _note_never_begun(line, became)
                 elif "became" in line:
-                    outcomes = {_number(line): _checked_outcome(line["became"])}
+                    _make_room(became, _number(line))
+                    became[line["n"]] = _OUTCOMES[line["became"]]
                 else:
                     # A run that continues the journal has not ended, whatever the last one did.
-                    event, count, change = {}, count + 1, _parse_change(line)
+                    event, change = {}, _parse_change(line)
+                    _make_room(became, _number(line))
                     if with_changes:
-                        changes[_number(line)] = change
-                        files.add(os.path.normcase(change.target))
-                became |= outcomes
-                # At once: each run that was killed may have left 100,000 of them.
-                for each in (each for each in outcomes if became[each] == "untouched"):
-                    changes.pop(each, None)
+                        changes.append((line["n"], change))
+                        targets.append((os.path.normcase(change.target), line["n"]))
     except OSError as error:
         raise _unreadable(path, error) from error
     except (KeyError, TypeError, ValueError, RecursionError) as error:
@@ -399,21 +419,24 @@ def read_content(path: str, *, with_changes: bool = True) -> JournalContent:
     return JournalContent(
         run=header["run"],
         began=str(header.get("began", "")),
-        changes=changes,
-        count=count,
-        files=len(files),
-        became=became,
+        changes=View(
+            sum(became[each] != Became.UNTOUCHED for _, each in targets),
+            lambda: (each for each in changes if became[each[0]] != Became.UNTOUCHED),
+        ),
+        targets=targets,
+        became=bytes(became),
         event=event,
     )
 
 
-def _never_begun(event: Mapping[str, Any], count: int, became: Mapping[int, str]) -> set[int]:
-    """Return the changes that a run had not begun with when it was interrupted."""
+def _note_never_begun(event: Mapping[str, Any], became: bytearray) -> None:
+    """Note the changes that a run had not begun with when it was interrupted."""
     # If the disk was full, the journal lacks outcomes: then any change may have been written.
-    is_whole = list(became.values()).count("written") == event["written"]
-    if event["event"] != "ended" or not is_whole:
-        return set()
-    return {number for number in range(count) if number not in became} - set(event["unsure"])
+    if became.count(Became.WRITTEN) == event["written"] and event["event"] == "ended":
+        unsure = set(event["unsure"])
+        for number, each in enumerate(became):
+            if each == Became.OPEN and number not in unsure:
+                became[number] = Became.UNTOUCHED
 
 
 def _complete_lines(file: BinaryIO) -> Iterator[bytes]:
@@ -431,15 +454,9 @@ def _checked_header(line: Any) -> Any:
 
 
 def _number(line: Any) -> int:
-    if not isinstance(line["n"], int):
-        raise TypeError("the number must be an integer")
+    if not isinstance(line["n"], int) or not 0 <= line["n"] < _CHANGES_LIMIT:
+        raise ValueError("the number is out of range")
     return int(line["n"])
-
-
-def _checked_outcome(became: object) -> str:
-    if became not in {"written", "untouched", "unknown"}:
-        raise ValueError("unknown outcome")
-    return shared(str(became))
 
 
 def _no_journal(path: str, line: int) -> ConfigError:
@@ -492,7 +509,7 @@ def _parse_change(line: Any) -> FileChange:
     splices = [
         Splice(start=start, old=decode(old), new=decode(new)) for start, old, new in line["splices"]
     ]
-    facts |= {name: shared(facts[name]) for name in (*_TEXTS, *_DIGESTS)}
+    facts |= {name: shared(facts[name]) for name in _TEXTS}
     return FileChange(splices=shared(tuple(splices)), **facts)
 
 

@@ -8,7 +8,7 @@ that reads the results decides whether a job has timed out.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
@@ -97,6 +97,13 @@ class WorkerPool(Generic[Task, Result]):
         """Add a task.  Call it only from the thread that reads the results."""
         self._pending += 1
         self._inbox.put(task)
+
+    def add_all(self, tasks: Iterable[Task]) -> int:
+        """Add tasks, and return their number."""
+        before = self._pending
+        for task in tasks:
+            self.add(task)
+        return self._pending - before
 
     def results(self) -> Iterator[tuple[Task, Result | TimedOut]]:
         """Yield each task with its result, as they end; more tasks may be added meanwhile.

@@ -448,7 +448,7 @@ def test_make_ini_creates_the_file_for_new_clients(tool: Tool) -> None:
 def test_lists_are_read_as_common_tools_write_them(tool: Tool, content: bytes) -> None:
     """R1: editors, cmd, PowerShell, find -print0."""
     (tool.folder / "list.txt").write_bytes(content)
-    assert read_path_list("list.txt") == ["a.ini", "b c.ini"]
+    assert list(read_path_list("list.txt")) == ["a.ini", "b c.ini"]
     tool.ini("a.ini")
     tool.ini("b c.ini")
     assert "2 changed" in tool("--to", NEW, "--list", "list.txt").out
@@ -494,13 +494,13 @@ def test_no_cell_of_a_report_is_a_formula(tool: Tool, name: str) -> None:
     # In many languages a semicolon begins a new cell.
     parts = [part.lstrip() for cell in cells for part in cell.split(";")]
     assert not [part for part in parts if part[:1] in set("=+-@")]
-    assert read_path_list("r.csv") == [name]
+    assert list(read_path_list("r.csv")) == [name]
 
 
 def test_paths_between_nul_bytes_are_exact(tool: Tool) -> None:
     """R1, R6: from find -print0."""
     (tool.folder / "list.txt").write_bytes(b' "a".ini \0new\nline.ini\0')
-    assert read_path_list("list.txt") == [' "a".ini ', "new\nline.ini"]
+    assert list(read_path_list("list.txt")) == [' "a".ini ', "new\nline.ini"]
 
 
 @pytest.mark.parametrize(
@@ -673,7 +673,7 @@ def test_a_list_in_a_code_page_of_windows_is_refused_with_advice(
 ) -> None:
     """R6: Set-Content and spreadsheets write it, and on Windows such bytes are no file name."""
     (tool.folder / "list").write_bytes(b"M\xfcller.ini\r\n")
-    monkeypatch.setattr(os, "fsdecode", bytes.decode)
+    monkeypatch.setattr(sys, "getfilesystemencodeerrors", lambda: "surrogatepass")
     with pytest.raises(ConfigError, match="Save it as UTF-8"):
         read_path_list("list")
 
@@ -681,7 +681,7 @@ def test_a_list_in_a_code_page_of_windows_is_refused_with_advice(
 def test_a_report_without_some_columns_is_a_list(tool: Tool) -> None:
     """R6: people delete columns in a spreadsheet."""
     tool.ini("report.csv", "path,status,machine\na.ini,failed,pc1\nb.ini,changed,pc2\n")
-    assert read_path_list("report.csv", only_failed=True) == ["a.ini"]
+    assert list(read_path_list("report.csv", only_failed=True)) == ["a.ini"]
 
 
 # ----------------------------------------------------------------------------------------- one file

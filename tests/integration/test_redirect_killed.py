@@ -128,7 +128,7 @@ def test_the_run_after_an_interrupted_one_cleans_up_and_names_the_journal(
         assert undo in said
         assert not scratch_files(folders)
     content = read_content(str(journal))
-    open_ = [each for number, each in content.changes.items() if number not in content.became]
+    open_ = [each for number, each in content.changes if not content.became[number]]
     if how is KILL:
         # Where it may be left by a kill that comes at the right moment.
         scratch = Path(open_[0].target).parent / scratch_name(open_[0], content.run)
@@ -200,7 +200,10 @@ def test_a_run_killed_at_random_moments_ends_with_the_same_journal(
     random = Random(18)
     kills = 0
     environment = clean_environment() | {"XDG_STATE_HOME": str(tmp_path), "HOME": str(tmp_path)}
-    for round_number in range(20):
+    for round_number in range(400):
+        # On a fast disk few kills come while files are written.
+        if round_number >= 20 and kills >= 10:
+            break
         journal = tmp_path / f"journal{round_number}"
         command = [sys.executable, "-c", TOOL, "--to", NEW, "--journal", str(journal), str(folders)]
         for attempt in range(50):

@@ -133,4 +133,4 @@ def test_a_damaged_journal_is_read_partly_or_refused(at: int, cut: int, put: byt
         except ConfigError:
             return
     assert run.isalnum()
-    assert all(isinstance(change, FileChange) for change in changes.values())
+    assert all(isinstance(change, FileChange) for _, change in changes)

@@ -21,7 +21,7 @@ from palclient import cli
 from palclient.cli.exit_codes import ExitCode
 from palclient.errors import ConfigError, ServerNameError
 from palclient.formats.servername import parse_servername
-from palclient.redirect import plan, run_history
+from palclient.redirect import run_history, spooled_plan
 from palclient.redirect.apply import apply_change, scratch_name
 from palclient.redirect.discovery import host_or_folder
 from palclient.redirect.plan import plan_redirect, plan_undo, undo_redirect
@@ -1220,7 +1220,7 @@ def test_what_an_interrupted_undo_leaves_is_removed_by_the_next_run(
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(plan, "apply_change", hang)
+        patch.setattr(spooled_plan, "apply_change", hang)
         with pytest.raises(RedirectInterrupted):
             undo_redirect(journal)
     assert len(list(tmp_path.glob(".palclient-*"))) == 1

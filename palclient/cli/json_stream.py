@@ -1,0 +1,101 @@
+"""Read and write JSON documents that are too large for the memory, a member at a time."""
+
+from __future__ import annotations
+
+import json
+import re
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+_BLANKS = re.compile(r"[ \t\r\n]*")
+_IN_STRING = re.compile(r'[^"\\]*(?:\\.[^"\\]*)*')
+_DECODER = json.JSONDecoder()
+
+
+def member_parts(name: str, brackets: str, batches: Iterable[object]) -> Iterator[str]:
+    """Yield a further member of the outermost object, as ``json.dumps(indent=2)`` writes it.
+
+    Its value is all ``batches`` in one: lists for the ``brackets`` ``[]``, dicts for ``{}``.
+    """
+    yield f',\n  "{name}": {brackets[0]}'
+    comma = ""
+    for batch in batches:
+        yield comma + json.dumps(batch, indent=2)[1:-2].replace("\n", "\n  ")
+        comma = ","
+    yield f"\n  {brackets[1]}" if comma else brackets[1]
+
+
+class JsonReader:
+    """A position in a text that comes in chunks.  Methods raise ValueError if it is no JSON."""
+
+    def __init__(self, chunks: Iterable[str]) -> None:
+        self._chunks = iter(chunks)
+        self._text = ""
+
+    def peek(self) -> str:
+        """Return the next character that is no blank; at the end, an empty string."""
+        self._skip_all(_BLANKS)
+        return self._text[:1]
+
+    def members(self, brackets: str) -> Iterator[object]:
+        """Stop at each value between ``{}`` or ``[]``, and yield its name or None."""
+        self._take(brackets[0])
+        is_first, name = True, None
+        while self.peek() != brackets[1]:
+            if not is_first:
+                self._take(",")
+            is_first = False
+            if brackets == "{}":
+                name = self.read()
+                self._take(":")
+            yield name
+        self._take(brackets[1])
+
+    def read(self) -> Any:
+        """Return the next value."""
+        self.peek()
+        chunks = 1
+        while True:
+            try:
+                value, end = _DECODER.raw_decode(self._text)
+            except ValueError:
+                if not self._fill(chunks):
+                    raise
+                chunks *= 2
+                continue
+            # A number may go on in the next chunk, also after "1e+".
+            if end + 2 < len(self._text) or not self._fill(1):
+                self._text = self._text[end:]
+                return value
+
+    def skip(self) -> None:
+        """Skip the next value, which may be a long string or have many members."""
+        if self.peek() == '"':
+            self._take('"')
+            self._skip_all(_IN_STRING)
+            self._take('"')
+        elif self.peek() == "{":
+            for _ in self.members("{}"):
+                self.read()
+        else:
+            self.read()
+
+    def _take(self, mark: str) -> None:
+        if self.peek() != mark:
+            raise ValueError(f"expected {mark}")
+        self._text = self._text[1:]
+
+    def _skip_all(self, pattern: re.Pattern[str]) -> None:
+        while match := pattern.match(self._text):
+            self._text = self._text[match.end() :]
+            # A chunk may end with the first half of an escape.
+            if len(self._text) > 1 or not self._fill(1):
+                return
+
+    def _fill(self, chunks: int) -> bool:
+        more = list(islice(self._chunks, chunks))
+        self._text += "".join(more)
+        return bool(more)
