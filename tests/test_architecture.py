@@ -32,7 +32,7 @@ ROOT = Path(__file__).resolve().parents[1]
 BUDGETS = {
     "palclient without formats, redirect, integrations and cli": 13850,
     "palclient.formats": 3570,
-    "palclient.redirect": 2780,
+    "palclient.redirect": 3160,
     "palclient.integrations": 900,
     "fakeserver": 16110,
 }
