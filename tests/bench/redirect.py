@@ -25,6 +25,7 @@ from tests.children import clean_environment
 
 FILES, FILE_BYTES = 10_000, 4096
 FLEET_FILES = 100_000
+SAMPLE = 25  # one of so many is copied: all would take a quarter of an hour on some disks
 # Runs the command, and prints its peak memory. With a file, it is killed when it has changed that.
 # A small process in between: the peak of a child is at least the size of its parent.
 MEASURED = """
@@ -109,8 +110,8 @@ def fleets(rounds: int) -> list[Row | Figure]:
         row = in_turn(
             min(rounds, 2),
             lambda: run(next(specs)),
-            partial(_copied, paths),
-            what=f"{what} beside plain copies, {_file_system(folder)}",
+            lambda: _copied(paths[::SAMPLE]) * SAMPLE,
+            what=f"{what} beside copies of a sample, {_file_system(folder)}",
             goal="<= 1",
         )
         same = (next(specs), "--journal", str(Path(folder, "journal")))
