@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import re
-import signal
 import sys
 from dataclasses import replace
 from hashlib import sha256
@@ -15,6 +14,7 @@ from fakeserver.arguments import add_triad_arguments, triad_options
 from fakeserver.model.config import Settings, named
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.main import EXIT_REFUSED, run_node
+from fakeserver.runtime.signals import on_termination, wait_for
 from palclient.errors import LicenseFileError
 
 if TYPE_CHECKING:
@@ -150,11 +150,9 @@ def _run_triad(options: argparse.Namespace) -> int:
     from fakeserver.triad import FakeTriad
 
     ended = Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: ended.set())
-    with FakeTriad(**triad_options(options)) as triad:
+    with on_termination(ended.set), FakeTriad(**triad_options(options)) as triad:
         print(f"[Network]\nSERVERNAME={triad.servername}", flush=True)
-        ended.wait()
+        wait_for(ended)
     return 0
 
 

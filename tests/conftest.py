@@ -1,9 +1,10 @@
-"""Distribute the fast suite over the processor cores."""
+"""Distribute the fast suite over the processor cores, and keep its tests independent."""
 
 from __future__ import annotations
 
 import gc
 import os
+import signal
 from collections.abc import Generator, Iterator
 
 import pytest
@@ -35,6 +36,26 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_configure() -> None:
+    """Handle Ctrl-C also in a background job, for which the shell ignores it.
+
+    The programs that the tests interrupt would inherit that.
+    """
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call() -> Generator[None, None, None]:
+    """Fail the test that leaves a handler for Ctrl-C, instead of a later test of its worker."""
+    before = signal.getsignal(signal.SIGINT)
+    try:
+        yield
+    finally:
+        after = signal.signal(signal.SIGINT, before)
+    assert after is before, "The handler of SIGINT was not restored."
 
 
 @pytest.fixture(scope="module")

@@ -34,7 +34,7 @@ BUDGETS = {
     "palclient.formats": 3570,
     "palclient.redirect": 3160,
     "palclient.integrations": 900,
-    "fakeserver": 16110,
+    "fakeserver": 16115,
 }
 """Maximum number of lines, at 100 columns."""
 

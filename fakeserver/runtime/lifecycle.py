@@ -6,10 +6,7 @@ import asyncio
 import os
 import signal
 import socket
-import sys
-import threading
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -17,15 +14,14 @@ from fakeserver.faults.behavior import Fault
 from fakeserver.faults.injector import FaultInjector
 from fakeserver.http.server import HttpServer
 from fakeserver.model.config import Settings
-from fakeserver.model.events import (
-    Tick,
-)
+from fakeserver.model.events import Tick
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.commands import NodeCommands
 from fakeserver.runtime.credentials import guard_of, server_context
 from fakeserver.runtime.driver import EXIT_REFUSED, End, NodeDriver
 from fakeserver.runtime.journal import Recorder
 from fakeserver.runtime.node_runtime import NodeRuntime
+from fakeserver.runtime.signals import on_termination
 from fakeserver.runtime.state_lines import StateRefused
 from fakeserver.runtime.storage import open_storage
 from palclient.errors import LicenseFileError
@@ -90,7 +86,8 @@ async def serve(
     """Serve ``driver`` on ``listener`` until it halts. Call ``when_open`` before it starts."""
     server = server or HttpServer(driver)
     await server.open(listener)
-    with _stopped_by_signals(driver):
+    # A node that is stopped hands over first (E6).
+    with on_termination(partial(asyncio.get_running_loop().call_soon_threadsafe, driver.stop)):
         if when_open is not None:
             await when_open(server)
         driver.handle(Tick())
@@ -99,22 +96,3 @@ async def serve(
         await server.close()
         await driver.close()
     return end
-
-
-@contextmanager
-def _stopped_by_signals(driver: NodeDriver) -> Iterator[None]:
-    """Stop the node in good order on SIGTERM and SIGINT, with a handover (E6)."""
-    if threading.current_thread() is not threading.main_thread():
-        yield  # a node inside another program, which handles its own signals
-        return
-    loop = asyncio.get_running_loop()
-    numbers = (signal.SIGTERM, signal.SIGINT)
-    stop = partial(loop.call_soon_threadsafe, driver.stop)
-    before = [signal.signal(number, lambda *_: stop()) for number in numbers]
-    if sys.platform != "win32":  # the parent may have blocked them
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
-    try:
-        yield
-    finally:
-        for number, handler in zip(numbers, before, strict=True):
-            signal.signal(number, handler)

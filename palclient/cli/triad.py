@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import signal
 import sys
 import textwrap
 from threading import Event, Thread
@@ -90,12 +89,10 @@ def run(options: argparse.Namespace) -> int:
         from fakeserver.arguments import triad_options
         from fakeserver.backends.triad_config import stand_ins
         from fakeserver.control_api import Control
+        from fakeserver.runtime.signals import on_termination, wait_for
     except ImportError as error:
         print_message(f"{error.name} is missing: install palclient[fakeserver].")
         return ExitCode.USAGE
-    ended = Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: ended.set())
     if not options.feature and not options.license:
         options.feature = [DEFAULT_FEATURE]
     try:
@@ -105,7 +102,8 @@ def run(options: argparse.Namespace) -> int:
         return ExitCode.USAGE
     if options.license and (note := stand_ins(options.license)):
         print_message(note)
-    with triad, Control(triad, port=options.control) as control:
+    ended = Event()
+    with on_termination(ended.set), triad, Control(triad, port=options.control) as control:
         triad.wait_for_master(timeout=10)
         page = control.page if options.page else ""
         _print_addresses(triad.servername, control.address, page, as_json=options.json)
@@ -114,9 +112,7 @@ def run(options: argparse.Namespace) -> int:
         Thread(
             target=_read_commands, args=(control.acts, ended), name="typed commands", daemon=True
         ).start()
-        # On Windows a wait without a limit keeps the process from handling signals.
-        while not ended.wait(0.5):
-            pass
+        wait_for(ended)
     return ExitCode.OK
 
 
