@@ -105,7 +105,7 @@ IMPURE_MODULES = frozenset(
 )
 """Modules with access to sockets, threads, loops, processes, the clock or random numbers."""
 
-SHELL = (
+IMPURE_PARTS = (
     "palclient.transport",
     "palclient.runtime",
     "palclient.redirect.worker_pool",
@@ -138,7 +138,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
     # The host name in the server's usage report.
     "palclient.client.arguments": {"socket": frozenset({"gethostname"})},
 }
-"""What a module outside the shell may import from IMPURE_MODULES, name by name."""
+"""What a module outside IMPURE_PARTS may import from IMPURE_MODULES, name by name."""
 
 STDLIB_ONLY = (
     "palclient.errors",
@@ -338,7 +338,7 @@ def test_only_the_runtime_and_the_transport_do_io() -> None:
     """Design page "architecture", layout: few modules use sockets, threads, loops or the clock."""
     offences = []
     for module in sdk():
-        if any(within(module.name, part) for part in SHELL):
+        if any(within(module.name, part) for part in IMPURE_PARTS):
             continue
         allowed = ALLOWED_IMPORTS.get(module.name, {})
         for found in imports(module.tree):
@@ -352,7 +352,8 @@ def test_only_the_runtime_and_the_transport_do_io() -> None:
                     )
                 )
     _check_none(
-        offences, f"Only {', '.join(sorted(SHELL))} use sockets, threads, clocks or processes"
+        offences,
+        f"Only {', '.join(sorted(IMPURE_PARTS))} use sockets, threads, clocks or processes",
     )
 
 

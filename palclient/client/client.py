@@ -205,7 +205,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         if session is not None:
             run(session.close_flow(timeout_s, is_followed=True), session.transport)
             session.close_later()
-            session.keeper.join(until - monotonic())
+            session.renewal_thread.join(until - monotonic())
 
     def __enter__(self) -> Self:
         return self

@@ -122,7 +122,7 @@ class Session:
         self.leases = LeaseTable(new_lock(), _random, self._report, self._wake)
         self.context = RequestContext(knowledge=self.knowledge, policy=policy, random=_random)
         has_parent = (lambda: True) if keeps_orphans else new_parent_check()
-        self.keeper = RenewalThread(
+        self.renewal_thread = RenewalThread(
             self.transport, self.leases, self.context, self._report, has_parent
         )
         logs.register()
@@ -237,7 +237,7 @@ class Session:
         self._requested.discard(request.id)
         if self.is_closed:
             raise closed()
-        self.keeper.start()
+        self.renewal_thread.start()
         self._count(checkouts=1)
         lease = new_lease(record)
         self._report(Acquired(lease_id=request.id, grant=record.grant, lease_ref=ref(lease)))
@@ -263,7 +263,7 @@ class Session:
                 self._requested.discard(request.id)
                 # To report its end; ``valid`` and ``wait_lost`` need no thread for it.
                 with suppress(PalError):
-                    self.keeper.start()
+                    self.renewal_thread.start()
                 self._count(checkouts=1)
                 grant = use.record.grant
                 self._report(Acquired(lease_id=request.id, grant=grant, lease_ref=ref(lease)))
@@ -351,7 +351,7 @@ class Session:
         if not self.is_closed:
             # If the system has no thread left, the next start or the exit returns the seats.
             with suppress(PalError):
-                self.keeper.start()
+                self.renewal_thread.start()
 
     def status_flow(self, timeout_s: float) -> Flow[TriadStatus]:
         """Return the state of every node."""
@@ -409,7 +409,7 @@ class Session:
         if not self.is_closed:
             self.is_closed, self._returns_until = True, began + CHECKIN_S
         self._bound(None)
-        self.keeper.stop()
+        self.renewal_thread.stop()
         for lease_id in tuple(self.leases.borrowed):
             self._end_borrowed(lease_id)
         for run in tuple(self.runs):
@@ -465,7 +465,7 @@ class Session:
         self.changing = new_lock()
         self.changed = threading.Condition(self.changing)
         self.transport.forget()
-        self.keeper.forget()
+        self.renewal_thread.forget()
         for borrowed in self.leases.borrowed.values():
             borrowed.forget()
         under_way, self.runs = self.runs, set()
@@ -516,7 +516,7 @@ class Session:
         self._wake()
 
     def _wake(self) -> None:
-        self.keeper.wake()
+        self.renewal_thread.wake()
 
 
 def _random() -> float:

@@ -88,8 +88,8 @@ class SharedSeat:
         shared = Sharing(lease, user)
         with self._changing.lock:
             self._current = shared
-        keeper = lease._session.keeper  # noqa: SLF001 - the attributes are private to this package
-        shared.wake = keeper.submit(self._return_unused(shared)).wake
+        renewal_thread = lease._session.renewal_thread  # noqa: SLF001 - private to this package
+        shared.wake = renewal_thread.submit(self._return_unused(shared)).wake
         return shared
 
     def _return_unused(self, shared: Sharing) -> Flow[None]:

@@ -40,7 +40,7 @@ def leases(_rounds: int) -> list[Figure]:
         )
     what = f"{LEASES:,} leases in one process"
     return [
-        Figure(what=f"{what}: renewal threads", ours=found["keepers"], goal="1"),
+        Figure(what=f"{what}: renewal threads", ours=found["threads"], goal="1"),
         Figure(
             what=f"{what}: memory of each, handle and all",
             ours=found["bytes"],
@@ -69,7 +69,7 @@ def held(port: int) -> dict[str, float]:
         gc.collect()
         each_bytes = tracemalloc.get_traced_memory()[0] / LEASES
         tracemalloc.stop()
-        keepers = sum(thread.name == "palclient-keeper" for thread in threading.enumerate())
+        threads = sum(thread.name == "palclient-keeper" for thread in threading.enumerate())
         cpu_s, began = time.process_time(), time.monotonic()
         while client.counters.renewals < LEASES:
             if time.monotonic() - began > 2 * RENEWAL_S:
@@ -77,7 +77,7 @@ def held(port: int) -> dict[str, float]:
             time.sleep(1.0)
         cpu_s = time.process_time() - cpu_s
         assert all(lease.valid for lease in kept)
-        return {"keepers": keepers, "bytes": each_bytes, "share": cpu_s / RENEWAL_S}
+        return {"threads": threads, "bytes": each_bytes, "share": cpu_s / RENEWAL_S}
 
 
 def crowds(rounds: int) -> list[Figure]:

@@ -177,10 +177,10 @@ async def run_clients(first: int, count: int, addresses: list[str]) -> None:
     await asyncio.gather(*[client.check_out() for client in clients])
     print("{}", flush=True)
     is_master_lost = asyncio.Event()
-    keepers = [asyncio.create_task(client.keep(is_master_lost)) for client in clients]
+    renewing = [asyncio.create_task(client.keep(is_master_lost)) for client in clients]
     await asyncio.to_thread(sys.stdin.readline)
     is_master_lost.set()
-    last = max(await asyncio.gather(*keepers))
+    last = max(await asyncio.gather(*renewing))
     print(json.dumps({"last": last, "lost": sum(client.lost for client in clients)}), flush=True)
 
 

@@ -78,11 +78,11 @@ def words(name: str) -> set[str]:
 
 def replaced_word(name: str) -> str | None:
     """Return the replaced word that a name contains, in the singular or in the plural."""
-    found = words(name)
+    found = words(name.replace("ZooKeeper", ""))
     return next((old for old in REPLACED if {old.lower() + end for end in ENDINGS} & found), None)
 
 
-@pytest.mark.parametrize("package", ["palclient", "fakeserver"])
+@pytest.mark.parametrize("package", ["palclient", "fakeserver", "tests", "tools", "examples"])
 def test_names_use_the_terms_of_the_glossary(package: str) -> None:
     """Style, rule 9: use the established term for each concept."""
     offences = [

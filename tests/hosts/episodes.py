@@ -10,140 +10,140 @@ from itertools import permutations
 
 from tests.hosts.machines import NETWORK
 from tests.hosts.servers import Triad
-from tests.proof.chaos.episodes import AnyStage, freeze, kill
+from tests.proof.chaos.episodes import AnySetup, freeze, kill
 
 CLIENT = "pc1"
 DEAD = f"{NETWORK}200"  # no machine has this address
 FREE_NUMBERS = range(100, 200)
 
-Stage = AnyStage[Triad]
+Setup = AnySetup[Triad]
 Way = tuple[str, str]
 
 
-def ways(stage: Stage, one: str, others: list[str]) -> list[Way]:
+def ways(setup: Setup, one: str, others: list[str]) -> list[Way]:
     """Return the ways between a machine and others: in both directions, or in one."""
-    address = {name: machine.address for name, machine in stage.triad.network.machines.items()}
+    address = {name: machine.address for name, machine in setup.triad.network.machines.items()}
     there = [(address[one], address[other]) for other in others]
     back = [(address[other], address[one]) for other in others]
-    direction = stage.rng.choice(["both", "to", "from"])
-    stage.note += f"{direction} {one}"
+    direction = setup.rng.choice(["both", "to", "from"])
+    setup.note += f"{direction} {one}"
     return {"both": there + back, "to": back, "from": there}[direction]
 
 
-def servers(stage: Stage) -> list[str]:
+def servers(setup: Setup) -> list[str]:
     """Return the names of the servers' machines."""
-    return [node.machine.name for node in stage.triad.nodes]
+    return [node.machine.name for node in setup.triad.nodes]
 
 
-def kill_follower(stage: Stage) -> None:
+def kill_follower(setup: Setup) -> None:
     """Kill a node that does not serve; the firewall forgets all connections as well."""
-    node = stage.rng.choice(stage.triad.nodes[1:])
-    stage.note = node.role
-    stage.inject(node.kill)
-    stage.triad.network.firewall.forget()
-    stage.outlast()
+    node = setup.rng.choice(setup.triad.nodes[1:])
+    setup.note = node.role
+    setup.inject(node.kill)
+    setup.triad.network.firewall.forget()
+    setup.outlast()
 
 
-def freeze_briefly(stage: Stage) -> None:
+def freeze_briefly(setup: Setup) -> None:
     """Freeze a node for about as long as an election takes."""
-    node = stage.rng.choice(stage.triad.nodes)
-    stage.note = node.role
-    stage.inject(node.pause)
-    stage.let(0.5 * stage.election_s, 1.5 * stage.election_s)
+    node = setup.rng.choice(setup.triad.nodes)
+    setup.note = node.role
+    setup.inject(node.pause)
+    setup.let(0.5 * setup.election_s, 1.5 * setup.election_s)
     node.resume()
-    stage.outlast(0.3)
+    setup.outlast(0.3)
 
 
-def unplug(stage: Stage) -> None:
+def unplug(setup: Setup) -> None:
     """Pull the network cable of a node."""
-    node = stage.rng.choice(stage.triad.nodes)
-    stage.note = node.role
-    stage.inject(lambda: node.machine.set_link("down"))
-    stage.outlast()
+    node = setup.rng.choice(setup.triad.nodes)
+    setup.note = node.role
+    setup.inject(lambda: node.machine.set_link("down"))
+    setup.outlast()
 
 
-def cut(stage: Stage) -> None:
+def cut(setup: Setup) -> None:
     """Drop all packets between two nodes, or those in one direction."""
-    one, other = stage.rng.choice(list(permutations(servers(stage), 2)))
-    stage.note = f"{other}: "
-    silent = ways(stage, one, [other])
-    stage.inject(lambda: stage.triad.network.firewall.add("silent", *silent))
-    stage.outlast()
+    one, other = setup.rng.choice(list(permutations(servers(setup), 2)))
+    setup.note = f"{other}: "
+    silent = ways(setup, one, [other])
+    setup.inject(lambda: setup.triad.network.firewall.add("silent", *silent))
+    setup.outlast()
 
 
-def isolate(stage: Stage) -> None:
+def isolate(setup: Setup) -> None:
     """Drop all packets between the master and the other nodes, or those in one direction."""
-    primary, *others = servers(stage)
-    silent = ways(stage, primary, others)
-    stage.inject(lambda: stage.triad.network.firewall.add("silent", *silent))
-    stage.outlast()
+    primary, *others = servers(setup)
+    silent = ways(setup, primary, others)
+    setup.inject(lambda: setup.triad.network.firewall.add("silent", *silent))
+    setup.outlast()
 
 
-def reject(stage: Stage) -> None:
+def reject(setup: Setup) -> None:
     """Refuse all packets to a node, so that the senders are told."""
-    fault, node = stage.rng.choice(["refused", "cut"]), stage.rng.choice(servers(stage))
-    stage.note = f"{fault} to {node}"
-    machines = stage.triad.network.machines
+    fault, node = setup.rng.choice(["refused", "cut"]), setup.rng.choice(servers(setup))
+    setup.note = f"{fault} to {node}"
+    machines = setup.triad.network.machines
     others = [each for each in machines.values() if each.name != node]
     refused = [(each.address, machines[node].address) for each in others]
-    stage.inject(lambda: stage.triad.network.firewall.add(fault, *refused))
-    stage.outlast()
+    setup.inject(lambda: setup.triad.network.firewall.add(fault, *refused))
+    setup.outlast()
 
 
-def lose_packets(stage: Stage) -> None:
+def lose_packets(setup: Setup) -> None:
     """Lose some of the packets between a node and all others."""
-    node = stage.rng.choice(servers(stage))
-    others = [name for name in stage.triad.network.machines if name != node]
-    lossy = ways(stage, node, others)
-    stage.inject(lambda: stage.triad.network.firewall.add("lossy", *lossy))
-    stage.outlast()
+    node = setup.rng.choice(servers(setup))
+    others = [name for name in setup.triad.network.machines if name != node]
+    lossy = ways(setup, node, others)
+    setup.inject(lambda: setup.triad.network.firewall.add("lossy", *lossy))
+    setup.outlast()
 
 
-def forget(stage: Stage) -> None:
+def forget(setup: Setup) -> None:
     """Let the firewall forget all connections; half of the time, kill the master too."""
-    stage.inject(stage.triad.network.firewall.forget)
-    if stage.rng.random() < 0.5:
-        stage.note = "and the master is killed"
-        stage.inject(stage.triad.primary.kill)
-    stage.outlast()
+    setup.inject(setup.triad.network.firewall.forget)
+    if setup.rng.random() < 0.5:
+        setup.note = "and the master is killed"
+        setup.inject(setup.triad.primary.kill)
+    setup.outlast()
 
 
-def narrow(stage: Stage) -> None:
+def narrow(setup: Setup) -> None:
     """Drop large packets of the clients, and of the nodes to them."""
-    narrow = ways(stage, CLIENT, servers(stage))
-    stage.inject(lambda: stage.triad.network.firewall.add("narrow", *narrow))
-    stage.outlast()
+    narrow = ways(setup, CLIENT, servers(setup))
+    setup.inject(lambda: setup.triad.network.firewall.add("narrow", *narrow))
+    setup.outlast()
 
 
-def silence_clients(stage: Stage) -> None:
+def silence_clients(setup: Setup) -> None:
     """Drop all packets between the clients and a follower, or briefly those with the master."""
-    node = stage.rng.choice(servers(stage))
-    stage.note = f"{node}: "
-    silent = ways(stage, CLIENT, [node])
-    stage.inject(lambda: stage.triad.network.firewall.add("silent", *silent))
-    stage.let(0.2, 0.6)
-    if node != servers(stage)[0]:
-        stage.outlast()
+    node = setup.rng.choice(servers(setup))
+    setup.note = f"{node}: "
+    silent = ways(setup, CLIENT, [node])
+    setup.inject(lambda: setup.triad.network.firewall.add("silent", *silent))
+    setup.let(0.2, 0.6)
+    if node != servers(setup)[0]:
+        setup.outlast()
 
 
-def change_address(stage: Stage) -> None:
+def change_address(setup: Setup) -> None:
     """Give the clients' machine another address; its connections are dead."""
-    client = stage.triad.network.machines[CLIENT]
+    client = setup.triad.network.machines[CLIENT]
     numbers = [each for each in FREE_NUMBERS if not client.address.endswith(f".{each}")]
-    stage.inject(lambda: client.move(stage.rng.choice(numbers)))
-    stage.outlast()
+    setup.inject(lambda: client.move(setup.rng.choice(numbers)))
+    setup.outlast()
 
 
-def name_dead_addresses(stage: Stage) -> None:
+def name_dead_addresses(setup: Setup) -> None:
     """Let the names of the nodes have an address that nobody has, before the right one."""
-    network = stage.triad.network
-    dead = [(DEAD, name) for name in servers(stage)]
+    network = setup.triad.network
+    dead = [(DEAD, name) for name in servers(setup)]
     network.machines[CLIENT].write_hosts([*dead, *network.addresses()])
-    stage.inject(network.firewall.forget)
-    stage.outlast()
+    setup.inject(network.firewall.forget)
+    setup.outlast()
 
 
-KINDS: Mapping[str, Callable[[Stage], None]] = {
+KINDS: Mapping[str, Callable[[Setup], None]] = {
     play.__name__: play
     for play in (
         *(kill, freeze, kill_follower, freeze_briefly),

@@ -312,7 +312,7 @@ def test_a_cancelled_queued_checkout_leaves_the_queue(
     asyncio.run(main())
 
 
-# -------------------------------------------------------------------------------- the keeper's part
+# ----------------------------------------------------------------------------------------- renewals
 
 
 def test_a_blocked_event_loop_keeps_the_lease(

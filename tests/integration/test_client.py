@@ -807,8 +807,8 @@ def test_another_renewal_thread_follows_one_that_an_error_ended(
         with monkeypatch.context() as patch:
             patch.setattr(thread_loop, "wait", fails)
             first = client.checkout("X")
-            keeper = first._session.keeper
-            wait_until(lambda: keeper._loop is None, "the thread has ended")
+            renewal_thread = first._session.renewal_thread
+            wait_until(lambda: renewal_thread._loop is None, "the thread has ended")
         second = client.checkout("X")
         first._session.leases.all_due(monotonic())
         wait_until(lambda: client.counters.renewals >= 2, "both are renewed")

@@ -327,7 +327,7 @@ class DeadShare:
 
 
 def test_a_file_that_blocks_for_ever_does_not_block_the_diagnosis() -> None:
-    """Issue "ready for people": at most 5 s in any weather."""
+    """Issue "ready for people": at most 5 s with any fault."""
     path = DeadShare()
     try:
         diagnosis = doctor(servers="27000@a.invalid", license_file=path, timeout=0.1)

@@ -273,7 +273,7 @@ def test_a_callback_may_call_the_api() -> None:
 
 def test_beyond_1000_events_the_oldest_are_dropped_and_counted() -> None:
     """Architecture: queue of 1,000, the oldest dropped and counted."""
-    courier, started, go_on = EventDispatcher(), threading.Event(), threading.Event()
+    dispatcher, started, go_on = EventDispatcher(), threading.Event(), threading.Event()
     heard: list[float] = []
 
     def hear(event: Event) -> None:
@@ -282,12 +282,12 @@ def test_beyond_1000_events_the_oldest_are_dropped_and_counted() -> None:
         assert isinstance(event, Resumed)
         heard.append(event.gap_s)
 
-    courier.deliver([hear], Resumed(gap_s=-1))
+    dispatcher.deliver([hear], Resumed(gap_s=-1))
     assert started.wait(LIMIT_S)
     for number in range(MAX_EVENTS + 5):
-        courier.deliver([hear], Resumed(gap_s=number))
-    assert courier.dropped == 5
-    courier.stop()
+        dispatcher.deliver([hear], Resumed(gap_s=number))
+    assert dispatcher.dropped == 5
+    dispatcher.stop()
     go_on.set()
     wait_until(lambda: len(heard) == MAX_EVENTS + 1, "the rest is delivered")
     assert heard == [-1, *range(5, MAX_EVENTS + 5)]
@@ -570,12 +570,12 @@ def test_hundreds_of_leases_share_a_thread_and_use_at_most_1_kib_each() -> None:
             each_bytes = (tracemalloc.get_traced_memory()[0] - before) / number
         finally:
             tracemalloc.stop()
-        keepers = [
+        renewal_threads = [
             thread
             for thread in threading.enumerate()
             if thread.name == "palclient-keeper" and thread not in others
         ]
-        assert len(keepers) == 1
+        assert len(renewal_threads) == 1
         assert each_bytes <= 1024
         assert sys.getsizeof(held[0]) <= 64
     assert {lease.state.value for lease in held} == {"returned"}

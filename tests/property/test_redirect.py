@@ -22,7 +22,7 @@ settings.register_profile(
 settings.load_profile("redirect")
 
 NEW = "27000@new1,27000@new2,27000@new3"
-WISHES = [
+EDITS = [
     EditRequest(to=parse_servername(NEW)),
     EditRequest(to=parse_servername("@x")),
     EditRequest(port=28000),
@@ -58,7 +58,7 @@ def contents(draw: st.DrawFn) -> bytes:
     return content[:at] + draw(st.binary(max_size=2)) + content[at + draw(st.integers(0, 2)) :]
 
 
-@given(contents() | st.binary(max_size=80), st.sampled_from(WISHES))
+@given(contents() | st.binary(max_size=80), st.sampled_from(EDITS))
 def test_a_planned_change_replaces_the_value_only(content: bytes, edit: EditRequest) -> None:
     """R1, R7: or there is a reason for no change."""
     with tempfile.TemporaryDirectory() as folder:

@@ -56,7 +56,7 @@ class Reading:
     content_type: str = ""
     body: bytes = b""
     leaves_open: bool = False
-    trouble: Outcome | None = None
+    failure: Outcome | None = None
 
 
 def read(begin: Callable[[str, bytes], Response], pieces: list[bytes]) -> Reading:
@@ -72,8 +72,8 @@ def read(begin: Callable[[str, bytes], Response], pieces: list[bytes]) -> Readin
                     body=reader.body,
                     leaves_open=reader.leaves_open,
                 )
-    except TransportError as trouble:
-        return Reading(trouble=trouble.outcome)
+    except TransportError as failure:
+        return Reading(failure=failure.outcome)
     return Reading()
 
 

@@ -513,11 +513,11 @@ def test_a_place_that_was_given_up_stays_so_after_a_failover(
     if given_up == "returned":
         do(triad, Return(ids=("b",)))
     else:
-        patience_s = 3 * poll_s(TTL_S) + FAILOVER_S
+        max_wait_s = 3 * poll_s(TTL_S) + FAILOVER_S
         for _ in range(20):
             do(triad, second)
             do(triad, Renew(ids=("a",)))
-            triad.run(1.1 * patience_s / 20)
+            triad.run(1.1 * max_wait_s / 20)
     fail_over(triad)
     assert usage(triad)["queued"] == 1
     assert do(triad, second).body["position"] == 1

@@ -203,13 +203,13 @@ def assert_in_step_is_the_same(triad: VirtualTriad) -> None:
     for role in Role:
         if triad.hosts[role].node is None:
             continue
-        ledger = triad.node(role)._replica.durable
-        if ledger.in_step > FRESH:
+        durable = triad.node(role)._replica.durable
+        if durable.in_step > FRESH:
             here = {
                 replace(record, grant=None) if isinstance(record, SeatRecord) else record
-                for record in ledger.table.records()
+                for record in durable.table.records()
             }
-            assert tables.setdefault(ledger.in_step, here) == here, role
+            assert tables.setdefault(durable.in_step, here) == here, role
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -47,7 +47,6 @@ from fakeserver.model.events import (
 from fakeserver.model.peer_messages import Append, Heartbeat, HeartbeatReply, Message
 from fakeserver.model.roles import Role
 from fakeserver.model.seats import SeatRecord, Version
-from fakeserver.runtime import driver
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.driver import End, NodeDriver
 from fakeserver.runtime.journal import Recorder, read_log_lines
@@ -167,7 +166,7 @@ async def served(
     node = ScriptedNode(script)
     listener = bound("127.0.0.1", 0)
     address: tuple[str, int] = listener.getsockname()
-    shell = NodeDriver(
+    driver = NodeDriver(
         node,
         disk=Storage(folder, cluster="c", boot="b", fsync=False),
         recorder=recorder or Recorder(folder),
@@ -175,13 +174,13 @@ async def served(
         peer_timeout_s=LIMIT_S,
     )
     ready = asyncio.Event()
-    serving = asyncio.create_task(serve(shell, listener, when_ready=ready.set), name="test serve")
+    serving = asyncio.create_task(serve(driver, listener, when_ready=ready.set), name="test serve")
     async with asyncio.timeout(LIMIT_S):
         await ready.wait()
         try:
-            yield node, shell, address
+            yield node, driver, address
         finally:
-            shell.stop()
+            driver.stop()
             await serving
     assert {task for task in asyncio.all_tasks() if task is not asyncio.current_task()} == set()
 
@@ -245,7 +244,7 @@ def test_a_masters_log_has_the_date_after_each_hour_without_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, dates: int
 ) -> None:
     """T14: with the next entry alone, a reader could not date a quiet night. T6: only a master."""
-    monkeypatch.setattr(driver, "LONGEST_SLEEP_S", 0.0)
+    monkeypatch.setattr("fakeserver.runtime.driver.LONGEST_SLEEP_S", 0.0)
     hours = 0
 
     def script(event: Event) -> Iterable[Effect] | None:
@@ -257,13 +256,13 @@ def test_a_masters_log_has_the_date_after_each_hour_without_entries(
         nonlocal hours
         recorder = Recorder(tmp_path, wall_s=lambda: 1_767_268_800.0 + 3600 * hours)
         recorder.debug("OUT")
-        async with served(tmp_path, script, recorder=recorder) as (_, shell, _):
+        async with served(tmp_path, script, recorder=recorder) as (_, driver, _):
             # From now on the timer fires at each turn of the loop.
-            shell.look_at_clock()
+            driver.look_at_clock()
             for hours in (1, 2):  # noqa: B007 - the recorder reads it
                 for _ in range(3):
                     await asyncio.sleep(0)
-                shell.handle(Tick())
+                driver.handle(Tick())
 
     asyncio.run(main())
     words = [line.split()[2] for line in read_log_lines(tmp_path)]
@@ -306,13 +305,13 @@ def test_no_reply_is_sent_after_a_failed_write(tmp_path: Path) -> None:
         return None
 
     async def main() -> None:
-        async with served(folder, script) as (_, shell, address), connected(address) as client:
+        async with served(folder, script) as (_, driver, address), connected(address) as client:
             await client.ask("GET", "/v1/status")
             for file in folder.iterdir():
                 file.unlink()
             folder.rmdir()
             assert (await client.ask("GET", "/v1/usage"))[0] == 503
-            end = await shell.wait_halted()
+            end = await driver.wait_halted()
             assert (end.exit_code, end.reason.partition(":")[0]) == (
                 1,
                 "The state cannot be written",
@@ -338,9 +337,9 @@ def test_a_node_stops_on_an_internal_error(
         )
 
     async def main() -> None:
-        async with served(tmp_path, script) as (_, shell, address), connected(address) as client:
+        async with served(tmp_path, script) as (_, driver, address), connected(address) as client:
             assert (await client.ask("GET", "/v1/usage"))[0] == 503
-            end = await shell.wait_halted()
+            end = await driver.wait_halted()
             assert end.exit_code == 1
             assert "defect" in end.reason
 
@@ -357,10 +356,10 @@ def test_an_internal_error_on_a_new_date_ends_the_node_before_the_event_that_not
         return [_fail()] if isinstance(event, ClockSet) else None
 
     async def main() -> None:
-        async with served(tmp_path, script) as (node, shell, _):
-            monkeypatch.setattr(driver, "wall_s", lambda: 0.0)
-            shell.handle(Expired(features=frozenset()))
-            assert (await shell.wait_halted()).exit_code == 1
+        async with served(tmp_path, script) as (node, driver, _):
+            monkeypatch.setattr("fakeserver.runtime.driver.wall_s", lambda: 0.0)
+            driver.handle(Expired(features=frozenset()))
+            assert (await driver.wait_halted()).exit_code == 1
             assert [type(event) for event in node.events][-1] is ClockSet
 
     asyncio.run(main())
@@ -370,9 +369,9 @@ def test_a_heartbeat_that_is_due_goes_before_the_requests_that_wait(tmp_path: Pa
     """E5: a master must not lose its lease because many clients check out at once."""
 
     async def main() -> None:
-        async with served(tmp_path) as (node, shell, _):
+        async with served(tmp_path) as (node, driver, _):
             for _ in range(2):
-                shell.begin(ClientCall(request=Status()), lambda _: None)
+                driver.begin(ClientCall(request=Status()), lambda _: None)
             node.wake_at = now_s()
             node.events.clear()
             await asyncio.sleep(0)
@@ -392,12 +391,12 @@ def test_a_halted_node_prints_its_reason(tmp_path: Path) -> None:
         )
 
     async def main() -> None:
-        async with served(tmp_path, script) as (_, shell, address), connected(address) as client:
+        async with served(tmp_path, script) as (_, driver, address), connected(address) as client:
             assert (await client.ask("GET", "/v1/usage"))[0] == 503
-            assert await shell.wait_halted() == End(reason="Not my cluster.", exit_code=2)
-        async with served(tmp_path) as (_, shell, _):
-            shell.stop()
-            assert await shell.wait_halted() == End(reason="", exit_code=0)
+            assert await driver.wait_halted() == End(reason="Not my cluster.", exit_code=2)
+        async with served(tmp_path) as (_, driver, _):
+            driver.stop()
+            assert await driver.wait_halted() == End(reason="", exit_code=0)
 
     asyncio.run(main())
 
@@ -463,12 +462,12 @@ def test_a_stopping_node_replies_to_parked_requests(tmp_path: Path) -> None:
 
     async def main() -> None:
         async with (
-            served(tmp_path, _hold_usage) as (node, shell, address),
+            served(tmp_path, _hold_usage) as (node, driver, address),
             connected(address) as client,
         ):
             client.send("GET", "/v1/usage", headers="prefer: wait=30\r\n")
             await node.wait_event(ClientCall)
-            shell.stop()
+            driver.stop()
             status, _, body = await client.reply()
             assert (status, body["type"]) == (503, "urn:palclient:problem:no-quorum")
             assert body.items() >= IDENTITY.items()
@@ -735,10 +734,10 @@ def test_a_node_gets_a_tick_at_its_requested_time(tmp_path: Path) -> None:
     """Events: a Tick arrives at the requested `wake_at`, and only then."""
 
     async def main() -> None:
-        async with served(tmp_path) as (node, shell, _):
+        async with served(tmp_path) as (node, driver, _):
             node.events.clear()
             node.wake_at = now_s() + 0.02
-            shell.node_info()  # any event makes the server read `wake_at` again
+            driver.node_info()  # any event makes the server read `wake_at` again
             await node.wait_event(Tick)
             assert now_s() >= node.wake_at
 

@@ -89,12 +89,12 @@ def test_a_blocked_renewal_thread_does_not_delay_the_last_returns() -> None:
         session.transport = transport = RecordingTransport()
         lease = keep_granted(session)
         at: list[float] = []
-        end = session.keeper.stop
+        end = session.renewal_thread.stop
         # The thread ignores the request to stop.
-        session.keeper.stop = lambda: at.append(monotonic())  # type: ignore[method-assign]
+        session.renewal_thread.stop = lambda: at.append(monotonic())  # type: ignore[method-assign]
         run(session.close_flow(0.05), session.transport)
         end()
-        session.keeper.join(1)
+        session.renewal_thread.join(1)
     assert transport.calls
     assert lease.state is LeaseState.RETURNED
     assert all(call.answer_by <= at[0] + 0.05 for call in transport.calls)

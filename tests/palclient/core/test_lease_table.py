@@ -18,7 +18,6 @@ from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import MAX_IDS
 from palclient.events import Lost, Reacquired, Recovered, Suspect
 from palclient.models import LeaseState
-from tests.palclient.core.keeping import MADE, Keeping
 from tests.palclient.core.script import (
     CLUSTER,
     Part,
@@ -35,6 +34,7 @@ from tests.palclient.core.script import (
     serves_all,
     standby,
 )
+from tests.palclient.core.virtual_renewal import MADE, VirtualRenewer
 from tests.palclient.core.virtual_runner import Reply
 
 # At one address in one second: four flows share it, and the shortest lease here lives 6 s (probes
@@ -99,74 +99,74 @@ def test_a_renewal_is_sent_after_90_to_100_percent_of_a_third_of_the_ttl(
     random: float, expected: float
 ) -> None:
     """Design, Flows: measured from when the last confirmed request was sent."""
-    keeping = Keeping(random=random)
-    keeping.hold("a")
-    keeping.until(400)
-    times = [at for at, _ in keeping.asked("renewals")]
+    renewer = VirtualRenewer(random=random)
+    renewer.hold("a")
+    renewer.until(400)
+    times = [at for at, _ in renewer.asked("renewals")]
     assert times[0] == expected
     assert {round(later - earlier, 4) for earlier, later in pairwise(times)} == {expected}
-    assert keeping.events == []
+    assert renewer.events == []
 
 
 def test_a_renewal_includes_all_leases_that_are_nearly_due() -> None:
     """One request for many leases, but none before 90 % of a third of its ttl."""
-    keeping = Keeping(random=1.0)
-    keeping.hold("a")
-    keeping.until(5.0)
-    keeping.hold("b")
-    keeping.until(10.0)
-    keeping.hold("c")
-    keeping.until(69.0)
-    assert [(at, ids_of(call)) for at, call in keeping.asked("renewals")] == [(60.0, ("a", "b"))]
-    keeping.until(70.0)
-    assert keeping.asked("renewals")[1][1].request.body == b'{"ids":["c"]}'
+    renewer = VirtualRenewer(random=1.0)
+    renewer.hold("a")
+    renewer.until(5.0)
+    renewer.hold("b")
+    renewer.until(10.0)
+    renewer.hold("c")
+    renewer.until(69.0)
+    assert [(at, ids_of(call)) for at, call in renewer.asked("renewals")] == [(60.0, ("a", "b"))]
+    renewer.until(70.0)
+    assert renewer.asked("renewals")[1][1].request.body == b'{"ids":["c"]}'
 
 
 def test_leases_that_were_checked_out_in_sequence_share_requests() -> None:
     """Issue 4: a random draw for each lease would split every batch."""
-    keeping, random = Keeping(), Random(4)
-    keeping.leases.random = random.random
+    renewer, random = VirtualRenewer(), Random(4)
+    renewer.leases.random = random.random
     for number in range(1000):
-        keeping.hold(f"lease-{number}")
-        keeping.until(number / 100)
-    keeping.until(500.0)
-    times = [at for at, _ in keeping.asked("renewals")]
+        renewer.hold(f"lease-{number}")
+        renewer.until(number / 100)
+    renewer.until(500.0)
+    times = [at for at, _ in renewer.asked("renewals")]
     assert (
         sum(at < 70 for at in times) <= 30
     )  # ten seconds of leases, and up to six that one request may wait for more
     assert sum(at >= 70 for at in times) <= 8 * 10
-    assert keeping.events == []
+    assert renewer.events == []
 
 
 def test_ten_thousand_leases_take_ten_requests() -> None:
     """Protocol: at most 1,000 ids in one request."""
-    keeping = Keeping()
-    keeping.hold(*(f"lease-{number}" for number in range(2500)))
-    keeping.until(56.0)
-    assert [len(ids_of(call)) for _, call in keeping.asked("renewals")] == [MAX_IDS, MAX_IDS, 500]
-    keeping.until(107.0)
-    assert len(keeping.asked("renewals")) == 3
+    renewer = VirtualRenewer()
+    renewer.hold(*(f"lease-{number}" for number in range(2500)))
+    renewer.until(56.0)
+    assert [len(ids_of(call)) for _, call in renewer.asked("renewals")] == [MAX_IDS, MAX_IDS, 500]
+    renewer.until(107.0)
+    assert len(renewer.asked("renewals")) == 3
 
 
 def test_a_shorter_lease_is_renewed_earlier() -> None:
     """It is added while the flow waits for the longer ones."""
-    keeping = Keeping()
-    keeping.hold("long")
-    keeping.until(1.0)
-    keeping.hold("short", ttl_s=6.0)
-    keeping.until(3.0)
-    assert [at for at, _ in keeping.asked("renewals")] == [2.8]
+    renewer = VirtualRenewer()
+    renewer.hold("long")
+    renewer.until(1.0)
+    renewer.hold("short", ttl_s=6.0)
+    renewer.until(3.0)
+    assert [at for at, _ in renewer.asked("renewals")] == [2.8]
 
 
 def test_a_confirmation_counts_from_when_its_own_request_was_sent() -> None:
     """Design, Flows: t_sent + 0.98 * (waited_s + ttl_s) - guard; it was parked for 1.499 s."""
-    keeping = Keeping()
-    record = keeping.hold("a")
-    keeping.until(50.0)
-    keeping.triad.says("primary", frozen())
-    keeping.net.at(keeping.start + 56.0, lambda: keeping.triad.says("secondary", master(8)))
-    keeping.until(60.0)
-    sent_at = keeping.start + 54.5
+    renewer = VirtualRenewer()
+    record = renewer.hold("a")
+    renewer.until(50.0)
+    renewer.triad.says("primary", frozen())
+    renewer.net.at(renewer.start + 56.0, lambda: renewer.triad.says("secondary", master(8)))
+    renewer.until(60.0)
+    sent_at = renewer.start + 54.5
     assert record.confirmed_at == pytest.approx(sent_at)
     assert record.valid_until == pytest.approx(sent_at + 0.98 * (1.5 + 180) - 0.25)
 
@@ -176,37 +176,37 @@ def test_a_renewal_at_a_slow_master_is_not_sent_to_others() -> None:
 
     No caller waits for a renewal, so others are asked only after a probe's time; ttl 12: 0.5 s.
     """
-    keeping = Keeping(ttl_s=12.0)
-    keeping.hold("a")
-    keeping.triad.says("primary", frozen())
-    keeping.until(4.5)
-    assert [(at, call.node) for at, call in keeping.asked("renewals")] == [(3.6, 0), (4.1, 1)]
+    renewer = VirtualRenewer(ttl_s=12.0)
+    renewer.hold("a")
+    renewer.triad.says("primary", frozen())
+    renewer.until(4.5)
+    assert [(at, call.node) for at, call in renewer.asked("renewals")] == [(3.6, 0), (4.1, 1)]
 
 
 def test_a_shorter_ttl_takes_effect() -> None:
     """The latest ttl of the master limits the validity of the lease."""
-    keeping = Keeping()
-    record = keeping.hold("a")
-    keeping.triad.says("primary", replace(master(7), ttl_s=6.0))
-    keeping.until(55.0)
-    assert record.valid_until == pytest.approx(keeping.start + 54.0 + 0.98 * 6 - 0.25)
-    assert keeping.leases.ttl_s == 6.0
-    keeping.until(56.0)
-    assert [at for at, _ in keeping.asked("renewals")] == [54.0, 55.8]
+    renewer = VirtualRenewer()
+    record = renewer.hold("a")
+    renewer.triad.says("primary", replace(master(7), ttl_s=6.0))
+    renewer.until(55.0)
+    assert record.valid_until == pytest.approx(renewer.start + 54.0 + 0.98 * 6 - 0.25)
+    assert renewer.leases.ttl_s == 6.0
+    renewer.until(56.0)
+    assert [at for at, _ in renewer.asked("renewals")] == [54.0, 55.8]
 
 
 def test_a_failover_costs_one_request_for_each_node_and_no_lease() -> None:
     """Design: the same renewal is parked at both survivors."""
-    keeping = Keeping()
-    keeping.hold("a", "b", "c")
-    keeping.triad.says("primary", down())
-    keeping.triad.at(80.0, "secondary", master(8))
-    keeping.triad.at(80.0, "tertiary", standby("secondary", 8))
-    keeping.until(100.0)
-    assert keeping.times_of(Lost) == []
-    assert keeping.times_of(Suspect) == [59.0, 59.0, 59.0]
-    assert keeping.times_of(Recovered) == [80.001, 80.001, 80.001]
-    assert keeping.triad.counts()["secondary"] == 1
+    renewer = VirtualRenewer()
+    renewer.hold("a", "b", "c")
+    renewer.triad.says("primary", down())
+    renewer.triad.at(80.0, "secondary", master(8))
+    renewer.triad.at(80.0, "tertiary", standby("secondary", 8))
+    renewer.until(100.0)
+    assert renewer.times_of(Lost) == []
+    assert renewer.times_of(Suspect) == [59.0, 59.0, 59.0]
+    assert renewer.times_of(Recovered) == [80.001, 80.001, 80.001]
+    assert renewer.triad.counts()["secondary"] == 1
 
 
 # --- suspect, recovered, expired ------------------------------------------------------------------
@@ -214,110 +214,110 @@ def test_a_failover_costs_one_request_for_each_node_and_no_lease() -> None:
 
 def test_a_renewal_unconfirmed_for_t_makes_a_lease_suspect_and_an_answer_recovers_it() -> None:
     """Style 15: unsure is a state; T = min(5 s, ttl/12)."""
-    keeping = Keeping()
-    record = keeping.hold("a")
+    renewer = VirtualRenewer()
+    record = renewer.hold("a")
     for name in ("primary", "secondary", "tertiary"):
-        keeping.triad.says(name, down())
-    keeping.until(58.9)
-    assert keeping.events == []
-    keeping.until(59.5)
-    (event,) = [event for _, event in keeping.events]
+        renewer.triad.says(name, down())
+    renewer.until(58.9)
+    assert renewer.events == []
+    renewer.until(59.5)
+    (event,) = [event for _, event in renewer.events]
     assert isinstance(event, Suspect)
     assert event.expires_in_s == pytest.approx(0.98 * 180 - 0.25 - 59)
-    assert (record.state(keeping.net.now), record.is_valid(keeping.net.now)) == (
+    assert (record.state(renewer.net.now), record.is_valid(renewer.net.now)) == (
         LeaseState.SUSPECT,
         True,
     )
-    keeping.triad.says("primary", master(7))
-    keeping.until(62.0)
-    assert keeping.times_of(Recovered) == [pytest.approx(60.0, abs=1.0)]
-    assert record.state(keeping.net.now) is LeaseState.HELD
+    renewer.triad.says("primary", master(7))
+    renewer.until(62.0)
+    assert renewer.times_of(Recovered) == [pytest.approx(60.0, abs=1.0)]
+    assert record.state(renewer.net.now) is LeaseState.HELD
 
 
 @pytest.mark.parametrize("ttl_s", [1.0, 6.0, 180.0, 3600.0])
 def test_an_unconfirmed_lease_expires_at_its_time(ttl_s: float) -> None:
     """Design, Flows: t_sent + 0.98 * (waited_s + ttl_s) - guard, guard = min(0.25 s, ttl/20)."""
-    keeping = Keeping(ttl_s=ttl_s)
-    record = keeping.hold("a", reacquire=False)
+    renewer = VirtualRenewer(ttl_s=ttl_s)
+    record = renewer.hold("a", reacquire=False)
     for name in ("primary", "secondary", "tertiary"):
-        keeping.triad.says(name, frozen())
+        renewer.triad.says(name, frozen())
     end_s = 0.98 * ttl_s - min(0.25, ttl_s / 20)
-    keeping.until(end_s - 0.001)
-    assert record.is_valid(keeping.net.now)
-    assert keeping.times_of(Lost) == []
-    assert not record.is_valid(keeping.start + end_s + 1e-6)
-    keeping.until(end_s + 0.001)
-    assert keeping.times_of(Lost) == [pytest.approx(end_s, abs=1e-3)]
-    assert record.state(keeping.net.now) is LeaseState.LOST
+    renewer.until(end_s - 0.001)
+    assert record.is_valid(renewer.net.now)
+    assert renewer.times_of(Lost) == []
+    assert not record.is_valid(renewer.start + end_s + 1e-6)
+    renewer.until(end_s + 0.001)
+    assert renewer.times_of(Lost) == [pytest.approx(end_s, abs=1e-3)]
+    assert record.state(renewer.net.now) is LeaseState.LOST
     assert record.lost_reason
 
 
 def test_a_late_answer_does_not_restore_an_expired_lease_without_an_event() -> None:
     """The holder got ``Lost``; only another event may change that."""
-    keeping = Keeping(ttl_s=6.0)
-    record = keeping.hold("a", reacquire=False)
+    renewer = VirtualRenewer(ttl_s=6.0)
+    record = renewer.hold("a", reacquire=False)
     usual = master(7).serve
     assert usual is not None
     late = replace(
         master(7), serve=lambda part, call, now: replace(usual(part, call, now), after_s=0.4)
     )
     for name in ("secondary", "tertiary"):
-        keeping.triad.says(name, down())
-    keeping.triad.says("primary", down())
-    keeping.until(5.3)
-    keeping.triad.says("primary", late)
-    keeping.net.close(
-        keeping.tasks[1]
+        renewer.triad.says(name, down())
+    renewer.triad.says("primary", down())
+    renewer.until(5.3)
+    renewer.triad.says("primary", late)
+    renewer.net.close(
+        renewer.tasks[1]
     )  # the watch has not had its turn yet: the thread was held up
-    keeping.until(8.0)
-    assert len(keeping.times_of(Lost)) == 1
-    assert not record.is_valid(keeping.net.now)
+    renewer.until(8.0)
+    assert len(renewer.times_of(Lost)) == 1
+    assert not record.is_valid(renewer.net.now)
 
 
 @pytest.mark.parametrize("ttl_s", [6.0, 180.0])
 def test_a_batch_that_does_not_pass_the_network_is_halved_until_it_does(ttl_s: float) -> None:
     """Issue "every network": path MTU; 40 renewals in one request never arrive."""
-    keeping = Keeping(ttl_s=ttl_s, random=0.5)
-    keeping.triad.says("primary", drops_over(25, ttl_s=ttl_s))
-    keeping.hold(*(f"id-{number}" for number in range(40)))
-    keeping.until(0.6 * ttl_s)
-    direct = [len(ids_of(call)) for _, call in keeping.asked("renewals") if call.node == 0]
+    renewer = VirtualRenewer(ttl_s=ttl_s, random=0.5)
+    renewer.triad.says("primary", drops_over(25, ttl_s=ttl_s))
+    renewer.hold(*(f"id-{number}" for number in range(40)))
+    renewer.until(0.6 * ttl_s)
+    direct = [len(ids_of(call)) for _, call in renewer.asked("renewals") if call.node == 0]
     assert direct == [40, 20, 20]
-    keeping.until(50 * ttl_s)
-    assert keeping.times_of(Lost) == []
-    assert all(record.phase is Phase.HELD for record in keeping.leases.kept.values())
+    renewer.until(50 * ttl_s)
+    assert renewer.times_of(Lost) == []
+    assert all(record.phase is Phase.HELD for record in renewer.leases.kept.values())
     # A larger batch is tried again, and ever more rarely.
-    direct = [len(ids_of(call)) for _, call in keeping.asked("renewals") if call.node == 0]
+    direct = [len(ids_of(call)) for _, call in renewer.asked("renewals") if call.node == 0]
     assert 3 <= direct.count(40) <= 5
 
 
 def test_hundreds_of_leases_on_such_a_network_are_kept() -> None:
     """Issue "every network": there is no time for one halving after the other."""
-    keeping = Keeping(ttl_s=12.0)
-    keeping.triad.says("primary", drops_over(12, ttl_s=12.0))
-    keeping.hold(*(f"id-{number}" for number in range(180)))
-    keeping.until(13.0)
-    assert keeping.times_of(Lost) == []
+    renewer = VirtualRenewer(ttl_s=12.0)
+    renewer.triad.says("primary", drops_over(12, ttl_s=12.0))
+    renewer.hold(*(f"id-{number}" for number in range(180)))
+    renewer.until(13.0)
+    assert renewer.times_of(Lost) == []
 
 
 def test_a_batch_grows_again_when_the_network_lets_it_pass() -> None:
     """Issue "every network"."""
-    keeping = Keeping(random=0.5)
-    keeping.triad.says("primary", drops_over(25))
-    keeping.hold(*(f"id-{number}" for number in range(40)))
-    keeping.triad.at(100.0, "primary", master(7))
-    keeping.until(1000.0)
-    assert [len(ids_of(call)) for _, call in keeping.asked("renewals")][-5:] == [40] * 5
+    renewer = VirtualRenewer(random=0.5)
+    renewer.triad.says("primary", drops_over(25))
+    renewer.hold(*(f"id-{number}" for number in range(40)))
+    renewer.triad.at(100.0, "primary", master(7))
+    renewer.until(1000.0)
+    assert [len(ids_of(call)) for _, call in renewer.asked("renewals")][-5:] == [40] * 5
 
 
 def test_returns_that_do_not_pass_the_network_are_halved_too() -> None:
     """Issue "every network"."""
-    keeping = Keeping()
-    keeping.triad.says("primary", drops_over(25))
+    renewer = VirtualRenewer()
+    renewer.triad.says("primary", drops_over(25))
     for number in range(100):
-        keeping.leases.give_up(f"id-{number}", now=keeping.net.now)
-    keeping.until(10.0)
-    assert keeping.leases.returns == {}
+        renewer.leases.give_up(f"id-{number}", now=renewer.net.now)
+    renewer.until(10.0)
+    assert renewer.leases.returns == {}
 
 
 @pytest.mark.parametrize("random", [0.0, 1.0])
@@ -326,24 +326,24 @@ def test_a_lease_recovers_when_the_path_becomes_slow(
     rtt_s: float, ttl_s: float, random: float
 ) -> None:
     """Issue "every network": attempts and connects scale with the path, within the ttl."""
-    keeping = Keeping(ttl_s=ttl_s, random=random)
-    record = keeping.hold("a")
-    keeping.triad.says("primary", far_master(rtt_s, ttl_s=ttl_s))
-    keeping.until(20 * ttl_s)
-    assert record.is_valid(keeping.net.now)
-    assert keeping.times_of(Lost) == []
+    renewer = VirtualRenewer(ttl_s=ttl_s, random=random)
+    record = renewer.hold("a")
+    renewer.triad.says("primary", far_master(rtt_s, ttl_s=ttl_s))
+    renewer.until(20 * ttl_s)
+    assert record.is_valid(renewer.net.now)
+    assert renewer.times_of(Lost) == []
     # Once the round trip is measured, an answer that takes as long is not overdue.
-    assert len(keeping.times_of(Suspect)) <= 1
+    assert len(renewer.times_of(Suspect)) <= 1
 
 
 def test_after_a_sleep_all_leases_are_renewed_at_once() -> None:
     """Design, Flows: a late wake-up renews everything first."""
-    keeping = Keeping()
-    keeping.hold("a", "b")
-    keeping.until(10.0)
-    keeping.leases.all_due(keeping.net.now)
-    keeping.until(10.1)
-    assert [(at, ids_of(call)) for at, call in keeping.asked("renewals")] == [(10.0, ("a", "b"))]
+    renewer = VirtualRenewer()
+    renewer.hold("a", "b")
+    renewer.until(10.0)
+    renewer.leases.all_due(renewer.net.now)
+    renewer.until(10.1)
+    assert [(at, ids_of(call)) for at, call in renewer.asked("renewals")] == [(10.0, ("a", "b"))]
 
 
 # --- the master does not know it ------------------------------------------------------------------
@@ -351,34 +351,34 @@ def test_after_a_sleep_all_leases_are_renewed_at_once() -> None:
 
 def test_a_lease_that_the_master_does_not_know_is_claimed_at_once() -> None:
     """Design, The lease's life: invalid meanwhile; the same seq proves that no one else had it."""
-    keeping = Keeping()
-    record = keeping.hold("a")
-    keeping.triad.says("primary", answers(renewals=unknown))
-    keeping.until(54.0)
-    assert record.is_valid(keeping.net.now)
-    keeping.until(54.0015)
-    assert (record.phase, record.is_valid(keeping.net.now)) == (Phase.CLAIMING, False)
-    keeping.until(55.0)
-    (at, claim), *more = keeping.asked("claim")
+    renewer = VirtualRenewer()
+    record = renewer.hold("a")
+    renewer.triad.says("primary", answers(renewals=unknown))
+    renewer.until(54.0)
+    assert record.is_valid(renewer.net.now)
+    renewer.until(54.0015)
+    assert (record.phase, record.is_valid(renewer.net.now)) == (Phase.CLAIMING, False)
+    renewer.until(55.0)
+    (at, claim), *more = renewer.asked("claim")
     assert (at, more, claim.request.target) == (54.001, [], "/v1/checkouts/a")
     assert json.loads(claim.request.body)["reclaim"]["seq"] == 42
-    assert [event for _, event in keeping.events] == [
+    assert [event for _, event in renewer.events] == [
         Reacquired(lease_id="a", grant=record.grant, same_seat=True)
     ]
-    assert record.is_valid(keeping.net.now)
+    assert record.is_valid(renewer.net.now)
 
 
 @pytest.mark.parametrize("changes", [{"seq": 43}, {"cluster": "new"}])
 def test_another_seq_or_cluster_is_another_seat(changes: dict[str, Any]) -> None:
     """Protocol, Identity: seq is the fencing token, of one cluster."""
-    keeping = Keeping()
-    keeping.hold("a", seq=42, cluster=changes.get("cluster", CLUSTER))
-    keeping.triad.says(
+    renewer = VirtualRenewer()
+    renewer.hold("a", seq=42, cluster=changes.get("cluster", CLUSTER))
+    renewer.triad.says(
         "primary",
         answers(renewals=unknown, claim=lambda _call: grant("a", seq=changes.get("seq", 42))),
     )
-    keeping.until(55.0)
-    assert [event.same_seat for _, event in keeping.events if isinstance(event, Reacquired)] == [
+    renewer.until(55.0)
+    assert [event.same_seat for _, event in renewer.events if isinstance(event, Reacquired)] == [
         False
     ]
 
@@ -386,41 +386,41 @@ def test_another_seq_or_cluster_is_another_seat(changes: dict[str, Any]) -> None
 @pytest.mark.parametrize("reacquire", [True, False])
 def test_a_refused_claim_loses_the_lease(*, reacquire: bool) -> None:
     """Design: ``Lost``, once; ``reacquire`` decides whether it is claimed again."""
-    keeping = Keeping()
-    record = keeping.hold("a", reacquire=reacquire)
-    keeping.triad.says(
+    renewer = VirtualRenewer()
+    record = renewer.hold("a", reacquire=reacquire)
+    renewer.triad.says(
         "primary", answers(renewals=unknown, claim=problem("seats-taken", detail="All taken."))
     )
-    keeping.until(80.0)
-    assert [event for _, event in keeping.events] == [Lost(lease_id="a", reason="All taken.")]
+    renewer.until(80.0)
+    assert [event for _, event in renewer.events] == [Lost(lease_id="a", reason="All taken.")]
     assert record.lost_reason == "All taken."
-    claims = [at for at, _ in keeping.asked("claim")]
+    claims = [at for at, _ in renewer.asked("claim")]
     assert len(claims) == (6 if reacquire else 1)
     assert all(later - earlier >= 5.0 for earlier, later in pairwise(claims))
-    keeping.triad.says("primary", answers(renewals=unknown))
-    keeping.until(90.0)
-    assert len(keeping.times_of(Reacquired)) == (1 if reacquire else 0)
+    renewer.triad.says("primary", answers(renewals=unknown))
+    renewer.until(90.0)
+    assert len(renewer.times_of(Reacquired)) == (1 if reacquire else 0)
 
 
 def test_a_claim_without_an_answer_for_t_loses_the_lease() -> None:
     """Design: unanswered for T, Lost."""
-    keeping = Keeping()
-    keeping.hold("a")
+    renewer = VirtualRenewer()
+    renewer.hold("a")
 
     def unknown_then_silent(call: Call) -> dict[str, Any]:
         for name in ("primary", "secondary", "tertiary"):
-            keeping.net.after(0.0, partial(keeping.triad.says, name, frozen()))
+            renewer.net.after(0.0, partial(renewer.triad.says, name, frozen()))
         return unknown(call)
 
-    keeping.triad.says("primary", answers(renewals=unknown_then_silent))
-    keeping.until(70.0)
-    assert keeping.times_of(Lost) == [pytest.approx(59.001)]
+    renewer.triad.says("primary", answers(renewals=unknown_then_silent))
+    renewer.until(70.0)
+    assert renewer.times_of(Lost) == [pytest.approx(59.001)]
 
 
 def test_an_unanswered_claim_is_given_up_without_reacquire() -> None:
     """With ``reacquire="never"`` nothing else would free the seat before its ttl ends."""
-    keeping = Keeping()
-    keeping.hold("a", reacquire=False)
+    renewer = VirtualRenewer()
+    renewer.hold("a", reacquire=False)
     silent_claims = answers(renewals=unknown)
     serve = silent_claims.serve
     assert serve is not None
@@ -432,34 +432,34 @@ def test_an_unanswered_claim_is_given_up_without_reacquire() -> None:
             else serve(part, call, now)
         ),
     )
-    keeping.triad.says("primary", late)
-    keeping.until(70.0)
-    assert keeping.times_of(Lost) != []
-    assert {ids_of(call) for _, call in keeping.asked("return")} == {("a",)}
+    renewer.triad.says("primary", late)
+    renewer.until(70.0)
+    assert renewer.times_of(Lost) != []
+    assert {ids_of(call) for _, call in renewer.asked("return")} == {("a",)}
 
 
 def test_a_claim_with_a_grant_that_does_not_match_is_lost_and_returned() -> None:
     """Issue "every network": a grant with a wrong nonce is not a grant."""
-    keeping = Keeping()
-    record = keeping.hold("a")
+    renewer = VirtualRenewer()
+    record = renewer.hold("a")
     wrong = {"status": 201, **grant("a"), "nonce": "another"}
-    keeping.triad.says("primary", answers(renewals=unknown, claim=wrong))
-    keeping.until(100.0)
-    assert not record.is_valid(keeping.net.now)
-    assert keeping.times_of(Reacquired) == []
-    assert len(keeping.times_of(Lost)) == 1
+    renewer.triad.says("primary", answers(renewals=unknown, claim=wrong))
+    renewer.until(100.0)
+    assert not record.is_valid(renewer.net.now)
+    assert renewer.times_of(Reacquired) == []
+    assert len(renewer.times_of(Lost)) == 1
     assert "nonce must be" in record.lost_reason
-    assert [ids_of(call) for _, call in keeping.asked("return")] == [("a",)]
+    assert [ids_of(call) for _, call in renewer.asked("return")] == [("a",)]
 
 
 def test_an_id_that_was_returned_is_never_claimed_again() -> None:
     """Protocol, Problems: id-returned."""
-    keeping = Keeping()
-    keeping.hold("a")
-    keeping.triad.says("primary", answers(renewals=unknown, claim=problem("id-returned")))
-    keeping.until(300.0)
-    assert len(keeping.asked("claim")) == 1
-    assert len(keeping.times_of(Lost)) == 1
+    renewer = VirtualRenewer()
+    renewer.hold("a")
+    renewer.triad.says("primary", answers(renewals=unknown, claim=problem("id-returned")))
+    renewer.until(300.0)
+    assert len(renewer.asked("claim")) == 1
+    assert len(renewer.times_of(Lost)) == 1
 
 
 @pytest.mark.parametrize(
@@ -467,66 +467,66 @@ def test_an_id_that_was_returned_is_never_claimed_again() -> None:
 )
 def test_no_other_problem_of_one_id_ends_its_lease(name: str) -> None:
     """Design: only the local deadline or the master (-41) ends a lease."""
-    keeping = Keeping()
-    record = keeping.hold("a")
-    keeping.triad.says(
+    renewer = VirtualRenewer()
+    record = renewer.hold("a")
+    renewer.triad.says(
         "primary",
         answers(renewals=lambda call: {"results": dict.fromkeys(ids_of(call), problem(name))}),
     )
-    keeping.until(100.0)
+    renewer.until(100.0)
     assert record.phase is Phase.SUSPECT
-    assert keeping.asked("claim") == []
+    assert renewer.asked("claim") == []
 
 
 def test_a_lost_lease_is_claimed_again_when_the_triad_is_back() -> None:
     """``reacquire="auto"``, after the local deadline."""
-    keeping = Keeping(ttl_s=6.0)
-    record = keeping.hold("a")
+    renewer = VirtualRenewer(ttl_s=6.0)
+    record = renewer.hold("a")
     for name in ("primary", "secondary", "tertiary"):
-        keeping.triad.says(name, down())
-    keeping.until(60.0)
-    assert len(keeping.times_of(Lost)) == 1
-    keeping.triad.says("primary", replace(master(9), ttl_s=6.0))
-    keeping.until(63.0)
-    assert len(keeping.times_of(Reacquired)) == 1
-    assert record.is_valid(keeping.net.now)
+        renewer.triad.says(name, down())
+    renewer.until(60.0)
+    assert len(renewer.times_of(Lost)) == 1
+    renewer.triad.says("primary", replace(master(9), ttl_s=6.0))
+    renewer.until(63.0)
+    assert len(renewer.times_of(Reacquired)) == 1
+    assert record.is_valid(renewer.net.now)
 
 
 def test_a_lost_lease_is_claimed_again_on_a_slow_network() -> None:
     """Design: attempts of a twelfth of the ttl would always time out there."""
-    keeping = Keeping(ttl_s=6.0)
-    keeping.hold("a")
+    renewer = VirtualRenewer(ttl_s=6.0)
+    renewer.hold("a")
     for name in ("primary", "secondary", "tertiary"):
-        keeping.triad.says(name, down())
-    keeping.until(60.0)
+        renewer.triad.says(name, down())
+    renewer.until(60.0)
     slow = replace(master(9), ttl_s=6.0)
     serve = slow.serve
     assert serve is not None
-    keeping.triad.says(
+    renewer.triad.says(
         "primary",
         replace(slow, serve=lambda part, call, now: replace(serve(part, call, now), after_s=0.8)),
     )
-    keeping.until(66.0)
-    assert len(keeping.times_of(Reacquired)) == 1
+    renewer.until(66.0)
+    assert len(renewer.times_of(Reacquired)) == 1
 
 
 def test_an_answer_older_than_a_claim_does_not_affect_it() -> None:
     """A renewal that was sent before the seat was granted anew says nothing about the new grant."""
-    keeping = Keeping()
-    record = keeping.hold("a")
+    renewer = VirtualRenewer()
+    record = renewer.hold("a")
     from palclient.core.protocol import Renewed
     from tests.palclient.core.script import node_info
 
     old = Renewed(sender=node_info(), results={"a": "lease-unknown"}, waited_s=0.0)
-    keeping.leases.confirm(("a",), keeping.start - 1.0, old)
-    assert record.is_valid(keeping.net.now)
-    keeping.leases.confirm(("a",), keeping.start - 1.0, replace(old, results={"a": 1.0}))
+    renewer.leases.confirm(("a",), renewer.start - 1.0, old)
+    assert record.is_valid(renewer.net.now)
+    renewer.leases.confirm(("a",), renewer.start - 1.0, replace(old, results={"a": 1.0}))
     assert record.ttl_s == 180.0
-    keeping.leases.confirm(("a",), keeping.start, old)
-    assert record.is_valid(keeping.net.now), (
+    renewer.leases.confirm(("a",), renewer.start, old)
+    assert record.is_valid(renewer.net.now), (
         "sent in the same tick of the clock as the claim: nobody knows which was served first"
     )
-    keeping.leases.confirm(("a",), keeping.start + 1.0, old)
+    renewer.leases.confirm(("a",), renewer.start + 1.0, old)
     assert record.phase is Phase.CLAIMING
 
 
@@ -538,21 +538,21 @@ def test_a_reply_without_one_of_the_ids_causes_no_storm(
     results: dict[str, Any],
 ) -> None:
     """Style 5: it is repeated at the interval of probes until the lease expires."""
-    keeping = Keeping()
-    keeping.hold("a", reacquire=False)
-    keeping.triad.says("primary", answers(renewals={"results": results, "waited_s": 0.0}))
-    keeping.until(400.0)
-    times = [at for at, _ in keeping.asked("renewals")]
+    renewer = VirtualRenewer()
+    renewer.hold("a", reacquire=False)
+    renewer.triad.says("primary", answers(renewals={"results": results, "waited_s": 0.0}))
+    renewer.until(400.0)
+    times = [at for at, _ in renewer.asked("renewals")]
     assert all(later - earlier >= 0.5 for earlier, later in pairwise(times))
-    assert keeping.times_of(Lost) == [pytest.approx(0.98 * 180 - 0.25)]
+    assert renewer.times_of(Lost) == [pytest.approx(0.98 * 180 - 0.25)]
 
 
 def test_a_lease_that_is_missing_in_replies_does_not_delay_the_others() -> None:
     """The others are renewed in time, in separate requests."""
-    keeping = Keeping()
-    keeping.hold("a", reacquire=False)
-    other = keeping.hold("b")
-    keeping.triad.says(
+    renewer = VirtualRenewer()
+    renewer.hold("a", reacquire=False)
+    other = renewer.hold("b")
+    renewer.triad.says(
         "primary",
         answers(
             renewals=lambda call: {
@@ -560,9 +560,9 @@ def test_a_lease_that_is_missing_in_replies_does_not_delay_the_others() -> None:
             }
         ),
     )
-    keeping.until(400.0)
-    assert [event.lease_id for _, event in keeping.events if isinstance(event, Lost)] == ["a"]
-    assert other.is_valid(keeping.net.now)
+    renewer.until(400.0)
+    assert [event.lease_id for _, event in renewer.events if isinstance(event, Lost)] == ["a"]
+    assert other.is_valid(renewer.net.now)
 
 
 @pytest.mark.parametrize("ttl_s", [1e-9, 0.0, 0.001])
@@ -571,10 +571,10 @@ def test_a_renewal_with_a_ttl_of_zero_ends_the_lease_without_a_storm(ttl_s: floa
 
     The lease is claimed again at the interval of claims; the others are renewed as before.
     """
-    keeping = Keeping()
-    keeping.hold("a")
-    other = keeping.hold("b")
-    keeping.triad.says(
+    renewer = VirtualRenewer()
+    renewer.hold("a")
+    other = renewer.hold("b")
+    renewer.triad.says(
         "primary",
         answers(
             renewals=lambda call: {
@@ -582,19 +582,19 @@ def test_a_renewal_with_a_ttl_of_zero_ends_the_lease_without_a_storm(ttl_s: floa
             }
         ),
     )
-    keeping.until(120.0)
-    assert len(keeping.asked("renewals")) == 3
-    assert len(keeping.asked("claim")) == 2
-    assert other.is_valid(keeping.net.now)
+    renewer.until(120.0)
+    assert len(renewer.asked("renewals")) == 3
+    assert len(renewer.asked("claim")) == 2
+    assert other.is_valid(renewer.net.now)
 
 
 def test_an_overloaded_master_gets_no_request_before_retry_after() -> None:
     """Protocol, Problems."""
-    keeping = Keeping()
-    keeping.hold("a")
-    keeping.triad.says("primary", overloaded(7, 10.0))
-    keeping.until(76.0)
-    assert [at for at, _ in keeping.asked("renewals")] == [54.0, 64.001, 74.002]
+    renewer = VirtualRenewer()
+    renewer.hold("a")
+    renewer.triad.says("primary", overloaded(7, 10.0))
+    renewer.until(76.0)
+    assert [at for at, _ in renewer.asked("renewals")] == [54.0, 64.001, 74.002]
 
 
 # --- returning ------------------------------------------------------------------------------------
@@ -603,107 +603,107 @@ def test_an_overloaded_master_gets_no_request_before_retry_after() -> None:
 def test_a_lease_that_is_returned_during_its_renewal_stays_returned() -> None:
     """The answer of the renewal is ignored."""
     for reply in (None, unknown):
-        keeping = Keeping()
-        record = keeping.hold("a")
-        keeping.triad.says("primary", answers(renewals=reply))
-        keeping.until(54.0)
-        assert len(keeping.asked("renewals")) == 1
-        keeping.leases.remove("a")
-        keeping.until(60.0)
+        renewer = VirtualRenewer()
+        record = renewer.hold("a")
+        renewer.triad.says("primary", answers(renewals=reply))
+        renewer.until(54.0)
+        assert len(renewer.asked("renewals")) == 1
+        renewer.leases.remove("a")
+        renewer.until(60.0)
         assert record.phase is Phase.RETURNED
-        assert keeping.events == []
-        assert keeping.asked("claim") == []
+        assert renewer.events == []
+        assert renewer.asked("claim") == []
 
 
 def test_a_lease_that_is_returned_during_its_claim_is_returned_again() -> None:
     """Exactly once: the claim may have been served after the return."""
-    keeping = Keeping()
-    record = keeping.hold("a")
-    keeping.triad.says("primary", answers(renewals=unknown))
-    keeping.until(54.0015)
-    assert len(keeping.asked("claim")) == 1
-    keeping.leases.remove("a")
-    keeping.until(60.0)
+    renewer = VirtualRenewer()
+    record = renewer.hold("a")
+    renewer.triad.says("primary", answers(renewals=unknown))
+    renewer.until(54.0015)
+    assert len(renewer.asked("claim")) == 1
+    renewer.leases.remove("a")
+    renewer.until(60.0)
     assert record.phase is Phase.RETURNED
-    assert keeping.times_of(Reacquired) == []
-    assert [ids_of(call) for _, call in keeping.asked("return")] == [("a",)]
-    assert keeping.leases.ids() == ()
+    assert renewer.times_of(Reacquired) == []
+    assert [ids_of(call) for _, call in renewer.asked("return")] == [("a",)]
+    assert renewer.leases.ids() == ()
 
 
 @pytest.mark.parametrize("answer", [problem("seats-taken"), problem("id-returned")])
 def test_a_claim_refused_after_the_return_changes_nothing(answer: dict[str, Any]) -> None:
     """It is not lost: the holder returned it."""
-    keeping = Keeping()
-    record = keeping.hold("a")
-    keeping.triad.says("primary", answers(renewals=unknown, claim=answer))
-    keeping.until(54.0015)
-    keeping.leases.remove("a")
-    keeping.until(60.0)
-    assert (record.phase, keeping.events) == (Phase.RETURNED, [])
+    renewer = VirtualRenewer()
+    record = renewer.hold("a")
+    renewer.triad.says("primary", answers(renewals=unknown, claim=answer))
+    renewer.until(54.0015)
+    renewer.leases.remove("a")
+    renewer.until(60.0)
+    assert (record.phase, renewer.events) == (Phase.RETURNED, [])
 
 
 def test_returning_twice_is_harmless() -> None:
     """api: ``checkin``."""
-    keeping = Keeping()
-    keeping.hold("a")
-    assert keeping.leases.remove("a") is not None
-    assert keeping.leases.remove("a") is None
+    renewer = VirtualRenewer()
+    renewer.hold("a")
+    assert renewer.leases.remove("a") is not None
+    assert renewer.leases.remove("a") is None
 
 
 def test_a_lease_that_was_dropped_is_returned() -> None:
     """api: a lease that is dropped without checkin is returned."""
-    keeping = Keeping()
-    record = keeping.hold("a")
-    keeping.leases.drop("a")
-    assert keeping.leases.ids() == ("a",)
-    keeping.until(1.0)
+    renewer = VirtualRenewer()
+    record = renewer.hold("a")
+    renewer.leases.drop("a")
+    assert renewer.leases.ids() == ("a",)
+    renewer.until(1.0)
     assert record.phase is Phase.RETURNED
-    assert [(at, ids_of(call)) for at, call in keeping.asked("return")] == [(0.0, ("a",))]
-    keeping.leases.drop("never-seen")
-    keeping.until(2.0)
-    assert len(keeping.asked("return")) == 1
+    assert [(at, ids_of(call)) for at, call in renewer.asked("return")] == [(0.0, ("a",))]
+    renewer.leases.drop("never-seen")
+    renewer.until(2.0)
+    assert len(renewer.asked("return")) == 1
 
 
 def test_a_return_is_repeated_until_a_master_confirms_it() -> None:
     """Design: the renewal thread continues an unconfirmed return."""
-    keeping = Keeping()
+    renewer = VirtualRenewer()
     for name in ("primary", "secondary", "tertiary"):
-        keeping.triad.says(name, down())
-    keeping.leases.give_up("a", now=keeping.net.now)
-    keeping.until(30.0)
-    assert keeping.leases.returns
-    keeping.triad.says("secondary", master(8))
-    keeping.until(34.0)
-    assert not keeping.leases.returns
-    asked = len(keeping.net.asked)
-    keeping.until(100.0)
-    assert len(keeping.net.asked) == asked
+        renewer.triad.says(name, down())
+    renewer.leases.give_up("a", now=renewer.net.now)
+    renewer.until(30.0)
+    assert renewer.leases.returns
+    renewer.triad.says("secondary", master(8))
+    renewer.until(34.0)
+    assert not renewer.leases.returns
+    asked = len(renewer.net.asked)
+    renewer.until(100.0)
+    assert len(renewer.net.asked) == asked
 
 
 def test_a_return_is_not_repeated_after_the_ttl() -> None:
     """Protocol: by then the seat is free, and the id stays invalid for a minute."""
     for ttl_s, settled_s in ((6.0, 60.0), (180.0, 180.0)):
-        keeping = Keeping(ttl_s=ttl_s)
-        keeping.hold("b")
-        keeping.leases.remove("b")
+        renewer = VirtualRenewer(ttl_s=ttl_s)
+        renewer.hold("b")
+        renewer.leases.remove("b")
         for name in ("primary", "secondary", "tertiary"):
-            keeping.triad.says(name, down())
-        keeping.leases.give_up("a", now=keeping.net.now)
-        keeping.until(settled_s - 3.0)
-        assert keeping.leases.returns
-        keeping.until(settled_s + 3.0)
-        assert not keeping.leases.returns
+            renewer.triad.says(name, down())
+        renewer.leases.give_up("a", now=renewer.net.now)
+        renewer.until(settled_s - 3.0)
+        assert renewer.leases.returns
+        renewer.until(settled_s + 3.0)
+        assert not renewer.leases.returns
 
 
 def test_many_returns_go_in_batches() -> None:
     """Protocol: at most 1,000 ids in one request."""
-    keeping = Keeping()
+    renewer = VirtualRenewer()
     for number in range(1500):
-        keeping.leases.give_up(f"lease-{number}", now=keeping.net.now)
-    keeping.until(1.0)
-    assert sum(len(ids_of(call)) for _, call in keeping.asked("returns")) >= 1500
-    assert max(len(ids_of(call)) for _, call in keeping.asked("returns")) == MAX_IDS
-    assert not keeping.leases.returns
+        renewer.leases.give_up(f"lease-{number}", now=renewer.net.now)
+    renewer.until(1.0)
+    assert sum(len(ids_of(call)) for _, call in renewer.asked("returns")) >= 1500
+    assert max(len(ids_of(call)) for _, call in renewer.asked("returns")) == MAX_IDS
+    assert not renewer.leases.returns
 
 
 @pytest.mark.parametrize("results", [{}, {"somebody-else": True}])
@@ -711,41 +711,41 @@ def test_a_return_that_is_missing_in_the_reply_is_repeated_after_a_delay(
     results: dict[str, bool],
 ) -> None:
     """Style 5; an id that was not requested does not count as returned."""
-    keeping = Keeping()
-    keeping.triad.says("primary", answers(returns={"results": results}))
-    keeping.triad.says(
+    renewer = VirtualRenewer()
+    renewer.triad.says("primary", answers(returns={"results": results}))
+    renewer.triad.says(
         "primary",
         replace(answers(returns={"results": results}, **{"return": {"results": results}})),
     )
-    keeping.leases.give_up("a", now=keeping.net.now)
-    keeping.leases.give_up("b", now=keeping.net.now)
-    keeping.until(10.0)
-    assert len(keeping.net.asked) <= 7
-    assert set(keeping.leases.returns) == {"a", "b"}
+    renewer.leases.give_up("a", now=renewer.net.now)
+    renewer.leases.give_up("b", now=renewer.net.now)
+    renewer.until(10.0)
+    assert len(renewer.net.asked) <= 7
+    assert set(renewer.leases.returns) == {"a", "b"}
 
 
 def test_returns_that_are_confirmed_one_by_one_are_repeated_after_a_delay() -> None:
     """Style 5: one request for each id in succession would be a storm."""
-    keeping = Keeping()
-    keeping.triad.says(
+    renewer = VirtualRenewer()
+    renewer.triad.says(
         "primary", answers(returns=lambda call: {"results": {ids_of(call)[0]: True}})
     )
     for number in range(20):
-        keeping.leases.give_up(f"lease-{number}", now=keeping.net.now)
-    keeping.until(9.0)
-    assert len(keeping.asked("returns")) == 5
+        renewer.leases.give_up(f"lease-{number}", now=renewer.net.now)
+    renewer.until(9.0)
+    assert len(renewer.asked("returns")) == 5
 
 
 def test_slower_attempts_are_cancelled_while_the_flow_continues() -> None:
     """Design, Flows: a renewal flow does not end, so this cannot wait for its end."""
-    keeping = Keeping()
-    keeping.hold("a")
-    keeping.triad.says("primary", frozen())
-    keeping.triad.says("tertiary", electing(7))
-    keeping.triad.at(55.3, "secondary", master(8))
-    keeping.until(55.4)
-    assert [task.open for task in keeping.tasks] == [{}] * 4
-    assert sorted(asked.call.node for asked in keeping.net.cancelled) == [0, 2]
+    renewer = VirtualRenewer()
+    renewer.hold("a")
+    renewer.triad.says("primary", frozen())
+    renewer.triad.says("tertiary", electing(7))
+    renewer.triad.at(55.3, "secondary", master(8))
+    renewer.until(55.4)
+    assert [task.open for task in renewer.tasks] == [{}] * 4
+    assert sorted(asked.call.node for asked in renewer.net.cancelled) == [0, 2]
 
 
 # --- borrowed seats -------------------------------------------------------------------------------
@@ -766,20 +766,20 @@ class Borrowed:
 
 def test_the_end_of_a_borrowed_seat_is_reported_without_a_request() -> None:
     """B2: nobody renews it."""
-    keeping = Keeping()
-    keeping.hold("a")
-    record = keeping.leases.kept.pop("a")
-    record.valid_until = keeping.start + 86400.0
-    keeping.leases.add_borrowed("a", Borrowed(record=record))
-    assert keeping.leases.states(keeping.net.now) == {"a": LeaseState.HELD}
-    keeping.until(86500.0)
-    assert keeping.events == [
+    renewer = VirtualRenewer()
+    renewer.hold("a")
+    record = renewer.leases.kept.pop("a")
+    record.valid_until = renewer.start + 86400.0
+    renewer.leases.add_borrowed("a", Borrowed(record=record))
+    assert renewer.leases.states(renewer.net.now) == {"a": LeaseState.HELD}
+    renewer.until(86500.0)
+    assert renewer.events == [
         (86400.0, Lost(lease_id="a", reason="the time for which it was borrowed is over"))
     ]
-    assert keeping.leases.states(keeping.net.now) == {"a": LeaseState.LOST}
-    assert keeping.net.asked == []
-    assert keeping.leases.remove_borrowed("a") is not None
-    assert keeping.leases.is_empty
+    assert renewer.leases.states(renewer.net.now) == {"a": LeaseState.LOST}
+    assert renewer.net.asked == []
+    assert renewer.leases.remove_borrowed("a") is not None
+    assert renewer.leases.is_empty
 
 
 # --- another cluster ------------------------------------------------------------------------------
@@ -787,53 +787,53 @@ def test_the_end_of_a_borrowed_seat_is_reported_without_a_request() -> None:
 
 def test_a_replaced_cluster_ends_only_the_leases_of_the_old_one() -> None:
     """Protocol, Identity; a lease that the new cluster granted a moment ago is held."""
-    keeping = Keeping()
-    old = keeping.hold("old", reacquire=False)
-    new = keeping.hold("new", cluster="new")
-    keeping.triad.knows_master("secondary", 1, cluster="new")
-    keeping.triad.knows_master("primary", 1, cluster="new")
-    keeping._wake()
-    keeping.until(1.0)
-    assert [event for _, event in keeping.events] == [
+    renewer = VirtualRenewer()
+    old = renewer.hold("old", reacquire=False)
+    new = renewer.hold("new", cluster="new")
+    renewer.triad.knows_master("secondary", 1, cluster="new")
+    renewer.triad.knows_master("primary", 1, cluster="new")
+    renewer._wake()
+    renewer.until(1.0)
+    assert [event for _, event in renewer.events] == [
         Lost(lease_id="old", reason="the cluster was replaced by another")
     ]
-    assert (old.is_valid(keeping.net.now), new.is_valid(keeping.net.now)) == (False, True)
+    assert (old.is_valid(renewer.net.now), new.is_valid(renewer.net.now)) == (False, True)
 
 
 def test_a_lease_of_the_old_cluster_is_claimed_in_the_new_one() -> None:
     """``reacquire="auto"``; it is another seat."""
-    keeping = Keeping()
+    renewer = VirtualRenewer()
     for name, part in (
         ("primary", master(1, cluster="new")),
         ("secondary", standby("primary", 1, cluster="new")),
     ):
-        keeping.triad.says(name, part)
-    keeping.hold("a")
-    keeping.triad.knows_master("secondary", 1, cluster="new")
-    keeping.triad.knows_master("primary", 1, cluster="new")
-    keeping._wake()
-    keeping.until(10.0)
-    assert [type(event) for _, event in keeping.events] == [Lost, Reacquired]
-    assert [event.same_seat for _, event in keeping.events if isinstance(event, Reacquired)] == [
+        renewer.triad.says(name, part)
+    renewer.hold("a")
+    renewer.triad.knows_master("secondary", 1, cluster="new")
+    renewer.triad.knows_master("primary", 1, cluster="new")
+    renewer._wake()
+    renewer.until(10.0)
+    assert [type(event) for _, event in renewer.events] == [Lost, Reacquired]
+    assert [event.same_seat for _, event in renewer.events if isinstance(event, Reacquired)] == [
         False
     ]
 
 
 def test_electing_nodes_park_a_renewal_and_get_no_other() -> None:
     """Protocol, Parking: a tenth of the requests."""
-    keeping = Keeping()
-    keeping.hold("a")
-    keeping.triad.says("primary", down())
-    keeping.triad.says("secondary", electing(7))
-    keeping.triad.says("tertiary", electing(7))
-    keeping.until(83.0)
-    assert keeping.triad.counts()["secondary"] == keeping.triad.counts()["tertiary"] == 1
+    renewer = VirtualRenewer()
+    renewer.hold("a")
+    renewer.triad.says("primary", down())
+    renewer.triad.says("secondary", electing(7))
+    renewer.triad.says("tertiary", electing(7))
+    renewer.until(83.0)
+    assert renewer.triad.counts()["secondary"] == renewer.triad.counts()["tertiary"] == 1
 
 
 def test_leases_share_equal_objects_and_nothing_else() -> None:
     """Issue 15: a client holds thousands of leases, which differ in few members."""
-    keeping = Keeping()
-    first, same = (keeping.hold(lease_id, ttl_s=float("60.5")) for lease_id in "ab")
-    other = keeping.hold("c", ttl_s=90.5)
+    renewer = VirtualRenewer()
+    first, same = (renewer.hold(lease_id, ttl_s=float("60.5")) for lease_id in "ab")
+    other = renewer.hold("c", ttl_s=90.5)
     assert same.grant.ttl_s is same.ttl_s is first.ttl_s
     assert (same.grant.id, other.grant.id, other.ttl_s) == ("b", "c", 90.5)

@@ -9,8 +9,8 @@ import pytest
 from fakeserver.model.timing import default_ttl_s
 from fakeserver.model.timing import failover_s as failover_of
 from palclient.core.ttl_check import check_fit, least_ttl_s, outlasts
-from tests.palclient.core.keeping import Keeping
 from tests.palclient.core.script import electing, master
+from tests.palclient.core.virtual_renewal import VirtualRenewer
 
 
 def test_flexnets_own_failover_of_79_s_asks_for_leases_of_133_s() -> None:
@@ -31,18 +31,18 @@ def test_client_and_server_agree_on_the_shortest_lease(heartbeat_s: float) -> No
 
 def test_during_a_failover_the_check_is_postponed() -> None:
     """Issue: 200 clients after one failover."""
-    keeping = Keeping(ttl_s=9.0)
-    keeping.hold("id-1")
-    keeping.triad.spawn(
-        check_fit(keeping.leases, keeping.triad.context, lambda *_: None, now=keeping.net.now)
+    renewer = VirtualRenewer(ttl_s=9.0)
+    renewer.hold("id-1")
+    renewer.triad.spawn(
+        check_fit(renewer.leases, renewer.triad.context, lambda *_: None, now=renewer.net.now)
     )
     for name in ("primary", "secondary", "tertiary"):
-        keeping.triad.says(name, electing(7))
-    keeping.triad.at(5.0, "secondary", replace(master(8), ttl_s=9.0))
-    keeping.until(8.9)
-    assert keeping.asked("status") == []
-    keeping.until(12.0)
-    assert [at for at, _ in keeping.asked("status")] == [9.0]
+        renewer.triad.says(name, electing(7))
+    renewer.triad.at(5.0, "secondary", replace(master(8), ttl_s=9.0))
+    renewer.until(8.9)
+    assert renewer.asked("status") == []
+    renewer.until(12.0)
+    assert [at for at, _ in renewer.asked("status")] == [9.0]
 
 
 @pytest.mark.parametrize("ttl_s, warnings", [(180.0, []), (90.0, [(90.0, 79.0)])])
@@ -51,21 +51,21 @@ def test_the_master_is_asked_once_when_the_first_third_of_a_lease_is_over(
 ) -> None:
     """Architecture: one warning; a process that ends sooner saves the request."""
     warned: list[tuple[float, float]] = []
-    keeping = Keeping(ttl_s=ttl_s)
-    task = keeping.triad.spawn(
+    renewer = VirtualRenewer(ttl_s=ttl_s)
+    task = renewer.triad.spawn(
         check_fit(
-            keeping.leases,
-            keeping.triad.context,
+            renewer.leases,
+            renewer.triad.context,
             lambda *numbers: warned.append(numbers),
-            now=keeping.net.now,
+            now=renewer.net.now,
         )
     )
-    keeping.until(1000.0)
-    assert keeping.asked("status") == []
-    keeping.hold("id-1")
-    keeping.net.wake(task)
-    keeping.until(1000.0 + ttl_s / 3 - 0.1)
-    assert keeping.asked("status") == []
-    keeping.until(3000.0)
-    assert [at for at, _ in keeping.asked("status")] == [pytest.approx(1000.0 + ttl_s / 3)]
+    renewer.until(1000.0)
+    assert renewer.asked("status") == []
+    renewer.hold("id-1")
+    renewer.net.wake(task)
+    renewer.until(1000.0 + ttl_s / 3 - 0.1)
+    assert renewer.asked("status") == []
+    renewer.until(3000.0)
+    assert [at for at, _ in renewer.asked("status")] == [pytest.approx(1000.0 + ttl_s / 3)]
     assert warned == warnings

@@ -31,11 +31,11 @@ def test_a_thread_that_ends_late_leaves_the_log_records_of_its_successor_alone()
         assert has_begun.wait(30)
 
     with Client("1@127.0.0.1") as client:
-        keeper: Any = client._shared.open().keeper
+        renewal_thread: Any = client._shared.open().renewal_thread
         second = threading.Thread(
-            target=keeper._run, args=(StubLoop(run_second), threading.Event()), daemon=True
+            target=renewal_thread._run, args=(StubLoop(run_second), threading.Event()), daemon=True
         )
-        keeper._run(StubLoop(run_first), threading.Event())
+        renewal_thread._run(StubLoop(run_first), threading.Event())
         try:
             assert [number in logs.carriers for number in numbers] == [False, True]
         finally:

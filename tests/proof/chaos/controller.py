@@ -18,7 +18,7 @@ from fakeserver import FakeTriad
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.timing import failover_s
 from palclient.transport import monotonic
-from tests.proof.chaos.episodes import DOUBLED, WAIT_S, AnyStage, T
+from tests.proof.chaos.episodes import DOUBLED, WAIT_S, AnySetup, T
 from tests.proof.chaos.gauges import Gauges
 from tests.proof.chaos.habits import FEATURES, HEARTBEAT_S, WIDE
 from tests.proof.chaos.history import Turn, turns
@@ -83,7 +83,7 @@ class Run(Generic[T]):
         seed: int,
         folder: Path,
         triad: T,
-        kinds: Mapping[str, Callable[[AnyStage[T]], None]],
+        kinds: Mapping[str, Callable[[AnySetup[T]], None]],
         *,
         members: Sequence[str] = MEMBER_KINDS,
         clients_each: int = 1,
@@ -142,44 +142,44 @@ class Run(Generic[T]):
         A timeout is a violation and ends the run.
         """
         outcome = Outcome(number=number, kind=kind)
-        stage = AnyStage(
+        setup = AnySetup(
             self._triad, self._members, random.Random(f"{self._seed} {number}"), self._election_s
         )
         try:
-            self._act(stage, kind)
+            self._act(setup, kind)
             outcome.orphaned = self._settle()
         except (Stuck, FakeTriadError) as error:
             outcome.violations.append(Violation("stuck", f"{error}"))
-        outcome.note = stage.note
-        self._judge(outcome, stage)
+        outcome.note = setup.note
+        self._judge(outcome, setup)
         self._gauge()
         return outcome
 
-    def _act(self, stage: AnyStage[T], kind: str) -> None:
+    def _act(self, setup: AnySetup[T], kind: str) -> None:
         """Let the clients work, inject and heal the fault, and let them work again.
 
         Wait for slow machines, so that every history covers both sides of the fault.
         """
         for member in self._members:
             member.send_order("go")
-        self._wait_all_work(stage)
-        stage.let(*self._calm_s)
-        self._plays[kind](stage)
+        self._wait_all_work(setup)
+        setup.let(*self._calm_s)
+        self._plays[kind](setup)
         self._healed_at = monotonic()
         self._triad.heal()
         for node in self._triad.nodes:
             if not node.is_running:
                 node.restart()
-        stage.wait_served_by(self._triad.primary)
-        self._wait_all_work(stage)
-        stage.let(0.2, 0.4)
+        setup.wait_served_by(self._triad.primary)
+        self._wait_all_work(setup)
+        setup.let(0.2, 0.4)
 
-    def _wait_all_work(self, stage: AnyStage[T]) -> None:
+    def _wait_all_work(self, setup: AnySetup[T]) -> None:
         """Block until every living client has returned another seat."""
         before = {
             member.name: member.turns_ended() for member in self._members if member.ended_at is None
         }
-        stage.wait(
+        setup.wait(
             lambda: all(
                 m.turns_ended() > before[m.name] for m in self._members if m.ended_at is None
             ),
@@ -205,10 +205,10 @@ class Run(Generic[T]):
 
     # --- checks -----------------------------------------------------------------------------------
 
-    def _judge(self, outcome: Outcome, stage: AnyStage[T]) -> None:
+    def _judge(self, outcome: Outcome, setup: AnySetup[T]) -> None:
         """Read the histories, count, and record the violations."""
         read: list[Turn] = []
-        served_at = self._served_at(stage.fault_at)
+        served_at = self._served_at(setup.fault_at)
         for member in self._members:
             lines = list(member.news())
             outcome.violations += [
@@ -219,10 +219,10 @@ class Run(Generic[T]):
             own = turns(member.name, lines, member.frozen, member.ended_at)
             read += own
             if served_at is not None:
-                _measure(outcome, own, lines, (stage.fault_at, served_at))
-        outcome.orphaned += len(stage.left_behind)
+                _measure(outcome, own, lines, (setup.fault_at, served_at))
+        outcome.orphaned += len(setup.left_behind)
         found = list(verdicts(read))
-        outcome.election_s = None if served_at is None else served_at - stage.fault_at
+        outcome.election_s = None if served_at is None else served_at - setup.fault_at
         outcome.checkouts = len(read)
         outcome.errors = sum(violation.checker == "error" for violation in found)
         outcome.lost = sum(violation.checker == "lost" for violation in found)

@@ -1,6 +1,6 @@
 """The faults that an episode can inject into a triad and its clients, by name.
 
-Each runs on a ``Stage``; the controller heals everything afterwards.
+Each runs on a ``Setup``; the controller heals everything afterwards.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ T = TypeVar("T", bound=AnyTriad)
 
 
 @dataclass(slots=True)
-class AnyStage(Generic[T]):
+class AnySetup(Generic[T]):
     """One episode: the triad, the clients, the random numbers, and the time of the fault."""
 
     triad: T
@@ -155,237 +155,237 @@ class AnyStage(Generic[T]):
         return self.rng.choice(self.members)
 
 
-Stage = AnyStage[FakeTriad]
+Setup = AnySetup[FakeTriad]
 
 
-def kill(stage: AnyStage[T]) -> None:
+def kill(setup: AnySetup[T]) -> None:
     """Kill the master."""
-    stage.inject(stage.triad.primary.kill)
-    stage.outlast()
+    setup.inject(setup.triad.primary.kill)
+    setup.outlast()
 
 
-def freeze(stage: AnyStage[T]) -> None:
+def freeze(setup: AnySetup[T]) -> None:
     """Freeze the master for longer than a lease, then continue it."""
-    stage.inject(stage.triad.primary.pause)
-    stage.let(1.1 * stage.triad.ttl_s, 1.6 * stage.triad.ttl_s)
-    stage.triad.primary.resume()
-    stage.outlast(0.3)
+    setup.inject(setup.triad.primary.pause)
+    setup.let(1.1 * setup.triad.ttl_s, 1.6 * setup.triad.ttl_s)
+    setup.triad.primary.resume()
+    setup.outlast(0.3)
 
 
-def stop(stage: Stage) -> None:
+def stop(setup: Setup) -> None:
     """Stop the master in order."""
-    stage.inject(stage.triad.primary.stop)
-    stage.outlast(0.5)
+    setup.inject(setup.triad.primary.stop)
+    setup.outlast(0.5)
 
 
-def handover(stage: Stage) -> None:
+def handover(setup: Setup) -> None:
     """Restart the primary, which takes the mastership back from the secondary."""
-    stage.triad.primary.stop()
-    stage.wait_served_by(stage.triad.secondary)
-    stage.let(0.2, 0.5)
-    stage.inject(stage.triad.primary.restart)
-    stage.wait_served_by(stage.triad.primary)
-    stage.let(0.2, 0.5)
+    setup.triad.primary.stop()
+    setup.wait_served_by(setup.triad.secondary)
+    setup.let(0.2, 0.5)
+    setup.inject(setup.triad.primary.restart)
+    setup.wait_served_by(setup.triad.primary)
+    setup.let(0.2, 0.5)
 
 
-def partition(stage: Stage) -> None:
+def partition(setup: Setup) -> None:
     """Cut one link, in one or both directions."""
-    one, other = stage.rng.choice(list(permutations(ROLES, 2)))
-    one_way = stage.rng.random() < 0.5
-    stage.note = f"{one} {'to' if one_way else 'and'} {other}"
-    stage.inject(lambda: stage.triad.partition(one, other, one_way=one_way))
-    stage.outlast()
+    one, other = setup.rng.choice(list(permutations(ROLES, 2)))
+    one_way = setup.rng.random() < 0.5
+    setup.note = f"{one} {'to' if one_way else 'and'} {other}"
+    setup.inject(lambda: setup.triad.partition(one, other, one_way=one_way))
+    setup.outlast()
 
 
-def isolate(stage: Stage) -> None:
+def isolate(setup: Setup) -> None:
     """Cut the master's links to both other nodes; clients still reach all three."""
-    stage.inject(lambda: stage.triad.isolate("primary"))
-    stage.outlast()
+    setup.inject(lambda: setup.triad.isolate("primary"))
+    setup.outlast()
 
 
-def lose_reply(stage: Stage) -> None:
+def lose_reply(setup: Setup) -> None:
     """Execute some requests without sending the reply."""
-    n, clients_only = stage.rng.randint(1, 6), stage.rng.random() < 0.7
-    stage.note = f"{n}{' of clients' if clients_only else ''}"
-    stage.inject(lambda: stage.triad.primary.lose_reply(n, clients_only=clients_only))
-    stage.outlast()
+    n, clients_only = setup.rng.randint(1, 6), setup.rng.random() < 0.7
+    setup.note = f"{n}{' of clients' if clients_only else ''}"
+    setup.inject(lambda: setup.triad.primary.lose_reply(n, clients_only=clients_only))
+    setup.outlast()
 
 
-def slow(stage: Stage) -> None:
+def slow(setup: Setup) -> None:
     """Delay all data that a node sends."""
-    node, latency_s = stage.rng.choice(stage.triad.nodes), stage.rng.uniform(0.02, 0.4)
-    clients_only = stage.rng.random() < 0.5
-    stage.note = f"{node.role} by {latency_s:.2f} s{' to clients' if clients_only else ''}"
-    stage.inject(lambda: node.slow(latency_s, latency_s / 2, clients_only=clients_only))
-    stage.outlast()
+    node, latency_s = setup.rng.choice(setup.triad.nodes), setup.rng.uniform(0.02, 0.4)
+    clients_only = setup.rng.random() < 0.5
+    setup.note = f"{node.role} by {latency_s:.2f} s{' to clients' if clients_only else ''}"
+    setup.inject(lambda: node.slow(latency_s, latency_s / 2, clients_only=clients_only))
+    setup.outlast()
 
 
-def drip(stage: Stage) -> None:
+def drip(setup: Setup) -> None:
     """Send a node's answers one byte at a time."""
-    node, clients_only = stage.rng.choice(stage.triad.nodes[:2]), stage.rng.random() < 0.5
-    stage.note = f"{node.role}{' to clients' if clients_only else ''}"
-    stage.inject(lambda: node.drip(0.005, clients_only=clients_only))
-    stage.outlast()
+    node, clients_only = setup.rng.choice(setup.triad.nodes[:2]), setup.rng.random() < 0.5
+    setup.note = f"{node.role}{' to clients' if clients_only else ''}"
+    setup.inject(lambda: node.drip(0.005, clients_only=clients_only))
+    setup.outlast()
 
 
-def disk_full(stage: Stage) -> None:
+def disk_full(setup: Setup) -> None:
     """Let the master's writes to disk fail."""
-    stage.inject(stage.triad.primary.disk_full)
-    stage.outlast()
+    setup.inject(setup.triad.primary.disk_full)
+    setup.outlast()
 
 
-def failpoint(stage: Stage) -> None:
+def failpoint(setup: Setup) -> None:
     """Kill the master during a grant or a return."""
-    place = stage.rng.choice(
+    place = setup.rng.choice(
         ["before_persist", "after_persist_before_replicate", "after_replicate_before_reply"]
     )
-    stage.note = place
-    stage.inject(lambda: stage.triad.primary.fail_at(place))
-    stage.falls(stage.triad.primary)
-    stage.outlast()
+    setup.note = place
+    setup.inject(lambda: setup.triad.primary.fail_at(place))
+    setup.falls(setup.triad.primary)
+    setup.outlast()
 
 
-def failpoint_follower(stage: Stage) -> None:
+def failpoint_follower(setup: Setup) -> None:
     """Kill a follower between writing and acknowledging a record; the master goes on."""
-    node = stage.rng.choice(stage.triad.nodes[1:])
-    stage.note = node.role
-    stage.inject(lambda: node.fail_at("after_persist_before_acknowledge"))
-    stage.falls(node)
-    stage.outlast()
+    node = setup.rng.choice(setup.triad.nodes[1:])
+    setup.note = node.role
+    setup.inject(lambda: node.fail_at("after_persist_before_acknowledge"))
+    setup.falls(node)
+    setup.outlast()
 
 
-def failpoint_election(stage: Stage) -> None:
+def failpoint_election(setup: Setup) -> None:
     """Kill the master, and the next master (or its voter) during the election.
 
     The second node is restarted at once.
     """
-    place = stage.rng.choice(
+    place = setup.rng.choice(
         ["after_vote_before_answer", "before_barrier", "mid_barrier", "before_serving"]
     )
-    node = stage.triad.tertiary if place == "after_vote_before_answer" else stage.triad.secondary
-    stage.note = place
+    node = setup.triad.tertiary if place == "after_vote_before_answer" else setup.triad.secondary
+    setup.note = place
     node.fail_at(place)
-    stage.inject(stage.triad.primary.kill)
-    if stage.falls(node):
+    setup.inject(setup.triad.primary.kill)
+    if setup.falls(node):
         node.restart()
-    stage.outlast()
+    setup.outlast()
 
 
-def failpoint_handover(stage: Stage) -> None:
+def failpoint_handover(setup: Setup) -> None:
     """Kill one of the two nodes while the mastership returns to the primary."""
-    triad, leaves = stage.triad, stage.rng.random() < 0.5
-    node, stage.note = (
+    triad, leaves = setup.triad, setup.rng.random() < 0.5
+    node, setup.note = (
         (triad.secondary, "before_transfer")
         if leaves
         else (triad.primary, "after_transfer_before_answer")
     )
     triad.primary.stop()
-    stage.wait_served_by(triad.secondary)
+    setup.wait_served_by(triad.secondary)
     if leaves:
-        node.fail_at(stage.note)
-    stage.inject(triad.primary.restart)
+        node.fail_at(setup.note)
+    setup.inject(triad.primary.restart)
     if not leaves:
-        node.fail_at(stage.note)
-    stage.falls(node)
-    stage.outlast()
+        node.fail_at(setup.note)
+    setup.falls(node)
+    setup.outlast()
 
 
-def shattered(stage: Stage) -> None:
+def shattered(setup: Setup) -> None:
     """Cut all links, so that no node serves, for less time than callers wait."""
     for one, other in combinations(ROLES, 2):
-        stage.inject(partial(stage.triad.partition, one, other))
-    stage.let(0.3 * stage.election_s, 1.2 * stage.election_s)
-    stage.triad.heal()
-    stage.outlast(0.3)
+        setup.inject(partial(setup.triad.partition, one, other))
+    setup.let(0.3 * setup.election_s, 1.2 * setup.election_s)
+    setup.triad.heal()
+    setup.outlast(0.3)
 
 
-def unreachable(stage: Stage) -> None:
+def unreachable(setup: Setup) -> None:
     """Refuse connections to a node, or drop its SYNs, for clients and peers."""
-    node = stage.rng.choice(stage.triad.nodes)
-    how = stage.rng.choice(["refuse", "drop_syn"] if sys.platform == "linux" else ["refuse"])
-    stage.note = f"{node.role} {how}"
-    stage.inject(lambda: node.play(how))
-    stage.outlast()
+    node = setup.rng.choice(setup.triad.nodes)
+    how = setup.rng.choice(["refuse", "drop_syn"] if sys.platform == "linux" else ["refuse"])
+    setup.note = f"{node.role} {how}"
+    setup.inject(lambda: node.play(how))
+    setup.outlast()
 
 
-def client_link(stage: Stage) -> None:
+def client_link(setup: Setup) -> None:
     """Cut clients off from a follower, or briefly from the master; the nodes stay connected."""
     node, how = (
-        stage.rng.choice(stage.triad.nodes),
-        stage.rng.choice(["blackhole", "cut", "overloaded"]),
+        setup.rng.choice(setup.triad.nodes),
+        setup.rng.choice(["blackhole", "cut", "overloaded"]),
     )
-    stage.note = f"{node.role} {how}"
-    stage.inject(lambda: node.play(how, clients_only=True))
-    stage.let(0.2, 0.6)
-    if node is not stage.triad.primary:
-        stage.outlast()
+    setup.note = f"{node.role} {how}"
+    setup.inject(lambda: node.play(how, clients_only=True))
+    setup.let(0.2, 0.6)
+    if node is not setup.triad.primary:
+        setup.outlast()
 
 
-def deaf_voter(stage: Stage) -> None:
+def deaf_voter(setup: Setup) -> None:
     """Kill the master while the tertiary reads clients' requests and answers none."""
-    stage.triad.tertiary.blackhole(clients_only=True)
-    stage.inject(stage.triad.primary.kill)
-    stage.outlast()
+    setup.triad.tertiary.blackhole(clients_only=True)
+    setup.inject(setup.triad.primary.kill)
+    setup.outlast()
 
 
-def client_kill(stage: Stage) -> None:
+def client_kill(setup: Setup) -> None:
     """Kill a client that holds leases."""
-    stage.inject(stage.victim().kill)
-    stage.let(0.5, 1.5)
+    setup.inject(setup.victim().kill)
+    setup.let(0.5, 1.5)
 
 
-def client_freeze(stage: Stage) -> None:
+def client_freeze(setup: Setup) -> None:
     """Freeze a client for longer than its leases last."""
-    victim = stage.victim()
-    stage.inject(victim.freeze)
-    stage.let(1.1 * stage.triad.ttl_s, 1.6 * stage.triad.ttl_s)
+    victim = setup.victim()
+    setup.inject(victim.freeze)
+    setup.let(1.1 * setup.triad.ttl_s, 1.6 * setup.triad.ttl_s)
     victim.thaw()
-    stage.let(0.5, 1.0)
+    setup.let(0.5, 1.0)
 
 
-def client_exit(stage: Stage) -> None:
+def client_exit(setup: Setup) -> None:
     """End a client's program while it holds leases; its seats must be free afterwards."""
-    victim = stage.victim()
-    stage.inject(victim.exit)
-    holders = [each for feature in stage.triad.usage()["features"] for each in feature["holders"]]
-    stage.left_behind = frozenset(
+    victim = setup.victim()
+    setup.inject(victim.exit)
+    holders = [each for feature in setup.triad.usage()["features"] for each in feature["holders"]]
+    setup.left_behind = frozenset(
         each["id"] for each in holders if each["holder"]["pid"] == victim.process.pid
     )
-    stage.let(0.2, 0.5)
+    setup.let(0.2, 0.5)
 
 
-def client_exit_in_election(stage: Stage) -> None:
+def client_exit_in_election(setup: Setup) -> None:
     """Kill the master, then end a client's program during its checkouts."""
-    victim = stage.victim()
-    stage.inject(stage.triad.primary.kill)
-    stage.let(0.05, 0.8 * stage.election_s)
+    victim = setup.victim()
+    setup.inject(setup.triad.primary.kill)
+    setup.let(0.05, 0.8 * setup.election_s)
     victim.exit()
-    stage.outlast(0.3)
+    setup.outlast(0.3)
 
 
-def client_fork(stage: Stage) -> None:
+def client_fork(setup: Setup) -> None:
     """Fork a client that holds leases; half of the time, then kill the master."""
-    stage.inject(lambda: stage.victim().send_order("fork"))
-    if stage.rng.random() < 0.5:
-        stage.note = "and the master is killed"
-        stage.inject(stage.triad.primary.kill)
-        stage.outlast()
-    stage.let(0.5, 1.0)
+    setup.inject(lambda: setup.victim().send_order("fork"))
+    if setup.rng.random() < 0.5:
+        setup.note = "and the master is killed"
+        setup.inject(setup.triad.primary.kill)
+        setup.outlast()
+    setup.let(0.5, 1.0)
 
 
-def client_and_master(stage: Stage) -> None:
+def client_and_master(setup: Setup) -> None:
     """Freeze a client, kill the master, and continue the client after its leases have expired."""
-    victim = stage.victim()
+    victim = setup.victim()
     victim.freeze()
-    stage.inject(stage.triad.primary.kill)
-    stage.let(
-        1.1 * stage.triad.ttl_s + stage.election_s, 1.6 * stage.triad.ttl_s + stage.election_s
+    setup.inject(setup.triad.primary.kill)
+    setup.let(
+        1.1 * setup.triad.ttl_s + setup.election_s, 1.6 * setup.triad.ttl_s + setup.election_s
     )
     victim.thaw()
-    stage.outlast(0.3)
+    setup.outlast(0.3)
 
 
-KINDS: Mapping[str, Callable[[Stage], None]] = {
+KINDS: Mapping[str, Callable[[Setup], None]] = {
     play.__name__: play
     for play in (
         *(

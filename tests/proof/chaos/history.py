@@ -22,7 +22,7 @@ class Turn:
     who: str
     feature: str
     asked_at: float
-    patience_s: float  # timeout and wait
+    max_wait_s: float  # timeout and wait
     ended_at: float  # of the process
     frozen: tuple[Span, ...]
     granted_at: float = NEVER
@@ -79,12 +79,12 @@ def turns(
     found: dict[int, Turn] = {}
     for line in recorded:
         if line["what"] == "asked":
-            patience_s = line["timeout_s"] + line["wait_s"]
+            max_wait_s = line["timeout_s"] + line["wait_s"]
             turn = Turn(
                 who=who,
                 feature=line["feature"],
                 asked_at=line["at"],
-                patience_s=patience_s,
+                max_wait_s=max_wait_s,
                 ended_at=ended_at,
                 frozen=tuple(frozen),
             )

@@ -114,9 +114,9 @@ def _single(turns: Sequence[Turn]) -> Iterator[Violation]:
         if turn.lost_at < NEVER:
             yield Violation("lost", f"{turn.who} lost {turn.lease} at {turn.lost_at:.3f}")
         # a process that never becomes idle is stuck
-        if turn.patience_s + LATE_S < turn.answered_at - turn.asked_at < NEVER:
+        if turn.max_wait_s + LATE_S < turn.answered_at - turn.asked_at < NEVER:
             yield Violation(
                 "overtime",
                 f"{turn.who} was answered after {turn.answered_at - turn.asked_at:.3f} s of"
-                f" {turn.patience_s:.3f}",
+                f" {turn.max_wait_s:.3f}",
             )

@@ -21,7 +21,7 @@ from palclient.transport import monotonic
 from tests.proof.chaos.history import Turn, turns
 from tests.proof.chaos.members import Member, Stuck, start_member
 from tests.proof.compare.judge import Outcome, count, measure, most_too_many
-from tests.proof.compare.peer import PATIENCE_S, SILENCE_S, TTL_S, Peer
+from tests.proof.compare.peer import CALL_TIMEOUT_S, SILENCE_S, TTL_S, Peer
 from tests.proof.compare.servers import LOOK_S
 
 CLIENTS = 4
@@ -31,7 +31,7 @@ AFTER_S = 4.0  # of work after the old leader is back
 WAIT_S = 20.0
 WHOLE_S = 90.0  # until the system can survive the next fault
 SLACK_S = 0.5
-REST_S = 2 * PATIENCE_S + WAIT_S
+REST_S = 2 * CALL_TIMEOUT_S + WAIT_S
 KILL, FREEZE = "kill", "freeze"
 
 
@@ -93,7 +93,7 @@ class Round:
         first = self._members[0]
         for asked in (max(1, pairs // 10), pairs):
             first.send_order(f"warm {asked}")
-            first.wait_resting(time.monotonic() + WAIT_S + asked * PATIENCE_S / 10)
+            first.wait_resting(time.monotonic() + WAIT_S + asked * CALL_TIMEOUT_S / 10)
         return [
             float(taken_s)
             for line in first.news()

@@ -17,10 +17,9 @@ from typing import Any
 import httpx
 
 from palclient.transport import monotonic
-from tests.proof.compare.keeping import RenewedLease, RenewedSeat, Renewer, retry_until
 from tests.proof.compare.peer import (
+    CALL_TIMEOUT_S,
     NODES,
-    PATIENCE_S,
     POOLS,
     REQUEST_S,
     SILENCE_S,
@@ -29,6 +28,7 @@ from tests.proof.compare.peer import (
     NoSeat,
     Seat,
 )
+from tests.proof.compare.renewal import RenewedLease, RenewedSeat, Renewer, retry_until
 from tests.proof.compare.servers import (
     HOST,
     Machines,
@@ -53,7 +53,7 @@ class Etcd(Machines):
     settings = (
         f"lease {TTL_S:g} s a client, kept alive each {TTL_S / 3:g} s; election-timeout"
         f" {SILENCE_S:g} s, heartbeat-interval {HEARTBEAT_MS} ms; client: JSON gateway, any member,"
-        f" request timeout {REQUEST_S:g} s, then the next member, tries for {PATIENCE_S:g} s"
+        f" request timeout {REQUEST_S:g} s, then the next member, tries for {CALL_TIMEOUT_S:g} s"
     )
 
     def __init__(self) -> None:

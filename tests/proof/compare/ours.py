@@ -12,7 +12,7 @@ from fakeserver.model.errors import FakeTriadError
 from palclient import CheckoutDenied, Client, Lease, PalError
 from palclient.transport import monotonic
 from tests.proof.chaos.members import Stuck
-from tests.proof.compare.peer import HEARTBEAT_S, PATIENCE_S, POOLS, TTL_S, Failed, NoSeat, Seat
+from tests.proof.compare.peer import CALL_TIMEOUT_S, HEARTBEAT_S, POOLS, TTL_S, Failed, NoSeat, Seat
 from tests.proof.compare.servers import wait_until
 
 NAME = "palclient"
@@ -28,7 +28,7 @@ class PalTriad:
     )
     settings = (
         f"heartbeat_s={HEARTBEAT_S:g}, ttl_s={TTL_S:g}, fsync=True;"
-        f" checkout(timeout={PATIENCE_S:g}, wait={PATIENCE_S:g})"
+        f" checkout(timeout={CALL_TIMEOUT_S:g}, wait={CALL_TIMEOUT_S:g})"
     )
 
     def __init__(self) -> None:
@@ -122,7 +122,7 @@ class PalClient:
     def acquire(self, pool: str) -> Seat:
         """Check out with a queue wait."""
         try:
-            return PalSeat(self._client.checkout(pool, timeout=PATIENCE_S, wait=PATIENCE_S))
+            return PalSeat(self._client.checkout(pool, timeout=CALL_TIMEOUT_S, wait=CALL_TIMEOUT_S))
         except CheckoutDenied as error:
             raise NoSeat from error
         except PalError as error:

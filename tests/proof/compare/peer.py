@@ -10,7 +10,7 @@ HEARTBEAT_S = 0.2
 # A leader counts as lost after this time, in all systems; the election takes longer by an amount of
 # their own.
 SILENCE_S = 0.8
-PATIENCE_S = 5.0  # a caller's timeout
+CALL_TIMEOUT_S = 5.0  # a caller's timeout
 REQUEST_S = (
     0.5  # a client gives up an unanswered request after this time, where that can be configured
 )
@@ -55,7 +55,7 @@ class SeatClient(Protocol):
     """A client with a renewal of what it takes; used by several threads."""
 
     def acquire(self, pool: str) -> Seat:
-        """Take a seat within PATIENCE_S. Raises NoSeat and Failed."""
+        """Take a seat within CALL_TIMEOUT_S. Raises NoSeat and Failed."""
 
     def close(self) -> None:
         """Close the client."""

@@ -11,10 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from palclient.transport import monotonic
-from tests.proof.compare.keeping import RenewedLease, RenewedSeat, Renewer, retry_until
 from tests.proof.compare.peer import (
+    CALL_TIMEOUT_S,
     NODES,
-    PATIENCE_S,
     POOLS,
     REQUEST_S,
     SILENCE_S,
@@ -23,6 +22,7 @@ from tests.proof.compare.peer import (
     NoSeat,
     Seat,
 )
+from tests.proof.compare.renewal import RenewedLease, RenewedSeat, Renewer, retry_until
 from tests.proof.compare.servers import (
     HOST,
     Machines,
@@ -89,7 +89,7 @@ class Redis(Machines):
     settings = (
         f"lease {TTL_S:g} s, renewed each {TTL_S / 3:g} s; down-after {SILENCE_S:g} s, quorum 2,"
         " failover-timeout 3 s; AOF everysec; min-replicas-to-write 1, max-lag 2 s; client: socket"
-        f" timeouts {REQUEST_S:g} s, min_other_sentinels 1, tries for {PATIENCE_S:g} s"
+        f" timeouts {REQUEST_S:g} s, min_other_sentinels 1, tries for {CALL_TIMEOUT_S:g} s"
     )
 
     def __init__(self) -> None:

@@ -20,11 +20,11 @@ from tests.proof.chaos.history import Line, Turn, turns
 from tests.proof.chaos.members import Stuck
 from tests.proof.chaos.worker import Orders
 from tests.proof.compare import __main__ as command
-from tests.proof.compare import episodes, keeping, peer, servers, worker
+from tests.proof.compare import episodes, peer, renewal, servers, worker
 from tests.proof.compare.episodes import CLIENTS, Round
 from tests.proof.compare.judge import Outcome, count, first_seat, measure, most_too_many
-from tests.proof.compare.keeping import Renewer, retry_until
-from tests.proof.compare.peer import PATIENCE_S, RACE, WIDE, Absent, Failed, NoSeat, Peer
+from tests.proof.compare.peer import CALL_TIMEOUT_S, RACE, WIDE, Absent, Failed, NoSeat, Peer
+from tests.proof.compare.renewal import Renewer, retry_until
 from tests.proof.compare.systems import SYSTEMS
 from tests.proof.compare.tables import figures, warm_row
 from tests.proof.compare.zookeeper import JARS, jars
@@ -147,8 +147,8 @@ def held(
             "op": op,
             "at": asked,
             "feature": pool,
-            "timeout_s": PATIENCE_S,
-            "wait_s": PATIENCE_S,
+            "timeout_s": CALL_TIMEOUT_S,
+            "wait_s": CALL_TIMEOUT_S,
         },
         {
             "what": "granted",
@@ -302,8 +302,8 @@ def test_seats_still_taken_after_a_lease_time_are_orphaned(
 @pytest.fixture
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
     """Use leases of less than a second."""
-    monkeypatch.setattr(keeping, "TTL_S", SHORT_S)
-    monkeypatch.setattr(keeping, "POLL_S", 0.02)
+    monkeypatch.setattr(renewal, "TTL_S", SHORT_S)
+    monkeypatch.setattr(renewal, "POLL_S", 0.02)
 
 
 def wait_for(is_so: Callable[[], bool]) -> bool:
@@ -354,7 +354,7 @@ def test_a_timeout_raises_the_last_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It gets the seat if one is free in time; a full pool is no error."""
-    monkeypatch.setattr(keeping, "POLL_S", 0.01)
+    monkeypatch.setattr(renewal, "POLL_S", 0.01)
     answers = iter([Failed("first"), None, 7])
 
     def ask() -> int | None:

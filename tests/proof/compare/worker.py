@@ -23,7 +23,7 @@ from typing import Any
 from palclient.transport import monotonic
 from tests.proof.chaos.worker import Orders, say_resting
 from tests.proof.compare.peer import (
-    PATIENCE_S,
+    CALL_TIMEOUT_S,
     RACE,
     READ_S,
     WIDE,
@@ -57,7 +57,7 @@ class Recorder:
     def asked(self, pool: str) -> int:
         """Record the start of an acquire; return its number."""
         number = next(self._numbers)
-        self.note("asked", op=number, feature=pool, timeout_s=PATIENCE_S, wait_s=PATIENCE_S)
+        self.note("asked", op=number, feature=pool, timeout_s=CALL_TIMEOUT_S, wait_s=CALL_TIMEOUT_S)
         return number
 
     def reads(self, number: int, seat: Seat) -> bool:

@@ -14,8 +14,8 @@ from typing import Any
 
 from palclient.transport import monotonic
 from tests.proof.compare.peer import (
+    CALL_TIMEOUT_S,
     NODES,
-    PATIENCE_S,
     POOLS,
     REQUEST_S,
     SILENCE_S,
@@ -99,7 +99,7 @@ class ZooKeeper(Machines):
         f"session {TTL_S:g} s; tickTime {TICK_S:g} s, syncLimit {SILENCE_S / TICK_S:g}, initLimit"
         f" 20, cnxTimeout {SILENCE_S:g} s, fsync as it is by default; client: Semaphore,"
         f" connections and commands tried again after {REQUEST_S / 10:g} to {REQUEST_S:g} s, for"
-        f" {PATIENCE_S:g} s"
+        f" {CALL_TIMEOUT_S:g} s"
     )
 
     def __init__(self) -> None:
@@ -200,7 +200,7 @@ class ZooKeeper(Machines):
         """Count the nodes below the paths of the pools."""
         client = _client(self.access()["hosts"])
         try:
-            client.start(timeout=PATIENCE_S)
+            client.start(timeout=CALL_TIMEOUT_S)
             return sum(
                 len(client.get_children(f"/{pool}")) for pool in POOLS if client.exists(f"/{pool}")
             )
@@ -229,7 +229,7 @@ def _client(hosts: str) -> Any:
         hosts=hosts,
         timeout=TTL_S,
         connection_retry=dict(again),
-        command_retry={**again, "deadline": PATIENCE_S},
+        command_retry={**again, "deadline": CALL_TIMEOUT_S},
     )
 
 
@@ -267,7 +267,7 @@ class ZooKeeperClient:
         """Acquire with the recipe's own waiting."""
         semaphore = self._client.Semaphore(f"/{pool}", self._name, max_leases=POOLS[pool])
         try:
-            is_held = semaphore.acquire(timeout=PATIENCE_S)
+            is_held = semaphore.acquire(timeout=CALL_TIMEOUT_S)
         except self.denials as error:
             raise NoSeat from error
         except self.errors as error:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.proof.simulation.nodes import VirtualNode
     from tests.proof.simulation.world import World
 
-from tests.proof.simulation.nodes import book, may_serve
+from tests.proof.simulation.nodes import may_serve, taken_seats
 
 CLOCK_MARGIN = 0.02  # of the protocol: a client counts its lease 2 % short
 SLOWEST_S = 10.0  # a request to borrow may be served so late
@@ -277,7 +277,7 @@ class Checks:
         if not serving:
             self.fail("liveness", "no node serves long after all faults were healed")
             return 0
-        return self.pool - sum(book(serving[0]).values())
+        return self.pool - sum(taken_seats(serving[0]).values())
 
     def expects_service(self, names: Iterable[str]) -> None:
         """Record the clients that are about to request free seats."""
@@ -301,9 +301,9 @@ class Checks:
             self.deadlines_hold(client)
         for node in self.nodes:
             if may_serve(node):
-                self._check_book(node)
+                self._check_taken_seats(node)
 
-    def _check_book(self, node: VirtualNode) -> None:
+    def _check_taken_seats(self, node: VirtualNode) -> None:
         """Check that each seat in the table belongs to one lease of a living client.
 
         By now, seats of killed clients and returned seats must have been freed.
@@ -324,7 +324,7 @@ class Checks:
             node.name,
             node.term,
         )  # else this master has had no request yet, and the start of its service was not recorded
-        for lease_id, count in book(node).items():
+        for lease_id, count in taken_seats(node).items():
             if (
                 lease_id not in living
                 and is_known

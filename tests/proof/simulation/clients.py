@@ -93,7 +93,7 @@ class VirtualClient:
         self.knowledge = Knowledge(fresh(servername), nullcontext(), self._emit)
         self.leases = LeaseTable(nullcontext(), random, self._emit, self._wake)
         self.context = RequestContext(knowledge=self.knowledge, policy=RetryPolicy(), random=random)
-        self._keepers: list[Task] = []
+        self._renewal_tasks: list[Task] = []
         self._tasks: list[Task] = []
         now = self.local_now
         for flow in (
@@ -102,7 +102,7 @@ class VirtualClient:
             keep_claiming(self.leases, self.context, now=now),
             keep_returning(self.leases, self.context, now=now),
         ):
-            self._keepers.append(self._begin(flow, self._keeper_ended))
+            self._renewal_tasks.append(self._begin(flow, self._renewal_ended))
 
     @property
     def local_now(self) -> float:
@@ -263,7 +263,7 @@ class VirtualClient:
         """Kill the process: nothing is returned, and its connections close."""
         self.world.record(self.name, "is killed")
         self.is_dead = True
-        for task in (*self._tasks, *self._keepers):
+        for task in (*self._tasks, *self._renewal_tasks):
             self._close(task)
 
     def sleep(self) -> None:
@@ -278,7 +278,7 @@ class VirtualClient:
         self.world.record(self.name, "wakes")
         self.is_asleep = False
         self.leases.all_due(self.local_now)
-        for task in [*self._tasks, *self._keepers]:
+        for task in [*self._tasks, *self._renewal_tasks]:
             self._drain(task)
 
     def valid_seats(self) -> int:
@@ -300,7 +300,7 @@ class VirtualClient:
         self._advance(task, lambda: next(flow))
         return task
 
-    def _keeper_ended(self, _result: object, error: PalError | None) -> None:
+    def _renewal_ended(self, _result: object, error: PalError | None) -> None:
         raise AssertionError(f"the renewal flow ended: {error!r}")
 
     def _emit(self, event: LeaseEvent) -> None:
@@ -308,7 +308,7 @@ class VirtualClient:
         self.on_event(self, event)
 
     def _wake(self) -> None:
-        for task in self._keepers:
+        for task in self._renewal_tasks:
             self.world.after(0.0, partial(self._wake_task, task))
 
     def _wake_task(self, task: Task) -> None:

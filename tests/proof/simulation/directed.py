@@ -13,37 +13,43 @@ from fakeserver.model.peer_messages import Append, Message, TableReply
 from fakeserver.model.timing import failover_s
 from palclient.errors import PalError, SeatsTaken
 from tests.proof.simulation.clients import VirtualClient
-from tests.proof.simulation.directed_desk import QUEUE_AND_RECORDS
+from tests.proof.simulation.directed_history import (
+    DirectedHistory,
+    apart_for,
+    ask_often,
+    failed_checks,
+    ignore_result,
+)
+from tests.proof.simulation.directed_service import QUEUE_AND_RECORDS
 from tests.proof.simulation.history import FEATURE, HEARTBEAT_S
-from tests.proof.simulation.nodes import Disk, VirtualNode, book, may_serve
+from tests.proof.simulation.nodes import Disk, VirtualNode, may_serve, taken_seats
 from tests.proof.simulation.profiles import Profile
-from tests.proof.simulation.stage import Stage, apart_for, ask_often, found_on, whatever
 
 AfterTurn = Callable[[VirtualNode, tuple[Effect, ...]], None]
 
 
 def lost_reply() -> tuple[str, ...]:
     """Lose the answer to a checkout; after its retry the client must hold one seat (G3)."""
-    stage = Stage()
-    client, primary = stage.clients[0], stage.nodes[0]
-    stage.world.conditions.cut.add((primary.name, client.name))
-    stage.world.after(0.5, stage.world.conditions.cut.clear)
-    stage.checkout(client)
-    held = sum(book(primary).values())
+    sim = DirectedHistory()
+    client, primary = sim.clients[0], sim.nodes[0]
+    sim.world.conditions.cut.add((primary.name, client.name))
+    sim.world.after(0.5, sim.world.conditions.cut.clear)
+    sim.checkout(client)
+    held = sum(taken_seats(primary).values())
     return () if held == 1 else (f"exactly once: {held} seats for one checkout",)
 
 
 def full_pool() -> tuple[str, ...]:
     """Take all seats; a client that is denied must not try the other nodes (G6)."""
-    stage = Stage()
-    first, second = stage.clients[0], stage.clients[1]
-    stage.checkout(first, count=stage.profile.seats)
+    sim = DirectedHistory()
+    first, second = sim.clients[0], sim.clients[1]
+    sim.checkout(first, count=sim.profile.seats)
     asked: list[tuple[str, str]] = []
-    for node in stage.nodes:
+    for node in sim.nodes:
         original = node.ask
         node.ask = _counted(asked, node.name, original)  # type: ignore[method-assign]
-    stage.world.run_until(stage.world.now + 0.1)
-    stage.checkout(second, timeout_s=1.0)
+    sim.world.run_until(sim.world.now + 0.1)
+    sim.checkout(second, timeout_s=1.0)
     others = [name for name, client in asked if name != "primary" and client == second.name]
     return (f"denial: {len(others)} requests to nodes that are not master",) if others else ()
 
@@ -60,20 +66,20 @@ def _counted(
 
 def stale_master() -> tuple[str, ...]:
     """Have a node claim to serve in an old term; clients must not believe it."""
-    stage = Stage()
-    client, primary = stage.clients[0], stage.nodes[0]
-    stage.checkout(client)
+    sim = DirectedHistory()
+    client, primary = sim.clients[0], sim.nodes[0]
+    sim.checkout(client)
     lease_id = next(iter(client.records))
     client.checkin(lease_id)
     primary.pause()
-    stage.world.run_until(stage.world.now + 3 * failover_s(HEARTBEAT_S))
-    _, ended = stage.checkout(client)
+    sim.world.run_until(sim.world.now + 3 * failover_s(HEARTBEAT_S))
+    _, ended = sim.checkout(client)
     if ended != [None] or client.knowledge.topology.term < 2:
         return ("liveness: no second master",)
     _speak_for(primary, term=1)
     primary.is_paused = False
-    stage.nodes[1].pause()
-    _, ended = stage.checkout(client, timeout_s=1.0)
+    sim.nodes[1].pause()
+    _, ended = sim.checkout(client, timeout_s=1.0)
     return ("stale master believed",) if ended == [None] else ()
 
 
@@ -114,33 +120,33 @@ def apart() -> tuple[str, ...]:
 
     Before that, the link between primary and secondary is cut.
     """
-    stage = Stage()
-    primary, secondary = stage.nodes[0], stage.nodes[1]
-    stage.world.conditions.cut |= {("primary", "secondary"), ("secondary", "primary")}
-    stage.world.run_until(stage.world.now + 2)
-    client = stage.clients[0]
-    _, ended = stage.checkout(client, timeout_s=0.5)
+    sim = DirectedHistory()
+    primary, secondary = sim.nodes[0], sim.nodes[1]
+    sim.world.conditions.cut |= {("primary", "secondary"), ("secondary", "primary")}
+    sim.world.run_until(sim.world.now + 2)
+    client = sim.clients[0]
+    _, ended = sim.checkout(client, timeout_s=0.5)
     primary.crash()
-    stage.world.run_until(stage.world.now + 2 * failover_s(HEARTBEAT_S))
+    sim.world.run_until(sim.world.now + 2 * failover_s(HEARTBEAT_S))
     if ended != [None] or not may_serve(secondary):
         return ("liveness: the secondary does not serve",)
-    return tuple(violation.checker for violation in stage.checks.violations)
+    return tuple(violation.checker for violation in sim.checks.violations)
 
 
 def long_transfer() -> tuple[str, ...]:
     """Elect a node whose only partner needs several times E to fetch the table (E3)."""
     seats = 1_500
-    stage = Stage(profile=Profile(seats=seats, piece_records=1))
-    primary, secondary, tertiary = stage.nodes
-    stage.checks.last_fault_at = float("inf")
+    sim = DirectedHistory(profile=Profile(seats=seats, piece_records=1))
+    primary, secondary, tertiary = sim.nodes
+    sim.checks.last_fault_at = float("inf")
     tertiary.crash()
-    _, ended = stage.checkout(stage.clients[0], count=seats, timeout_s=30.0)
+    _, ended = sim.checkout(sim.clients[0], count=seats, timeout_s=30.0)
     primary.crash()
     tertiary.start()
-    stage.world.run_until(stage.world.now + 10 * failover_s(HEARTBEAT_S))
+    sim.world.run_until(sim.world.now + 10 * failover_s(HEARTBEAT_S))
     if ended != [None] or not may_serve(secondary):
         return ("liveness: the secondary does not serve",)
-    return found_on(stage)
+    return failed_checks(sim)
 
 
 def own_records() -> tuple[str, ...]:
@@ -149,22 +155,22 @@ def own_records() -> tuple[str, ...]:
     The next one gives the second client the seat that the old master gave to the first. When that
     returns, it must forget the seat that it had given to the second.
     """
-    stage = Stage()
+    sim = DirectedHistory()
     others = ("secondary", "tertiary")
     cut = {("primary", other) for other in others} | {(other, "primary") for other in others}
-    stage.world.conditions.cut |= cut
-    stage.checks.last_fault_at = float("inf")
+    sim.world.conditions.cut |= cut
+    sim.checks.last_fault_at = float("inf")
     ended: list[PalError | None] = []
-    for client, timeout_s in zip(stage.clients, (0.3, 8.0), strict=False):
+    for client, timeout_s in zip(sim.clients, (0.3, 8.0), strict=False):
         client.checkout(FEATURE, 1, timeout_s, 0.0, lambda _id, error: ended.append(error))
-        stage.world.run_until(stage.world.now + 0.05)
-    stage.world.run_until(stage.world.now + 1.5 * failover_s(HEARTBEAT_S))
-    stage.world.conditions.cut -= cut
-    stage.world.run_until(stage.world.now + 3 * stage.ttl_s)
+        sim.world.run_until(sim.world.now + 0.05)
+    sim.world.run_until(sim.world.now + 1.5 * failover_s(HEARTBEAT_S))
+    sim.world.conditions.cut -= cut
+    sim.world.run_until(sim.world.now + 3 * sim.ttl_s)
     if len(ended) != 2 or ended[0] is None or ended[1] is not None:
         return ("liveness: the second client has no seat, or the first has one",)
-    stage.checks.at_the_end()
-    return found_on(stage)
+    sim.checks.at_the_end()
+    return failed_checks(sim)
 
 
 def asleep() -> tuple[str, ...]:
@@ -172,15 +178,15 @@ def asleep() -> tuple[str, ...]:
 
     After the resume, `valid` must not report the leases as held.
     """
-    stage = Stage()
-    first, second = stage.clients[0], stage.clients[1]
-    _, ended = stage.checkout(first, count=stage.profile.seats, timeout_s=0.5)
+    sim = DirectedHistory()
+    first, second = sim.clients[0], sim.clients[1]
+    _, ended = sim.checkout(first, count=sim.profile.seats, timeout_s=0.5)
     first.sleep()
     granted: list[PalError | None] = []
-    second.checkout(FEATURE, 1, 8.0, 2 * stage.ttl_s, lambda _id, error: granted.append(error))
-    stage.world.run_until(stage.world.now + 2 * stage.ttl_s)
+    second.checkout(FEATURE, 1, 8.0, 2 * sim.ttl_s, lambda _id, error: granted.append(error))
+    sim.world.run_until(sim.world.now + 2 * sim.ttl_s)
     return (
-        found_on(stage)
+        failed_checks(sim)
         if [*ended, *granted] == [None, None]
         else ("liveness: the seats of a suspended client are never freed",)
     )
@@ -194,19 +200,19 @@ def duel() -> tuple[str, ...]:
     """
     found: set[str] = set()
     for tenths in range(0, 8, 2):
-        stage = Stage()
-        primary, client = stage.nodes[0], stage.clients[0]
-        stage.world.conditions.cut |= {("primary", "secondary"), ("secondary", "primary")}
-        stage.world.run_until(stage.world.now + failover_s(HEARTBEAT_S))
-        stage.world.conditions.delay_s = (0.5, 0.5)  # from here on the checks never assume calm
-        stage.checks.last_fault_at = float("inf")
-        stage.world.run_until(stage.world.now + 2)
+        sim = DirectedHistory()
+        primary, client = sim.nodes[0], sim.clients[0]
+        sim.world.conditions.cut |= {("primary", "secondary"), ("secondary", "primary")}
+        sim.world.run_until(sim.world.now + failover_s(HEARTBEAT_S))
+        sim.world.conditions.delay_s = (0.5, 0.5)  # from here on the checks never assume calm
+        sim.checks.last_fault_at = float("inf")
+        sim.world.run_until(sim.world.now + 2)
         primary.crash()
-        stage.world.after(tenths / 10, primary.start)
+        sim.world.after(tenths / 10, primary.start)
         for number in range(8):
-            stage.world.after(number, partial(client.checkout, FEATURE, 1, 3.0, 0.0, whatever))
-        stage.world.run_until(stage.world.now + 4 * failover_s(HEARTBEAT_S))
-        found |= {violation.checker for violation in stage.checks.violations}
+            sim.world.after(number, partial(client.checkout, FEATURE, 1, 3.0, 0.0, ignore_result))
+        sim.world.run_until(sim.world.now + 4 * failover_s(HEARTBEAT_S))
+        found |= {violation.checker for violation in sim.checks.violations}
     return tuple(sorted(found))
 
 
@@ -215,15 +221,15 @@ def restarted() -> tuple[str, ...]:
 
     The secondary, which cannot reach the primary, then requests the tertiary's vote.
     """
-    stage = Stage()
+    sim = DirectedHistory()
     # the secondary stands repeatedly, and the tertiary refuses
-    apart_for(stage, failover_s(HEARTBEAT_S) + 1)
-    tertiary = stage.nodes[2]
+    apart_for(sim, failover_s(HEARTBEAT_S) + 1)
+    tertiary = sim.nodes[2]
     tertiary.crash()
-    stage.world.conditions.cut |= {("primary", "tertiary"), ("tertiary", "primary")}
+    sim.world.conditions.cut |= {("primary", "tertiary"), ("tertiary", "primary")}
     tertiary.start()
-    ask_often(stage, failover_s(HEARTBEAT_S))
-    return found_on(stage)
+    ask_often(sim, failover_s(HEARTBEAT_S))
+    return failed_checks(sim)
 
 
 def lost_records() -> tuple[str, ...]:
@@ -251,8 +257,8 @@ def late_message() -> tuple[str, ...]:
 
     It follows on what the tertiary still has, and says nothing about what it lost.
     """
-    stage = Stage()
-    primary, _, tertiary = stage.nodes
+    sim = DirectedHistory()
+    primary, _, tertiary = sim.nodes
     call_peer, messages = tertiary.call_peer, list[Message]()
 
     def listen(message: Message, reply: Callable[[Message], None]) -> None:
@@ -263,16 +269,16 @@ def late_message() -> tuple[str, ...]:
     tertiary.crash()
     tertiary.disk = Disk(fsync=False)
     tertiary.start()
-    apart_for(stage, 2.0)
-    _, ended = stage.checkout(stage.clients[0], timeout_s=0.5)
+    apart_for(sim, 2.0)
+    _, ended = sim.checkout(sim.clients[0], timeout_s=0.5)
     primary.crash()
     _loses_power(tertiary)
     for message in messages:
         if isinstance(message, Append):
             call_peer(message, lambda _reply: None)
             break
-    stage.world.run_until(stage.world.now + 1.5 * stage.ttl_s)
-    return found_on(stage) if ended == [None] else ("liveness: no seat was granted",)
+    sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
+    return failed_checks(sim) if ended == [None] else ("liveness: no seat was granted",)
 
 
 def wiped() -> tuple[str, ...]:
@@ -285,19 +291,19 @@ def wiped() -> tuple[str, ...]:
 
 def disks_in_turn() -> tuple[str, ...]:
     """Lend the whole pool, then replace the disk of one node after the other (B6)."""
-    stage = Stage()
-    stage.checks.last_fault_at = float("inf")
-    client, other = stage.clients[:2]
-    for _ in range(stage.profile.seats):
+    sim = DirectedHistory()
+    sim.checks.last_fault_at = float("inf")
+    client, other = sim.clients[:2]
+    for _ in range(sim.profile.seats):
         client.borrow(FEATURE, 600.0, 2.0, lambda *_: None)
-    stage.world.run_until(stage.world.now + 1)
+    sim.world.run_until(sim.world.now + 1)
     ended: list[PalError | None] = []
-    for node in stage.nodes:
+    for node in sim.nodes:
         _is_replaced(node)
-        stage.world.run_until(stage.world.now + 3 * stage.ttl_s)
-        ended += stage.checkout(other, timeout_s=1.0)[1]
+        sim.world.run_until(sim.world.now + 3 * sim.ttl_s)
+        ended += sim.checkout(other, timeout_s=1.0)[1]
     is_full = all(isinstance(error, SeatsTaken) for error in ended)
-    return found_on(stage) or (() if is_full else ("liveness: no master says that all is lent",))
+    return failed_checks(sim) or (() if is_full else ("liveness: no master says that all is lent",))
 
 
 def half_written() -> tuple[str, ...]:
@@ -318,10 +324,10 @@ def half_written() -> tuple[str, ...]:
 
 
 def _half_written(lose: Callable[[VirtualNode], None], kept: int) -> tuple[str, ...]:
-    stage = Stage()
-    primary, _, tertiary = stage.nodes
-    apart_for(stage, 2.0)
-    _, ended = stage.checkout(stage.clients[0], timeout_s=0.5)
+    sim = DirectedHistory()
+    primary, _, tertiary = sim.nodes
+    apart_for(sim, 2.0)
+    _, ended = sim.checkout(sim.clients[0], timeout_s=0.5)
     lose(tertiary)
     handle = tertiary.handle
 
@@ -331,13 +337,13 @@ def _half_written(lose: Callable[[VirtualNode], None], kept: int) -> tuple[str, 
         handle(event, not_before=not_before)
 
     tertiary.handle = fatal  # type: ignore[method-assign]
-    stage.world.run_until(stage.world.now + 1)
+    sim.world.run_until(sim.world.now + 1)
     tertiary.handle = handle  # type: ignore[method-assign]
     primary.crash()
     tertiary.start()
-    stage.world.run_until(stage.world.now + 1.5 * stage.ttl_s)
+    sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
     return (
-        found_on(stage)
+        failed_checks(sim)
         if ended == [None] and tertiary.start_count == 3
         else ("liveness: no table arrived",)
     )
@@ -348,31 +354,33 @@ def sent_before_flush() -> tuple[str, ...]:
 
     The next master is elected without the tertiary, so nobody may have been told of the grant.
     """
-    stage = Stage()
-    primary, _, tertiary = stage.nodes
-    return _lost_in_flush(stage, loser=primary, other=tertiary)
+    sim = DirectedHistory()
+    primary, _, tertiary = sim.nodes
+    return _lost_in_flush(sim, loser=primary, other=tertiary)
 
 
 def acknowledged_before_flush() -> tuple[str, ...]:
     """As `sent_before_flush`, but the tertiary loses power, and the primary is killed (E7)."""
-    stage = Stage()
-    primary, _, tertiary = stage.nodes
-    return _lost_in_flush(stage, loser=tertiary, other=primary)
+    sim = DirectedHistory()
+    primary, _, tertiary = sim.nodes
+    return _lost_in_flush(sim, loser=tertiary, other=primary)
 
 
-def _lost_in_flush(stage: Stage, *, loser: VirtualNode, other: VirtualNode) -> tuple[str, ...]:
-    apart_for(stage, 2.0)
-    for node in stage.nodes:
+def _lost_in_flush(
+    sim: DirectedHistory, *, loser: VirtualNode, other: VirtualNode
+) -> tuple[str, ...]:
+    apart_for(sim, 2.0)
+    for node in sim.nodes:
         node.disk.fsync = True
         node.disk.flush()
     loser.flush_s, loser.keep_in_flush = 0.5, 0
-    stage.checkout(stage.clients[0], timeout_s=0.5)
+    sim.checkout(sim.clients[0], timeout_s=0.5)
     other.crash()
-    stage.world.conditions.cut.clear()
+    sim.world.conditions.cut.clear()
     loser.start()
-    stage.world.run_until(stage.world.now + 1.5 * stage.ttl_s)
-    is_played = loser.start_count == 2 and any(map(may_serve, stage.nodes))
-    return found_on(stage) if is_played else ("liveness: no power cut, or no new master",)
+    sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
+    is_played = loser.start_count == 2 and any(map(may_serve, sim.nodes))
+    return failed_checks(sim) if is_played else ("liveness: no power cut, or no new master",)
 
 
 def complete_too_early() -> tuple[str, ...]:
@@ -384,10 +392,10 @@ def complete_too_early() -> tuple[str, ...]:
 
 
 def _complete_too_early(kept: int) -> tuple[str, ...]:
-    stage = Stage()
-    primary, _, tertiary = stage.nodes
-    apart_for(stage, 2.0)
-    _, ended = stage.checkout(stage.clients[0], timeout_s=0.5)
+    sim = DirectedHistory()
+    primary, _, tertiary = sim.nodes
+    apart_for(sim, 2.0)
+    _, ended = sim.checkout(sim.clients[0], timeout_s=0.5)
     tertiary.crash()
     tertiary.disk = Disk(fsync=True)
     tertiary.flush_s = 0.02
@@ -400,13 +408,13 @@ def _complete_too_early(kept: int) -> tuple[str, ...]:
 
     tertiary.handle = fatal  # type: ignore[method-assign]
     tertiary.start()
-    stage.world.run_until(stage.world.now + 1)
+    sim.world.run_until(sim.world.now + 1)
     tertiary.handle = handle  # type: ignore[method-assign]
     primary.crash()
     tertiary.start()
-    stage.world.run_until(stage.world.now + 1.5 * stage.ttl_s)
+    sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
     is_played = ended == [None] and tertiary.start_count == 3
-    return found_on(stage) if is_played else ("liveness: no table arrived",)
+    return failed_checks(sim) if is_played else ("liveness: no table arrived",)
 
 
 def _is_replaced(tertiary: VirtualNode) -> None:
@@ -422,14 +430,14 @@ def _loses_power(tertiary: VirtualNode) -> None:
 
 
 def _without_records(lose: Callable[[VirtualNode], None]) -> tuple[str, ...]:
-    stage = Stage()
-    primary, _, tertiary = stage.nodes
-    apart_for(stage, 2.0)
-    _, ended = stage.checkout(stage.clients[0], timeout_s=0.5)
+    sim = DirectedHistory()
+    primary, _, tertiary = sim.nodes
+    apart_for(sim, 2.0)
+    _, ended = sim.checkout(sim.clients[0], timeout_s=0.5)
     primary.crash()
     lose(tertiary)
-    stage.world.run_until(stage.world.now + 1.5 * stage.ttl_s)
-    return found_on(stage) if ended == [None] else ("liveness: no seat was granted",)
+    sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
+    return failed_checks(sim) if ended == [None] else ("liveness: no seat was granted",)
 
 
 def two_votes() -> tuple[str, ...]:
@@ -439,18 +447,18 @@ def two_votes() -> tuple[str, ...]:
     """
     found: set[str] = set()
     for tenths in range(0, 10, 2):
-        stage = Stage()
-        primary, secondary, tertiary = stage.nodes
-        apart_for(stage, 0.1)
+        sim = DirectedHistory()
+        primary, secondary, tertiary = sim.nodes
+        apart_for(sim, 0.1)
         primary.crash()
         secondary.crash()
-        stage.world.run_until(stage.world.now + failover_s(HEARTBEAT_S))
-        stage.world.conditions.delay_s = (0.3, 0.3)
+        sim.world.run_until(sim.world.now + failover_s(HEARTBEAT_S))
+        sim.world.conditions.delay_s = (0.3, 0.3)
         primary.start()
-        stage.world.after(tenths / 10, secondary.start)
-        tertiary.after_turn = _starts_anew_after_vote(stage.checks.after_node)
-        ask_often(stage, 3 * failover_s(HEARTBEAT_S))
-        found |= set(found_on(stage))
+        sim.world.after(tenths / 10, secondary.start)
+        tertiary.after_turn = _starts_anew_after_vote(sim.checks.after_node)
+        ask_often(sim, 3 * failover_s(HEARTBEAT_S))
+        found |= set(failed_checks(sim))
     return tuple(sorted(found))
 
 
@@ -459,23 +467,21 @@ def half_acknowledged() -> tuple[str, ...]:
 
     The first is acknowledged while the second is decided; the second must not be answered.
     """
-    stage = Stage()
-    primary, first, second = stage.nodes[0], *stage.clients[:2]
-    stage.world.conditions.delay_s = (0.01, 0.01)
-    stage.world.run_until(stage.world.now + 0.3)
+    sim = DirectedHistory()
+    primary, first, second = sim.nodes[0], *sim.clients[:2]
+    sim.world.conditions.delay_s = (0.01, 0.01)
+    sim.world.run_until(sim.world.now + 0.3)
     granted: list[str] = []
     for client, after_s in ((first, 0.0), (second, 0.005)):
-        stage.world.after(after_s, partial(_ask, client, granted))
+        sim.world.after(after_s, partial(_ask, client, granted))
     # the first is on its way to the others, the second has arrived
-    stage.world.run_until(stage.world.now + 0.018)
-    stage.world.conditions.cut |= {
-        (primary.name, other.config.role.value) for other in stage.nodes[1:]
-    }
-    stage.checks.last_fault_at = float("inf")
-    stage.world.run_until(stage.world.now + 0.5)
+    sim.world.run_until(sim.world.now + 0.018)
+    sim.world.conditions.cut |= {(primary.name, other.config.role.value) for other in sim.nodes[1:]}
+    sim.checks.last_fault_at = float("inf")
+    sim.world.run_until(sim.world.now + 0.5)
     return (
         *(() if granted == [first.name] else (f"E4: {granted} got a grant",)),
-        *found_on(stage),
+        *failed_checks(sim),
     )
 
 
@@ -494,18 +500,18 @@ def slow_answers() -> tuple[str, ...]:
 
     What the master receives late describes an old state (E5).
     """
-    stage = Stage()
+    sim = DirectedHistory()
     apart_s = failover_s(HEARTBEAT_S)
-    stage.checks.last_fault_at = float("inf")
-    stage.world.conditions.delay_s = (0.7, 0.7)
-    stage.world.run_until(stage.world.now + 2 * apart_s)
-    stage.world.conditions.cut |= {("primary", "secondary"), ("primary", "tertiary")}
-    stage.world.run_until(stage.world.now + 1.5)  # its last answers arrive
-    stage.world.conditions.cut |= {("secondary", "primary"), ("tertiary", "primary")}
-    stage.world.conditions.delay_s = (0.001, 0.01)
-    stage.world.run_until(stage.world.now + 0.7 * apart_s)
-    ask_often(stage, 0.5 * apart_s)  # now the others have elected a master
-    return found_on(stage)
+    sim.checks.last_fault_at = float("inf")
+    sim.world.conditions.delay_s = (0.7, 0.7)
+    sim.world.run_until(sim.world.now + 2 * apart_s)
+    sim.world.conditions.cut |= {("primary", "secondary"), ("primary", "tertiary")}
+    sim.world.run_until(sim.world.now + 1.5)  # its last answers arrive
+    sim.world.conditions.cut |= {("secondary", "primary"), ("tertiary", "primary")}
+    sim.world.conditions.delay_s = (0.001, 0.01)
+    sim.world.run_until(sim.world.now + 0.7 * apart_s)
+    ask_often(sim, 0.5 * apart_s)  # now the others have elected a master
+    return failed_checks(sim)
 
 
 def late_transfer() -> tuple[str, ...]:
@@ -513,10 +519,10 @@ def late_transfer() -> tuple[str, ...]:
 
     It resumes when another node is master; the two must not be in one term.
     """
-    stage = Stage()
-    primary, secondary, _ = stage.nodes
+    sim = DirectedHistory()
+    primary, secondary, _ = sim.nodes
     primary.crash()
-    stage.world.run_until(stage.world.now + 1.5 * failover_s(HEARTBEAT_S))
+    sim.world.run_until(sim.world.now + 1.5 * failover_s(HEARTBEAT_S))
     after_turn = secondary.after_turn
 
     def watch(node: VirtualNode, effects: tuple[Effect, ...]) -> None:
@@ -526,15 +532,15 @@ def late_transfer() -> tuple[str, ...]:
 
     secondary.after_turn = watch
     primary.start()
-    stage.checks.last_fault_at = float("inf")
-    stage.world.run_until(stage.world.now + 2 * failover_s(HEARTBEAT_S))
+    sim.checks.last_fault_at = float("inf")
+    sim.world.run_until(sim.world.now + 2 * failover_s(HEARTBEAT_S))
     secondary.after_turn = after_turn
     if not (primary.is_paused and may_serve(secondary)):
         return ("liveness: the master waits for a frozen successor",)
-    stage.world.conditions.cut |= {("secondary", "primary"), ("primary", "secondary")}
+    sim.world.conditions.cut |= {("secondary", "primary"), ("primary", "secondary")}
     primary.thaw()
-    ask_often(stage, failover_s(HEARTBEAT_S))
-    return found_on(stage)
+    ask_often(sim, failover_s(HEARTBEAT_S))
+    return failed_checks(sim)
 
 
 def _starts_anew_after_vote(after_turn: AfterTurn) -> AfterTurn:

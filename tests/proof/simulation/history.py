@@ -53,14 +53,14 @@ class Outcome:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Kept:
+class Subset:
     """The faults and busy clients that a shrunk history keeps, by number; None keeps all."""
 
     faults: frozenset[int] | None = None
     clients: frozenset[int] | None = None
 
 
-WHOLE = Kept()
+WHOLE = Subset()
 
 
 def play(
@@ -68,7 +68,7 @@ def play(
     profile: Profile,
     *,
     keeps_trace: bool = False,
-    kept: Kept = WHOLE,
+    kept: Subset = WHOLE,
     uses_wire: bool | None = None,
 ) -> Outcome:
     """Run one history.
@@ -102,7 +102,7 @@ class History:
         profile: Profile,
         *,
         keeps_trace: bool = False,
-        kept: Kept = WHOLE,
+        kept: Subset = WHOLE,
         uses_wire: bool | None = None,
     ) -> None:
         self.profile = profile
@@ -132,7 +132,7 @@ class History:
         for client in self.clients:
             self._watch(client)
         self.servername = servername
-        self._set_weather(stormy=False)
+        self._set_network(stormy=False)
         self._introduce()
 
     def _introduce(self) -> None:
@@ -382,8 +382,8 @@ class History:
         return heal
 
     def _storm(self, _rolls: tuple[float, ...]) -> Callable[[], None]:
-        self._set_weather(stormy=True)
-        return lambda: self._set_weather(stormy=False)
+        self._set_network(stormy=True)
+        return lambda: self._set_network(stormy=False)
 
     def _client_sleep(self, rolls: tuple[float, ...]) -> Callable[[], None]:
         client = self._client(rolls[0])
@@ -426,7 +426,7 @@ class History:
         self.world.record("FAULT", f"{client.name} gets in place of answers: {strangers}")
         return strangers.clear
 
-    def _set_weather(self, *, stormy: bool) -> None:
+    def _set_network(self, *, stormy: bool) -> None:
         profile, conditions = self.profile, self.world.conditions
         if self.is_healed:
             return

@@ -451,7 +451,7 @@ def may_serve(node: VirtualNode) -> bool:
     return replica.state in SERVING and node.local_now < replica.lease_until
 
 
-def book(node: VirtualNode) -> dict[str, int]:
+def taken_seats(node: VirtualNode) -> dict[str, int]:
     """Return the number of seats that the node counts for each checkout id.
 
     A queue place is a record of the same table and counts no seat.

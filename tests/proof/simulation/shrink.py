@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from tests.proof.simulation.checks import CHECKERS
-from tests.proof.simulation.history import Kept, Outcome, play
+from tests.proof.simulation.history import Outcome, Subset, play
 from tests.proof.simulation.profiles import Profile
 
 TRIES = 60  # histories that shrinking may run, for faults and for clients each
@@ -24,18 +24,18 @@ def shrunk(seed: int, profile: Profile) -> Outcome:
     wanted = {violation.checker for violation in play(seed, profile).violations}
     faults, clients = frozenset(range(profile.faults)), frozenset(range(profile.clients))
 
-    def fails(kept: Kept) -> bool:
+    def fails(kept: Subset) -> bool:
         return bool(
             wanted & {violation.checker for violation in play(seed, profile, kept=kept).violations}
         )
 
     for number in range(min(profile.faults, TRIES)):
-        if fails(Kept(faults=faults - {number}, clients=clients)):
+        if fails(Subset(faults=faults - {number}, clients=clients)):
             faults -= {number}
     for number in range(min(profile.clients, TRIES)):
-        if fails(Kept(faults=faults, clients=clients - {number})):
+        if fails(Subset(faults=faults, clients=clients - {number})):
             clients -= {number}
-    outcome = play(seed, profile, keeps_trace=True, kept=Kept(faults=faults, clients=clients))
+    outcome = play(seed, profile, keeps_trace=True, kept=Subset(faults=faults, clients=clients))
     return replace(outcome, trace=describe_failure(outcome, wanted))
 
 

@@ -30,7 +30,6 @@ import pytest
 from palclient.core.flow import Call
 from palclient.errors import PalError
 from palclient.events import Lost, Reacquired, Suspect
-from tests.palclient.core.keeping import Keeping
 from tests.palclient.core.script import (
     Part,
     ScriptedTriad,
@@ -47,6 +46,7 @@ from tests.palclient.core.script import (
     problem,
 )
 from tests.palclient.core.script import standby as follows
+from tests.palclient.core.virtual_renewal import VirtualRenewer
 from tests.palclient.core.virtual_runner import Reply
 
 REWRITE = bool(os.environ.get("PALCLIENT_REWRITE"))
@@ -118,7 +118,7 @@ def part_of(words: list[str], ttl_s: float) -> Part:
     return replace(part, cluster=cluster[0]) if cluster else part
 
 
-def set_stage(triad: ScriptedTriad, given: list[str], ttl_s: float = 180.0) -> None:
+def set_up(triad: ScriptedTriad, given: list[str], ttl_s: float = 180.0) -> None:
     """Run the nodes' behaviours at the times that the scenario gives."""
     for text in given:
         words = text.split()
@@ -137,7 +137,7 @@ def played_checkout(given: list[str], options: dict[str, str]) -> list[str]:
     if "known" in options:
         name, _, term = options["known"].partition("@")
         triad.knows_master(name, int(term))
-    set_stage(triad, given)
+    set_up(triad, given)
     try:
         grant = triad.checkout(
             timeout_s=float(options.get("timeout", 10)), wait_s=float(options.get("wait", 0))
@@ -154,16 +154,16 @@ def played_checkout(given: list[str], options: dict[str, str]) -> list[str]:
 def played_keep(given: list[str], options: dict[str, str]) -> list[str]:
     """Return the requests and events of the renewal flows."""
     ttl_s = float(options.get("ttl", 180))
-    keeping = Keeping(ttl_s=ttl_s, random=float(options.get("random", 0)))
-    keeping.hold(
+    renewer = VirtualRenewer(ttl_s=ttl_s, random=float(options.get("random", 0)))
+    renewer.hold(
         *(f"id-{number}" for number in range(1, 1 + int(options.get("leases", 1)))),
         reacquire=options.get("reacquire") != "never",
     )
-    set_stage(keeping.triad, given, ttl_s)
-    keeping.until(float(options["until"]))
-    assert keeping.triad.most_in_a_second() <= STORM
+    set_up(renewer.triad, given, ttl_s)
+    renewer.until(float(options["until"]))
+    assert renewer.triad.most_in_a_second() <= STORM
     events = []
-    for at, event in keeping.events:
+    for at, event in renewer.events:
         more = ""
         if isinstance(event, Suspect):
             more = f", {event.expires_in_s:.2f} s left"
@@ -172,9 +172,9 @@ def played_keep(given: list[str], options: dict[str, str]) -> list[str]:
         elif isinstance(event, Reacquired):
             more = ", the same seat" if event.same_seat else ", another seat"
         events.append(f"{at:8.3f} -> {type(event).__name__} {getattr(event, 'lease_id', '')}{more}")
-    records = list(keeping.leases.kept.values())
-    valid = sum(record.is_valid(keeping.net.now) for record in records)
-    lines = sorted(keeping.triad.log + events, key=lambda text: float(text.split()[0]))
+    records = list(renewer.leases.kept.values())
+    valid = sum(record.is_valid(renewer.net.now) for record in records)
+    lines = sorted(renewer.triad.log + events, key=lambda text: float(text.split()[0]))
     return [*lines, f"{float(options['until']):8.3f} {valid} of {len(records)} held"]
 
 

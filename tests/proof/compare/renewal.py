@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from palclient.transport import monotonic
-from tests.proof.compare.peer import PATIENCE_S, POLL_S, TTL_S, Failed
+from tests.proof.compare.peer import CALL_TIMEOUT_S, POLL_S, TTL_S, Failed
 
 T = TypeVar("T")
 
@@ -126,7 +126,7 @@ def retry_until(ask: Callable[[], T | None], until: float | None = None) -> T | 
 
     Then raise the last error, or return None if the pool was full.
     """
-    deadline = monotonic() + PATIENCE_S if until is None else until
+    deadline = monotonic() + CALL_TIMEOUT_S if until is None else until
     while True:
         error = None
         try:

@@ -14,10 +14,10 @@ from palclient.events import Event
 from palclient.models import Grant
 from tests.palclient.core.script import CLUSTER, NAMES, ScriptedTriad, grant, kind_of, request
 
-MADE: list[Keeping] = []  # for those who look at all that a test made
+MADE: list[VirtualRenewer] = []  # for those who look at all that a test made
 
 
-class Keeping:
+class VirtualRenewer:
     """The renewal thread without a thread: four flows, the lease table, and the events."""
 
     def __init__(self, *, ttl_s: float = 180.0, random: float = 0.0) -> None:

@@ -15,9 +15,9 @@ from palclient.events import Waiting
 from palclient.formats.options_file import read_options_file
 from palclient.values import replace
 from tests.proof.simulation.clients import VirtualClient
+from tests.proof.simulation.directed_history import DirectedHistory, failed_checks, ignore_result
 from tests.proof.simulation.history import FEATURE, HEARTBEAT_S
-from tests.proof.simulation.nodes import VirtualNode, book, may_serve
-from tests.proof.simulation.stage import Stage, found_on, whatever
+from tests.proof.simulation.nodes import VirtualNode, may_serve, taken_seats
 
 FAILED_OVER_S = 1.5 * failover_s(HEARTBEAT_S)
 
@@ -33,25 +33,25 @@ def line() -> tuple[str, ...]:
 
 
 def _line(later_s: float) -> tuple[str, ...]:
-    stage = Stage()
-    holder, first, leaver, second, third = stage.clients
-    lease_id, _ = stage.checkout(holder, count=stage.profile.seats, timeout_s=0.5)
+    sim = DirectedHistory()
+    holder, first, leaver, second, third = sim.clients
+    lease_id, _ = sim.checkout(holder, count=sim.profile.seats, timeout_s=0.5)
     served: list[str] = []
     waiting: set[str] = set()
     for client, wait_s in ((first, 60.0), (leaver, 0.9), (second, 60.0)):
-        _stand_in_line(stage, client, wait_s, served, waiting)
-    stage.world.run_until(stage.world.now + 2)
-    _stand_in_line(stage, third, 60.0, served, waiting)
+        _stand_in_line(sim, client, wait_s, served, waiting)
+    sim.world.run_until(sim.world.now + 2)
+    _stand_in_line(sim, third, 60.0, served, waiting)
     # longer than a queue place lasts without a request
-    stage.world.run_until(stage.world.now + 4 + later_s)
+    sim.world.run_until(sim.world.now + 4 + later_s)
     complaints = [] if len(waiting) == 4 else [f"line: only {waiting} learned their place"]
-    stage.nodes[0].crash()
-    stage.world.run_until(stage.world.now + FAILED_OVER_S)
+    sim.nodes[0].crash()
+    sim.world.run_until(sim.world.now + FAILED_OVER_S)
     holder.checkin(lease_id)
-    stage.world.run_until(stage.world.now + 0.03)
+    sim.world.run_until(sim.world.now + 0.03)
     passed: list[PalError | None] = []
     leaver.checkout(FEATURE, 1, 1.0, 0.0, lambda _id, error: passed.append(error))
-    stage.world.run_until(stage.world.now + 2)
+    sim.world.run_until(sim.world.now + 2)
     complaints += [] if passed != [None] else ["line: a new request overtook the queue"]
     complaints += (
         []
@@ -61,13 +61,13 @@ def _line(later_s: float) -> tuple[str, ...]:
     for client in (first, second):
         for each in list(client.records):
             client.checkin(each)
-    stage.world.run_until(stage.world.now + 1)
+    sim.world.run_until(sim.world.now + 1)
     complaints += [] if served[2:] == [third.name] else [f"line: {served[2:]} were served last"]
-    return (*complaints, *found_on(stage))
+    return (*complaints, *failed_checks(sim))
 
 
 def _stand_in_line(
-    stage: Stage, client: VirtualClient, wait_s: float, served: list[str], waiting: set[str]
+    sim: DirectedHistory, client: VirtualClient, wait_s: float, served: list[str], waiting: set[str]
 ) -> None:
     client.on_event = lambda _client, event: (
         waiting.add(client.name) if isinstance(event, Waiting) else None
@@ -79,7 +79,7 @@ def _stand_in_line(
         wait_s,
         lambda _id, error: served.append(client.name) if error is None else None,
     )
-    stage.world.run_until(stage.world.now + 0.2)
+    sim.world.run_until(sim.world.now + 0.2)
 
 
 def lonely() -> tuple[str, ...]:
@@ -87,14 +87,14 @@ def lonely() -> tuple[str, ...]:
 
     A client that it refuses in the end must cancel its request.
     """
-    stage = Stage()
-    holder, asker, waiter, hasty = stage.clients[:4]
-    lease_id, _ = stage.checkout(holder, timeout_s=0.5)
+    sim = DirectedHistory()
+    holder, asker, waiter, hasty = sim.clients[:4]
+    lease_id, _ = sim.checkout(holder, timeout_s=0.5)
     confirmed: list[str] = []
     waiter.on_event = lambda _client, event: (
         confirmed.append("a place") if isinstance(event, Waiting) else None
     )
-    _cut_off(stage, "primary", {"secondary", "tertiary"})
+    _cut_off(sim, "primary", {"secondary", "tertiary"})
     asker.checkout(
         FEATURE,
         1,
@@ -103,21 +103,21 @@ def lonely() -> tuple[str, ...]:
         lambda _id, error: confirmed.append("a grant") if error is None else None,
     )
     holder.checkin(lease_id)
-    stage.world.run_until(stage.world.now + 0.1)
-    waiter.checkout(FEATURE, 2, 1.0, 2.0, whatever)
-    stage.world.run_until(stage.world.now + 2.4)
-    hasty.checkout(FEATURE, 1, 0.0, 0.0, whatever)
-    stage.world.run_until(stage.world.now + 0.1)
-    if lease_id in stage.checks._returned:
+    sim.world.run_until(sim.world.now + 0.1)
+    waiter.checkout(FEATURE, 2, 1.0, 2.0, ignore_result)
+    sim.world.run_until(sim.world.now + 2.4)
+    hasty.checkout(FEATURE, 1, 0.0, 0.0, ignore_result)
+    sim.world.run_until(sim.world.now + 0.1)
+    if lease_id in sim.checks._returned:
         confirmed.append("a return")
     # Too late for this master, whose last heartbeat was lost, and early enough for the next.
-    stage.world.conditions.cut.clear()
-    stage.world.run_until(stage.world.now + FAILED_OVER_S)
-    left = [f"given up: {each} is still taken" for each in book(_master(stage))]
+    sim.world.conditions.cut.clear()
+    sim.world.run_until(sim.world.now + FAILED_OVER_S)
+    left = [f"given up: {each} is still taken" for each in taken_seats(_master(sim))]
     return (
         *[f"E4: {what} was confirmed by one node alone" for what in confirmed],
         *left,
-        *found_on(stage),
+        *failed_checks(sim),
     )
 
 
@@ -126,31 +126,31 @@ def given_up() -> tuple[str, ...]:
 
     All seats must be free long before any lease expires.
     """
-    stage = Stage()
-    asker, second, third = stage.clients[:3]
-    everybody = {node.name for node in stage.nodes}
-    ids = [stage.checkout(second, timeout_s=0.5)[0]]
-    stage.world.conditions.cut |= {(node, asker.name) for node in everybody}
-    stage.world.after(1.5, stage.world.conditions.cut.clear)
-    stage.checkout(asker, timeout_s=0.0)
-    stage.world.run_until(stage.world.now + 3)
+    sim = DirectedHistory()
+    asker, second, third = sim.clients[:3]
+    everybody = {node.name for node in sim.nodes}
+    ids = [sim.checkout(second, timeout_s=0.5)[0]]
+    sim.world.conditions.cut |= {(node, asker.name) for node in everybody}
+    sim.world.after(1.5, sim.world.conditions.cut.clear)
+    sim.checkout(asker, timeout_s=0.0)
+    sim.world.run_until(sim.world.now + 3)
     complaints = (
         ["given up: a seat whose reply was lost stays taken"]
-        if set(book(_master(stage))) - set(ids)
+        if set(taken_seats(_master(sim))) - set(ids)
         else []
     )
-    ids.append(stage.checkout(second, timeout_s=0.5)[0])
-    _cut_off(stage, second.name, everybody)
+    ids.append(sim.checkout(second, timeout_s=0.5)[0])
+    _cut_off(sim, second.name, everybody)
     for each in ids:
         second.checkin(each)
-    stage.world.after(4.2, stage.world.conditions.cut.clear)
-    stage.world.run_until(stage.world.now + 6.5)
-    stage.checkout(third, count=stage.profile.seats, timeout_s=0.5)
+    sim.world.after(4.2, sim.world.conditions.cut.clear)
+    sim.world.run_until(sim.world.now + 6.5)
+    sim.checkout(third, count=sim.profile.seats, timeout_s=0.5)
     granted = bool(third.records)
     return (
         *complaints,
         *([] if granted else ["given up: a lost return is not repeated"]),
-        *found_on(stage),
+        *failed_checks(sim),
     )
 
 
@@ -159,18 +159,18 @@ def left_line() -> tuple[str, ...]:
 
     The place must not last until the master removes it for silence.
     """
-    stage = Stage()
-    holder, waiter = stage.clients[:2]
-    stage.checkout(holder, count=stage.profile.seats, timeout_s=0.5)
-    waiter.checkout(FEATURE, 1, 0.5, 20.0, whatever)
-    stage.world.run_until(stage.world.now + 0.3)
-    _cut_off(stage, waiter.name, {node.name for node in stage.nodes})
-    stage.world.after(2.0, stage.world.conditions.cut.clear)
-    stage.world.run_until(stage.world.now + 3.5)
-    master = _master(stage).node
+    sim = DirectedHistory()
+    holder, waiter = sim.clients[:2]
+    sim.checkout(holder, count=sim.profile.seats, timeout_s=0.5)
+    waiter.checkout(FEATURE, 1, 0.5, 20.0, ignore_result)
+    sim.world.run_until(sim.world.now + 0.3)
+    _cut_off(sim, waiter.name, {node.name for node in sim.nodes})
+    sim.world.after(2.0, sim.world.conditions.cut.clear)
+    sim.world.run_until(sim.world.now + 3.5)
+    master = _master(sim).node
     assert master is not None
     in_line = master._service._queue.length(FEATURE) if master._service else 0
-    return (*(["left line: the place is kept"] if in_line else []), *found_on(stage))
+    return (*(["left line: the place is kept"] if in_line else []), *failed_checks(sim))
 
 
 def cut_off() -> tuple[str, ...]:
@@ -179,25 +179,25 @@ def cut_off() -> tuple[str, ...]:
     Its seats must not be granted while it may still believe that it holds them, and must be granted
     soon after.
     """
-    stage = Stage()
-    holder = stage.clients[0]
-    stage.checkout(holder, count=stage.profile.seats, timeout_s=0.5)
-    return _cut_off_while_all_ask(stage)
+    sim = DirectedHistory()
+    holder = sim.clients[0]
+    sim.checkout(holder, count=sim.profile.seats, timeout_s=0.5)
+    return _cut_off_while_all_ask(sim)
 
 
 def asked_again() -> tuple[str, ...]:
     """As `cut_off`, for a client that lost its first answer and got a later one (G1, G3)."""
-    stage = Stage()
-    holder = stage.clients[0]
-    _cut_off(stage, holder.name, set())
-    stage.world.conditions.cut |= {(node.name, holder.name) for node in stage.nodes}
-    holder.checkout(FEATURE, stage.profile.seats, 8.0, 0.0, whatever)
-    stage.world.after(0.99, stage.world.conditions.cut.clear)  # the first attempt takes a second
+    sim = DirectedHistory()
+    holder = sim.clients[0]
+    _cut_off(sim, holder.name, set())
+    sim.world.conditions.cut |= {(node.name, holder.name) for node in sim.nodes}
+    holder.checkout(FEATURE, sim.profile.seats, 8.0, 0.0, ignore_result)
+    sim.world.after(0.99, sim.world.conditions.cut.clear)  # the first attempt takes a second
     for _ in range(200):
-        stage.world.run_until(stage.world.now + 0.01)
+        sim.world.run_until(sim.world.now + 0.01)
         if holder.records:
             break
-    return _cut_off_while_all_ask(stage)
+    return _cut_off_while_all_ask(sim)
 
 
 def handed_over() -> tuple[str, ...]:
@@ -205,53 +205,55 @@ def handed_over() -> tuple[str, ...]:
 
     The new master may have received the table before that renewal, so it cannot know about it.
     """
-    stage = Stage()
-    primary, secondary, _ = stage.nodes
+    sim = DirectedHistory()
+    primary, secondary, _ = sim.nodes
     primary.crash()
-    stage.world.run_until(stage.world.now + FAILED_OVER_S)
-    stage.checkout(stage.clients[0], count=stage.profile.seats, timeout_s=0.5)
+    sim.world.run_until(sim.world.now + FAILED_OVER_S)
+    sim.checkout(sim.clients[0], count=sim.profile.seats, timeout_s=0.5)
     primary.start()
     for _ in range(200):
-        stage.clients[0].leases.all_due(stage.clients[0].local_now)
-        stage.world.run_until(stage.world.now + 0.05)
+        sim.clients[0].leases.all_due(sim.clients[0].local_now)
+        sim.world.run_until(sim.world.now + 0.05)
         if not may_serve(secondary):
             break
-    return _cut_off_while_all_ask(stage)
+    return _cut_off_while_all_ask(sim)
 
 
-def _cut_off_while_all_ask(stage: Stage) -> tuple[str, ...]:
+def _cut_off_while_all_ask(sim: DirectedHistory) -> tuple[str, ...]:
     """Cut off the first client; the others request seats 20 times a second until one is granted."""
-    holder, *others = stage.clients
-    _cut_off(stage, holder.name, {node.name for node in stage.nodes})
+    holder, *others = sim.clients
+    _cut_off(sim, holder.name, {node.name for node in sim.nodes})
     granted: list[float] = []
-    began = stage.world.now
-    while not granted and stage.world.now < began + 1.5 * stage.ttl_s:
+    began = sim.world.now
+    while not granted and sim.world.now < began + 1.5 * sim.ttl_s:
         others[0].checkout(
             FEATURE,
             1,
             0.0,
             0.0,
-            lambda _id, error: granted.append(stage.world.now) if error is None else None,
+            lambda _id, error: granted.append(sim.world.now) if error is None else None,
         )
-        stage.world.run_until(stage.world.now + 0.05)
+        sim.world.run_until(sim.world.now + 0.05)
         others.append(others.pop(0))
     return (
-        found_on(stage) if granted else ("liveness: the seats of a silent client are never freed",)
+        failed_checks(sim)
+        if granted
+        else ("liveness: the seats of a silent client are never freed",)
     )
 
 
 def killed() -> tuple[str, ...]:
     """Kill a client that renewed two leases in one request: both seats must expire in time."""
-    stage = Stage()
-    client, newcomer = stage.clients[:2]
-    for _ in range(stage.profile.seats):
-        client.checkout(FEATURE, 1, 0.5, 0.0, whatever)
-    stage.world.run_until(stage.world.now + stage.ttl_s)
+    sim = DirectedHistory()
+    client, newcomer = sim.clients[:2]
+    for _ in range(sim.profile.seats):
+        client.checkout(FEATURE, 1, 0.5, 0.0, ignore_result)
+    sim.world.run_until(sim.world.now + sim.ttl_s)
     client.die()
-    stage.world.run_until(stage.world.now + 1.1 * stage.ttl_s)
-    stage.checkout(newcomer, count=stage.profile.seats, timeout_s=0.5)
+    sim.world.run_until(sim.world.now + 1.1 * sim.ttl_s)
+    sim.checkout(newcomer, count=sim.profile.seats, timeout_s=0.5)
     return (
-        found_on(stage)
+        failed_checks(sim)
         if newcomer.records
         else ("overstay: the seat of a killed client is never freed",)
     )
@@ -262,42 +264,42 @@ def late_try() -> tuple[str, ...]:
 
     Both must refuse the id.
     """
-    stage = Stage()
-    client = stage.clients[0]
-    lease_id, _ = stage.checkout(client, timeout_s=0.5)
+    sim = DirectedHistory()
+    client = sim.clients[0]
+    lease_id, _ = sim.checkout(client, timeout_s=0.5)
     request = replace(client.leases.kept[lease_id].request(), reclaim=None)
     client.checkin(lease_id)
-    stage.world.run_until(stage.world.now + 0.1)
-    stage.nodes[0].crash()
+    sim.world.run_until(sim.world.now + 0.1)
+    sim.nodes[0].crash()
     answers: list[int] = []
     for _ in range(2):
-        stage.world.run_until(stage.world.now + FAILED_OVER_S + stage.ttl_s)
-        _master(stage).ask(
+        sim.world.run_until(sim.world.now + FAILED_OVER_S + sim.ttl_s)
+        _master(sim).ask(
             (client.name, -1), encode(request), lambda status, _body: answers.append(status)
         )
-        stage.nodes[0].start()
-    stage.world.run_until(stage.world.now + 1)
+        sim.nodes[0].start()
+    sim.world.run_until(sim.world.now + 1)
     return (
         *(() if answers == [410, 410] else (f"exactly once: a dead id was answered {answers}",)),
-        *found_on(stage),
+        *failed_checks(sim),
     )
 
 
 def claimed() -> tuple[str, ...]:
     """Cut off a client until its lease expires; it must get its seats back under the same id."""
-    stage = Stage()
-    client = stage.clients[0]
-    lease_id, _ = stage.checkout(client, timeout_s=0.5)
-    _cut_off(stage, client.name, {node.name for node in stage.nodes})
-    stage.world.run_until(stage.world.now + 1.2 * stage.ttl_s)
-    stage.world.conditions.cut.clear()
-    stage.world.run_until(stage.world.now + 0.5 * stage.ttl_s)
-    is_back = client.records[lease_id].is_valid(client.local_now) and book(_master(stage)) == {
+    sim = DirectedHistory()
+    client = sim.clients[0]
+    lease_id, _ = sim.checkout(client, timeout_s=0.5)
+    _cut_off(sim, client.name, {node.name for node in sim.nodes})
+    sim.world.run_until(sim.world.now + 1.2 * sim.ttl_s)
+    sim.world.conditions.cut.clear()
+    sim.world.run_until(sim.world.now + 0.5 * sim.ttl_s)
+    is_back = client.records[lease_id].is_valid(client.local_now) and taken_seats(_master(sim)) == {
         lease_id: 1
     }
     return (
         *(() if is_back else ("claimed: an expired lease is not reacquired",)),
-        *found_on(stage),
+        *failed_checks(sim),
     )
 
 
@@ -306,43 +308,43 @@ def gone() -> tuple[str, ...]:
 
     It has denied requests that the others hold parked; the next master must not serve them.
     """
-    stage = Stage()
-    primary, holder, asker = stage.nodes[0], *stage.clients[:2]
-    lease_id, _ = stage.checkout(holder, count=stage.profile.seats, timeout_s=0.5)
+    sim = DirectedHistory()
+    primary, holder, asker = sim.nodes[0], *sim.clients[:2]
+    lease_id, _ = sim.checkout(holder, count=sim.profile.seats, timeout_s=0.5)
     primary.pause()
-    asker.checkout(FEATURE, 1, 8.0, 0.0, whatever)
-    stage.world.run_until(stage.world.now + 0.3)
+    asker.checkout(FEATURE, 1, 8.0, 0.0, ignore_result)
+    sim.world.run_until(sim.world.now + 0.3)
     primary.thaw()
-    stage.world.run_until(stage.world.now + 0.3)
+    sim.world.run_until(sim.world.now + 0.3)
     holder.checkin(lease_id)
-    stage.world.run_until(stage.world.now + 0.3)
+    sim.world.run_until(sim.world.now + 0.3)
     primary.crash()
-    stage.world.run_until(stage.world.now + FAILED_OVER_S)
+    sim.world.run_until(sim.world.now + FAILED_OVER_S)
     return (
-        *[f"gone: {each} is taken without a holder" for each in book(_master(stage))],
-        *found_on(stage),
+        *[f"gone: {each} is taken without a holder" for each in taken_seats(_master(sim))],
+        *failed_checks(sim),
     )
 
 
 def blackout() -> tuple[str, ...]:
     """Kill all nodes at once, and again when they serve: no written record may be lost (E7)."""
-    stage = Stage()
-    client = stage.clients[0]
-    lease_id, ended = stage.checkout(client, count=stage.profile.seats, timeout_s=0.5)
+    sim = DirectedHistory()
+    client = sim.clients[0]
+    lease_id, ended = sim.checkout(client, count=sim.profile.seats, timeout_s=0.5)
     for _ in range(2):
-        for node in stage.nodes:
+        for node in sim.nodes:
             node.crash()
-        for node in stage.nodes:
+        for node in sim.nodes:
             node.start()
-        stage.world.run_until(stage.world.now + FAILED_OVER_S)
+        sim.world.run_until(sim.world.now + FAILED_OVER_S)
     kept = lease_id in client.records and client.records[lease_id].is_valid(client.local_now)
-    in_book = book(_master(stage)) == {lease_id: stage.profile.seats}
+    is_taken = taken_seats(_master(sim)) == {lease_id: sim.profile.seats}
     complaints = (
         []
-        if ended == [None] and kept and in_book
+        if ended == [None] and kept and is_taken
         else ["blackout: a lease was lost although the disks were intact"]
     )
-    return (*complaints, *found_on(stage))
+    return (*complaints, *failed_checks(sim))
 
 
 def numbers() -> tuple[str, ...]:
@@ -350,84 +352,84 @@ def numbers() -> tuple[str, ...]:
 
     One node is killed, the other loses its unflushed records in a power cut.
     """
-    stage = Stage()
-    primary, secondary, tertiary = stage.nodes
-    for node in stage.nodes:
+    sim = DirectedHistory()
+    primary, secondary, tertiary = sim.nodes
+    for node in sim.nodes:
         node.disk.fsync = False
     tertiary.crash()
-    for client in stage.clients[:2]:
-        lease_id, _ = stage.checkout(client, timeout_s=0.5)
+    for client in sim.clients[:2]:
+        lease_id, _ = sim.checkout(client, timeout_s=0.5)
         client.checkin(lease_id)
     primary.crash()
     secondary.crash(power_cut=True)
     for node in (secondary, tertiary):
         node.start()
-    stage.world.run_until(stage.world.now + FAILED_OVER_S + 1.5 * stage.ttl_s)
-    _, ended = stage.checkout(stage.clients[2], timeout_s=0.5)
-    return found_on(stage) if ended == [None] else ("liveness: nobody serves",)
+    sim.world.run_until(sim.world.now + FAILED_OVER_S + 1.5 * sim.ttl_s)
+    _, ended = sim.checkout(sim.clients[2], timeout_s=0.5)
+    return failed_checks(sim) if ended == [None] else ("liveness: nobody serves",)
 
 
-def _cut_off(stage: Stage, name: str, others: set[str]) -> None:
+def _cut_off(sim: DirectedHistory, name: str, others: set[str]) -> None:
     """Cut all links between one client and the nodes; from here on the checks never assume calm."""
-    stage.checks.last_fault_at = float("inf")
-    stage.world.conditions.cut |= {(name, other) for other in others} | {
+    sim.checks.last_fault_at = float("inf")
+    sim.world.conditions.cut |= {(name, other) for other in others} | {
         (other, name) for other in others
     }
 
 
-def _master(stage: Stage) -> VirtualNode:
-    return next(node for node in stage.nodes if may_serve(node))
+def _master(sim: DirectedHistory) -> VirtualNode:
+    return next(node for node in sim.nodes if may_serve(node))
 
 
 def borrowed_in_the_dark() -> tuple[str, ...]:
     """Cut the power of all nodes after one has lent the whole pool (B1)."""
-    stage = Stage()
-    client, other = stage.clients[:2]
+    sim = DirectedHistory()
+    client, other = sim.clients[:2]
     lent: list[bool] = []
-    for node in stage.nodes:
+    for node in sim.nodes:
         node.disk.fsync = False
-    for _ in range(stage.profile.seats):
+    for _ in range(sim.profile.seats):
         client.borrow(FEATURE, 60.0, 2.0, lambda _id, is_lent: lent.append(is_lent))
-    stage.world.run_until(stage.world.now + 1)
-    for node in stage.nodes:
+    sim.world.run_until(sim.world.now + 1)
+    for node in sim.nodes:
         node.crash(power_cut=True)
         node.start()
-    stage.world.run_until(stage.world.now + 4 * stage.ttl_s)
-    stage.checkout(other, timeout_s=1.0)
-    return (*found_on(stage), *(() if all(lent) else ("liveness: nothing was lent",)))
+    sim.world.run_until(sim.world.now + 4 * sim.ttl_s)
+    sim.checkout(other, timeout_s=1.0)
+    return (*failed_checks(sim), *(() if all(lent) else ("liveness: nothing was lent",)))
 
 
 def low_water() -> tuple[str, ...]:
     """Borrow a seat from each of two masters, of which only one may be borrowed (B4)."""
-    stage = Stage()
-    client, other = stage.clients[:2]
+    sim = DirectedHistory()
+    client, other = sim.clients[:2]
     lent: list[bool] = []
     options = read_options_file(f"BORROW_LOWWATER {FEATURE} 1".encode())
-    for node in stage.nodes:
+    for node in sim.nodes:
         node.handle(ReloadOptions(options=options))
     for _ in range(2):
         client.borrow(FEATURE, 60.0, 2.0, lambda _id, is_lent: lent.append(is_lent))
-        stage.world.run_until(stage.world.now + 3)
+        sim.world.run_until(sim.world.now + 3)
         if len(lent) == 1:
-            _master(stage).crash()
-            stage.world.run_until(stage.world.now + FAILED_OVER_S)
-    _, ended = stage.checkout(other)
+            _master(sim).crash()
+            sim.world.run_until(sim.world.now + FAILED_OVER_S)
+    _, ended = sim.checkout(other)
     complaints = [] if lent == [True, False] else [f"low water: {lent.count(True)} seats are lent"]
-    return (*found_on(stage), *complaints, *(() if ended == [None] else ("liveness: no seat",)))
+    return (*failed_checks(sim), *complaints, *(() if ended == [None] else ("liveness: no seat",)))
 
 
 def set_back() -> tuple[str, ...]:
     """Borrow the whole pool and set the date back; others get the seats when they end (B5)."""
-    stage = Stage()
-    client, other = stage.clients[:2]
+    sim = DirectedHistory()
+    client, other = sim.clients[:2]
     lent: list[bool] = []
-    for _ in range(stage.profile.seats):
+    for _ in range(sim.profile.seats):
         client.borrow(FEATURE, 3.0, 2.0, lambda _id, is_lent: lent.append(is_lent))
-    stage.world.run_until(stage.world.now + 1)
+    sim.world.run_until(sim.world.now + 1)
     client.set_clock_back(2 * 3600)
-    stage.world.run_until(stage.world.now + 3 + 2 * stage.ttl_s)
-    _, ended = stage.checkout(other, timeout_s=1.0)
-    return (*found_on(stage), *(() if all(lent) and ended == [None] else ("liveness: no seat",)))
+    sim.world.run_until(sim.world.now + 3 + 2 * sim.ttl_s)
+    _, ended = sim.checkout(other, timeout_s=1.0)
+    return (*failed_checks(sim), *(() if all(lent) and ended == [None] else ("liveness: no seat",)))
 
 
 QUEUE_AND_RECORDS: dict[str, Callable[[], tuple[str, ...]]] = {

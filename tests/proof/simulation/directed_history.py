@@ -12,7 +12,7 @@ from tests.proof.simulation.history import FEATURE, History
 from tests.proof.simulation.profiles import PROFILES, Profile
 
 
-class Stage(History):
+class DirectedHistory(History):
     """A triad that serves without faults, and clients that do only what a scenario orders."""
 
     def __init__(self, seed: int = 1, profile: Profile = PROFILES["mixed"]) -> None:
@@ -35,25 +35,25 @@ class Stage(History):
         return lease_id, ended
 
 
-def apart_for(stage: Stage, seconds: float) -> None:
+def apart_for(sim: DirectedHistory, seconds: float) -> None:
     """Cut the link between primary and secondary; from here on the checks never assume calm."""
-    stage.world.conditions.cut |= {("primary", "secondary"), ("secondary", "primary")}
-    stage.checks.last_fault_at = float("inf")
-    stage.world.run_until(stage.world.now + seconds)
+    sim.world.conditions.cut |= {("primary", "secondary"), ("secondary", "primary")}
+    sim.checks.last_fault_at = float("inf")
+    sim.world.run_until(sim.world.now + seconds)
 
 
-def ask_often(stage: Stage, seconds: float) -> None:
+def ask_often(sim: DirectedHistory, seconds: float) -> None:
     """Start four checkouts a second, each from the next client, so that a master has requests."""
     for number in range(int(4 * seconds)):
-        client = stage.clients[number % len(stage.clients)]
-        stage.world.after(number / 4, partial(client.checkout, FEATURE, 1, 1.0, 0.0, whatever))
-    stage.world.run_until(stage.world.now + seconds)
+        client = sim.clients[number % len(sim.clients)]
+        sim.world.after(number / 4, partial(client.checkout, FEATURE, 1, 1.0, 0.0, ignore_result))
+    sim.world.run_until(sim.world.now + seconds)
 
 
-def found_on(stage: Stage) -> tuple[str, ...]:
+def failed_checks(sim: DirectedHistory) -> tuple[str, ...]:
     """Return the names of the checkers that failed."""
-    return tuple(sorted({violation.checker for violation in stage.checks.violations}))
+    return tuple(sorted({violation.checker for violation in sim.checks.violations}))
 
 
-def whatever(_lease_id: str, _error: PalError | None) -> None:
+def ignore_result(_lease_id: str, _error: PalError | None) -> None:
     """Ignore the result of a checkout."""

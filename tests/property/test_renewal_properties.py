@@ -11,7 +11,6 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from palclient.core.flow import Call, Outcome
 from palclient.core.lease_states import Phase
 from palclient.events import Reacquired
-from tests.palclient.core.keeping import Keeping
 from tests.palclient.core.script import (
     NAMES,
     Part,
@@ -31,6 +30,7 @@ from tests.palclient.core.script import (
     serves_all,
     standby,
 )
+from tests.palclient.core.virtual_renewal import VirtualRenewer
 from tests.palclient.core.virtual_runner import Reply
 
 # Requests to one address in one second: four flows share it, and the shortest lease is renewed ten
@@ -121,14 +121,14 @@ PARTS = st.one_of(
 )
 
 
-class KeeperFlows(RuleBasedStateMachine):
+class RenewalFlows(RuleBasedStateMachine):
     """Style 4, 5, 15: no exception, no request storm, no lease valid too long, no stuck flow."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.keeping = Keeping(ttl_s=6.0)
+        self.renewer = VirtualRenewer(ttl_s=6.0)
         self.promises = Promises()
-        self.keeping.triad.says("primary", self.promises.serve(6.0, ("renews",)))
+        self.renewer.triad.says("primary", self.promises.serve(6.0, ("renews",)))
         self.now_s = 0.0
         self.number = 0
         self.was_valid: dict[str, bool] = {}
@@ -141,71 +141,71 @@ class KeeperFlows(RuleBasedStateMachine):
             part = replace(
                 self.promises.serve(180.0, ("renews",)), term=part.term, cluster=part.cluster
             )
-        self.keeping.triad.says(name, part)
+        self.renewer.triad.says(name, part)
 
     @rule(name=st.sampled_from(NAMES), term=TERMS, ttl_s=TTLS, whims=WHIMS)
     def serves(self, name: str, term: int, ttl_s: float, whims: tuple[str, ...]) -> None:
         """Make a node a master with varying outcomes."""
-        self.keeping.triad.says(name, replace(self.promises.serve(ttl_s, whims), term=term))
+        self.renewer.triad.says(name, replace(self.promises.serve(ttl_s, whims), term=term))
 
     @rule(ttl_s=TTLS, reacquire=st.booleans(), cluster=st.sampled_from(["9f1c", "9f1c", "other"]))
     def holds(self, *, ttl_s: float, reacquire: bool, cluster: str) -> None:
         """Grant a lease."""
         self.number += 1
         lease_id = f"lease-{self.number}"
-        self.promises.until[lease_id] = self.keeping.net.now + ttl_s
-        self.keeping.hold(lease_id, ttl_s=ttl_s, reacquire=reacquire, cluster=cluster)
+        self.promises.until[lease_id] = self.renewer.net.now + ttl_s
+        self.renewer.hold(lease_id, ttl_s=ttl_s, reacquire=reacquire, cluster=cluster)
 
     @precondition(lambda self: self.number)
     @rule(data=st.data(), how=st.sampled_from(["drop", "return", "give up"]))
     def lets_go(self, data: st.DataObject, how: str) -> None:
         """Return a lease, drop it, or abandon a checkout."""
         lease_id = f"lease-{data.draw(st.integers(1, self.number))}"
-        leases = self.keeping.leases
+        leases = self.renewer.leases
         if how == "drop":
             leases.drop(lease_id)
         elif how == "give up" or leases.remove(lease_id) is not None:
-            leases.give_up(lease_id, now=self.keeping.net.now)
+            leases.give_up(lease_id, now=self.renewer.net.now)
 
     @rule(seconds=st.sampled_from([0.0005, 0.04, 0.3, 1.0, 2.0, 7.0, 40.0]))
     def passes(self, seconds: float) -> None:
         """Advance the clock."""
         self.now_s += seconds
-        self.keeping.until(self.now_s)
+        self.renewer.until(self.now_s)
 
     @rule()
     def sleeps(self) -> None:
         """Sleep; afterwards all leases need confirmation."""
-        self.keeping.leases.all_due(self.keeping.net.now)
+        self.renewer.leases.all_due(self.renewer.net.now)
 
     @rule()
     def wakes(self) -> None:
         """Wake the flows without a reason."""
-        self.keeping.leases.wake()
+        self.renewer.leases.wake()
 
     @invariant()
     def believes_no_longer_than_a_master_promised(self) -> None:
         """G1: a lease becomes valid again only through an event."""
-        now = self.keeping.net.now
+        now = self.renewer.net.now
         news = {
             event.lease_id
-            for _, event in self.keeping.events[self.checked :]
+            for _, event in self.renewer.events[self.checked :]
             if isinstance(event, Reacquired)
         }
-        self.checked = len(self.keeping.events)
-        for lease_id, record in self.keeping.leases.kept.items():
+        self.checked = len(self.renewer.events)
+        for lease_id, record in self.renewer.leases.kept.items():
             is_valid = record.is_valid(now)
             assert not is_valid or now < self.promises.until[lease_id]
             assert not is_valid or self.was_valid.get(lease_id, True) or lease_id in news
             self.was_valid[lease_id] = is_valid
         assert all(
-            record.phase is not Phase.RETURNED for record in self.keeping.leases.kept.values()
+            record.phase is not Phase.RETURNED for record in self.renewer.leases.kept.values()
         )
 
     def teardown(self) -> None:
         """Check that the number of requests is bounded."""
-        assert self.keeping.triad.most_in_a_second() <= STORM
+        assert self.renewer.triad.most_in_a_second() <= STORM
 
 
-KeeperFlows.TestCase.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
-TestKeeperFlows = KeeperFlows.TestCase
+RenewalFlows.TestCase.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
+TestRenewalFlows = RenewalFlows.TestCase
