@@ -84,6 +84,8 @@ class ValueType(type):
     # Returns the members to compare.
     _key: Callable[[object], object]
     _shown: tuple[str, ...]
+    # For ``dataclasses``, made at the first use.
+    _fields: Mapping[str, Any]
 
     def __new__(cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> ValueType:
         """Create the class, with a slot for each member."""
@@ -116,6 +118,8 @@ class _DataclassFields:
     """Lets ``dataclasses.replace``, ``asdict`` and ``fields`` accept values."""
 
     def __get__(self, value: object, cls: ValueType) -> Mapping[str, Any]:
+        if "_fields" in vars(cls):
+            return cls._fields
         import dataclasses
 
         like: Any = dataclasses.make_dataclass(cls.__name__, cls._setters, kw_only=True)
@@ -123,6 +127,7 @@ class _DataclassFields:
         # Set afterwards: dataclasses refuse a dict, which a value may have.
         for name, default in cls._defaults.items():
             fields[name].default = default
+        cls._fields = fields
         return fields
 
 

@@ -100,3 +100,9 @@ def test_the_functions_of_dataclasses_accept_values() -> None:
     assert dataclasses.replace(point, x=2) == Point(x=2)
     assert [each.name for each in dataclasses.fields(Point)] == ["x", "y", "label", "hidden"]
     assert dataclasses.asdict(Table()) == {"rows": {}}
+
+
+def test_the_fields_for_dataclasses_are_made_once_for_each_class() -> None:
+    """Making them takes a millisecond, and ``dataclasses.replace`` asks for them twice."""
+    assert dataclasses.fields(Point)[0] is dataclasses.fields(Point(x=1))[0]
+    assert [each.name for each in dataclasses.fields(Table)] == ["rows"]
