@@ -6,6 +6,7 @@ without site-packages: it fails if a command needs a third-party package.
 
 from __future__ import annotations
 
+import py_compile
 import sys
 import tempfile
 import zipapp
@@ -44,6 +45,14 @@ def build(target: Path) -> None:
             if name.as_posix() not in LEFT_OUT:
                 Path(folder, name).parent.mkdir(parents=True, exist_ok=True)
                 copy(file, Path(folder, name))
+                # Python caches no bytecode for an archive. Other versions ignore this file.
+                py_compile.compile(
+                    str(file),
+                    cfile=str(Path(folder, name).with_suffix(".pyc")),
+                    dfile=name.as_posix(),
+                    doraise=True,
+                    invalidation_mode=py_compile.PycInvalidationMode.CHECKED_HASH,
+                )
         Path(folder, "__main__.py").write_text(MAIN, encoding="utf-8")
         zipapp.create_archive(folder, target, interpreter="/usr/bin/env python3", compressed=True)
 
