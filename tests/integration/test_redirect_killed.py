@@ -16,7 +16,7 @@ from palclient.redirect.apply import scratch_name
 from palclient.redirect.plan import plan_redirect, undo_redirect
 from palclient.redirect.results import Status
 from palclient.redirect.undo_journal import read_content
-from tests.children import Child, clean_environment
+from tests.children import clean_environment
 
 pytestmark = [
     pytest.mark.real,
@@ -27,7 +27,8 @@ if sys.platform != "win32":
     KILL = signal.SIGKILL
 else:
     KILL = signal.SIGTERM  # the table below also exists on Windows
-FILES = 500
+FILES = 80
+MANY_FILES = 500  # for kills at random moments
 NEW = "27000@new1,27000@new2,27000@new3"
 LONGEST_S = 1.5  # duration of an undisturbed run
 
@@ -35,12 +36,36 @@ RUN = """
 import sys
 from palclient.redirect.plan import plan_redirect
 folder, journal, to = sys.argv[1:]
-def on_progress(done, total):
-    print(f"done {done}.", flush=True)
-
-plan_redirect(folder, to=to).apply(journal=journal, on_progress=on_progress)
+plan_redirect(folder, to=to).apply(journal=journal)
 """
+UNDO = "import sys; from palclient.redirect.plan import undo_redirect; undo_redirect(sys.argv[1])"
 TOOL = "import sys; from palclient.cli.redirect import main; sys.exit(main())"
+
+# The program signals itself: on a busy machine a signal from outside may come after the last file.
+SIGNAL_AFTER = """
+import itertools, os, threading
+replace, replaced, lock = os.replace, itertools.count(1), threading.Lock()
+
+def replace_and_signal(source, target):
+    with lock:
+        replace(source, target)
+        if str(target).endswith(".ini") and next(replaced) == {done}:
+            os.kill(os.getpid(), {how:d})
+
+os.replace = replace_and_signal
+"""
+
+
+def run(program: str, *words: str | Path, home: Path) -> subprocess.CompletedProcess[str]:
+    """Run a program to its end; the list of its runs is kept in ``home``."""
+    environment = clean_environment() | {"XDG_STATE_HOME": str(home), "HOME": str(home)}
+    command = [sys.executable, "-c", program, *words]
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
+def interrupted(program: str, done: int, how: signal.Signals = KILL) -> str:
+    """Return the program so that it gets the signal when it has replaced ``done`` files."""
+    return SIGNAL_AFTER.format(done=done, how=how) + program
 
 
 def old(number: int) -> bytes:
@@ -54,10 +79,10 @@ def new(number: int) -> bytes:
 
 
 @pytest.fixture
-def folders(tmp_path: Path) -> Path:
+def folders(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     """Folders with INI files."""
     folder = tmp_path / "fleet"
-    for number in range(FILES):
+    for number in range(MANY_FILES if request.node.get_closest_marker("slow") else FILES):
         path = folder / f"pc{number % 7}" / f"{number}.ini"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(old(number))
@@ -74,7 +99,7 @@ def written(folders: Path) -> int:
             states.append(content == new(number))
         else:
             assert path.is_dir() or path.name.startswith(".palclient-")
-    assert len(states) == FILES
+    assert len(states) in {FILES, MANY_FILES}
     return sum(states)
 
 
@@ -89,17 +114,15 @@ def check_undo(folders: Path, journal: Path) -> None:
 
 @pytest.mark.parametrize(
     "done, how",
-    [(1, KILL), (9, KILL), (120, KILL), (433, KILL), (200, signal.SIGINT), (200, signal.SIGTERM)],
+    [(1, KILL), (9, KILL), (40, KILL), (79, KILL), (30, signal.SIGINT), (30, signal.SIGTERM)],
 )
 def test_an_interrupted_run_can_be_undone(
     folders: Path, tmp_path: Path, done: int, how: signal.Signals
 ) -> None:
     """R4, R5: interrupt the run while its threads write files."""
     journal = tmp_path / "journal"
-    with Child(RUN, str(folders), str(journal), NEW) as child:
-        child.wait_for(f"done {done}.")
-        child.process.send_signal(how)
-        child.process.wait()
+    ended = run(interrupted(RUN, done, how), folders, journal, NEW, home=tmp_path)
+    assert ended.returncode == -how or "Interrupt" in ended.stderr, ended.stderr
     assert done <= written(folders)
     check_undo(folders, journal)
 
@@ -110,22 +133,14 @@ def test_the_run_after_an_interrupted_one_cleans_up_and_names_the_journal(
     folders: Path, tmp_path: Path, how: signal.Signals, words: list[str]
 ) -> None:
     """R4, R5: a run of any kind; Ctrl-C says by itself how many files were changed."""
-    environment = clean_environment() | {"XDG_STATE_HOME": str(tmp_path), "HOME": str(tmp_path)}
     journal = tmp_path / "journal"
-    tool = [sys.executable, "-c", TOOL]
-    first = [*tool, "--to", NEW, "--journal", str(journal), str(folders)]
-    with subprocess.Popen(first, env=environment, stdout=PIPE, stderr=PIPE, text=True) as process:
-        while process.poll() is None and not (
-            journal.exists() and b'"written"' in journal.read_bytes()[-100:]
-        ):
-            pass
-        process.send_signal(how)
-        said, _errors = process.communicate()
+    arguments = ("--to", NEW, "--journal", journal, folders)
+    first = run(interrupted(TOOL, 20, how), *arguments, home=tmp_path)
     changed = written(folders)
     undo = f"--undo {journal}"
-    if how is not KILL and process.returncode == 130:
-        assert f" {changed} changed, " in said
-        assert undo in said
+    if how is not KILL and first.returncode == 130:
+        assert f" {changed} changed, " in first.stdout
+        assert undo in first.stdout
         assert not scratch_files(folders)
     content = read_content(str(journal))
     open_ = [each for number, each in content.changes if not content.became[number]]
@@ -136,9 +151,7 @@ def test_the_run_after_an_interrupted_one_cleans_up_and_names_the_journal(
     else:
         assert not open_
     paths = [] if "--journals" in words else [str(folders)]
-    second = subprocess.run(
-        [*tool, *words, *paths], env=environment, capture_output=True, text=True, check=False
-    )
+    second = run(TOOL, *words, *paths, home=tmp_path)
     assert not scratch_files(folders)
     if how is KILL:
         assert (
@@ -155,35 +168,19 @@ def scratch_files(folders: Path) -> list[Path]:
 def test_a_killed_undo_can_be_repeated(folders: Path, tmp_path: Path) -> None:
     """R5."""
     journal = tmp_path / "journal"
-    subprocess.run(
-        [sys.executable, "-c", RUN, folders, journal, NEW],
-        env=clean_environment(),
-        stdout=subprocess.DEVNULL,
-        check=True,
-    )
+    run(RUN, folders, journal, NEW, home=tmp_path)
     assert written(folders) == FILES
-    undo = (
-        "import sys; from palclient.redirect.plan import undo_redirect; undo_redirect(sys.argv[1],"
-        " on_progress=lambda done, of: print(f'done {done}.', flush=True))"
-    )
-    with Child(undo, str(journal)) as child:
-        child.wait_for("done 100.")
-        child.process.kill()
-        child.process.wait()
-    assert 0 < written(folders) <= FILES - 100
+    run(interrupted(UNDO, 20), journal, home=tmp_path)
+    assert written(folders) == FILES - 20
     check_undo(folders, journal)
 
 
 def test_a_killed_run_is_continued_with_the_same_journal(folders: Path, tmp_path: Path) -> None:
     """Issue 18: after two kills the third run changes the rest, and one undo restores all."""
-    journal, changed = tmp_path / "journal", 0
-    for done in (50, 100):
-        with Child(RUN, str(folders), str(journal), NEW) as child:
-            child.wait_for(f"done {done}.")
-            child.process.kill()
-            child.process.wait()
-        assert changed + done <= written(folders)
-        changed = written(folders)
+    journal = tmp_path / "journal"
+    for changed in (20, 40):
+        run(interrupted(RUN, 20), folders, journal, NEW, home=tmp_path)
+        assert written(folders) == changed
     plan_redirect(folders, to=NEW).apply(journal=journal)
     assert written(folders) == FILES
     assert len(undo_redirect(journal).of(Status.CHANGED)) == FILES
@@ -215,10 +212,10 @@ def test_a_run_killed_at_random_moments_ends_with_the_same_journal(
                 except subprocess.TimeoutExpired:
                     process.kill()
             assert written(folders) >= before
-            kills += before < written(folders) < FILES
+            kills += before < written(folders) < MANY_FILES
             if process.returncode == 0:
                 break
-        assert written(folders) == FILES
+        assert written(folders) == MANY_FILES
         check_undo(folders, journal)
     assert kills >= 10  # otherwise too few hit a running redirect
 
@@ -239,6 +236,6 @@ def test_runs_killed_at_random_moments_can_be_undone(folders: Path, tmp_path: Pa
                 process.wait(random.uniform(0.0, LONGEST_S))
             except subprocess.TimeoutExpired:
                 process.kill()
-        interrupted_runs += 0 < written(folders) < FILES
+        interrupted_runs += 0 < written(folders) < MANY_FILES
         check_undo(folders, journal)
     assert interrupted_runs >= 10  # otherwise too few kills hit a running redirect
