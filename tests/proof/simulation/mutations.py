@@ -108,7 +108,7 @@ def try_mutation(name: str, seed: int, wanted: int = 3) -> Caught:
             complaints = found_by(mutation.directed)
             histories, broken, by = 1, int(bool(complaints)), set(complaints)
         while mutation.directed is None and histories < limit and broken < wanted:
-            profile = PROFILES[mutation.profiles[histories % len(mutation.profiles)]]
+            profile = PROFILES[mutation.profiles[(seed + histories) % len(mutation.profiles)]]
             found = {violation.checker for violation in play(seed + histories, profile).violations}
             histories += 1
             broken += bool(found)

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 EVENT_LIMIT = 100_000  # a history has a few thousand
+INSTANT_LIMIT = 5_000  # events without any time between them
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,13 +74,14 @@ class World:
     def run_until(self, end: float) -> None:
         """Run all actions that are due before ``end``."""
         agenda, take = self._agenda, heapq.heappop
+        limit = min(EVENT_LIMIT, self.events + INSTANT_LIMIT)
         while agenda and agenda[0][0] <= end:
+            if agenda[0][0] > self.now:
+                limit = min(EVENT_LIMIT, self.events + INSTANT_LIMIT)
             self.now, _, action = take(agenda)
             self.events += 1
-            if self.events > EVENT_LIMIT:
-                raise AssertionError(
-                    f"more than {EVENT_LIMIT} events by {self.now:.3f} s: endless loop"
-                )
+            if self.events > limit:
+                raise AssertionError(f"more than {limit} events by {self.now:.3f} s: endless loop")
             action()
         self.now = end
 
