@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import gc
 import os
-import signal
 from collections.abc import Generator, Iterator
+from signal import SIG_IGN, SIGINT, default_int_handler, getsignal, signal
 
 import pytest
 
@@ -16,6 +16,9 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 WAITING = 2
 """Number of workers beyond the number of cores; tests with processes wait half of the time."""
+
+YOUNG_OBJECTS = 20_000
+"""New objects between two garbage collections; Python's default is 700 or 2,000."""
 
 
 @pytest.hookimpl(optionalhook=True)  # `make test-engines` has no xdist
@@ -35,27 +38,40 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(YOUNG_OBJECTS)
         gc.enable()
 
 
-def pytest_configure() -> None:
-    """Handle Ctrl-C also in a background job, for which the shell ignores it.
+def pytest_configure(config: pytest.Config) -> None:
+    """Make the results independent of the machine's load, and of how the suite was started."""
+    # `make test-engines` has no hypothesis.
+    if config.pluginmanager.hasplugin("hypothesispytest"):
+        from hypothesis import HealthCheck, settings
 
-    The programs that the tests interrupt would inherit that.
-    """
-    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
+        slow = [HealthCheck.too_slow]
+        settings.register_profile("untimed", deadline=None, suppress_health_check=slow)
+        settings.load_profile("untimed")
+    # A background job ignores Ctrl-C, and the programs that the tests interrupt would inherit that.
+    if getsignal(SIGINT) is SIG_IGN:
+        signal(SIGINT, default_int_handler)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call() -> Generator[None, None, None]:
     """Fail the test that leaves a handler for Ctrl-C, instead of a later test of its worker."""
-    before = signal.getsignal(signal.SIGINT)
+    before = getsignal(SIGINT)
     try:
         yield
     finally:
-        after = signal.signal(signal.SIGINT, before)
+        after = signal(SIGINT, before)
     assert after is before, "The handler of SIGINT was not restored."
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _collect_garbage() -> Iterator[None]:
+    """Report an unclosed socket or file in the module that left it, not in a later one."""
+    yield
+    gc.collect()
 
 
 @pytest.fixture(scope="module")

@@ -181,12 +181,13 @@ FOREIGN_BASES: dict[str, str] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Module:
-    """A source file: its dotted name, its text and its syntax tree."""
+    """A source file: its dotted name, its text, its syntax tree and all nodes of that."""
 
     name: str
     path: Path
     text: str
     tree: ast.Module
+    nodes: tuple[ast.AST, ...]
 
     def at(self, node: ast.AST, what: str) -> str:
         """Return ``what`` with its file and line, in a form that editors recognize."""
@@ -218,7 +219,8 @@ def _read(path: Path) -> Module:
     parts = path.relative_to(ROOT).with_suffix("").parts
     name = ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
     text = path.read_text(encoding="utf-8")
-    return Module(name=name, path=path, text=text, tree=ast.parse(text, filename=str(path)))
+    tree = ast.parse(text, filename=str(path))
+    return Module(name=name, path=path, text=text, tree=tree, nodes=tuple(ast.walk(tree)))
 
 
 def everything() -> tuple[Module, ...]:
@@ -257,7 +259,7 @@ def imports(tree: ast.AST, *, in_function: bool = False) -> Iterator[Import]:
                 names=tuple(alias.name for alias in node.names),
                 in_function=in_function,
             )
-        else:
+        elif not isinstance(node, ast.expr):
             yield from imports(
                 node,
                 in_function=in_function or isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef),
@@ -266,7 +268,7 @@ def imports(tree: ast.AST, *, in_function: bool = False) -> Iterator[Import]:
 
 def calls(module: Module) -> Iterator[ast.Call]:
     """Return every call in ``module``."""
-    return (node for node in ast.walk(module.tree) if isinstance(node, ast.Call))
+    return (node for node in module.nodes if isinstance(node, ast.Call))
 
 
 def _name(node: ast.AST | None) -> str:
@@ -360,7 +362,7 @@ def test_only_the_runtime_and_the_transport_do_io() -> None:
 def _attributes_taken(module: Module, name: str) -> set[str]:
     return {
         node.attr
-        for node in ast.walk(module.tree)
+        for node in module.nodes
         if isinstance(node, ast.Attribute) and _dotted(node.value) == name
     }
 
@@ -387,7 +389,7 @@ def test_only_the_command_line_prints() -> None:
     """Design page "architecture", layout: only ``cli`` prints."""
     offences = []
     for module in sdk():
-        for node in ast.walk(module.tree):
+        for node in module.nodes:
             spoken = isinstance(node, ast.Call) and _dotted(node.func) in {
                 "print",
                 "pprint.pprint",
@@ -445,7 +447,7 @@ def test_formats_and_core_catch_only_named_exceptions() -> None:
     for module in modules("palclient"):
         if not any(within(module.name, each) for each in ("palclient.formats", "palclient.core")):
             continue
-        for node in ast.walk(module.tree):
+        for node in module.nodes:
             if isinstance(node, ast.ExceptHandler):
                 caught = node.type.elts if isinstance(node.type, ast.Tuple) else [node.type]
                 if any(
@@ -484,7 +486,7 @@ def test_functions_are_within_the_size_limit() -> None:
     """Design page "architecture", budgets: the limit includes the docstring."""
     offences = []
     for module in everything():
-        for node in ast.walk(module.tree):
+        for node in module.nodes:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 length = (node.end_lineno or node.lineno) - node.lineno + 1
                 if length > FUNCTION_LINES and f"{module.name}.{node.name}" not in LONG_FUNCTIONS:
@@ -514,7 +516,7 @@ def _classes() -> list[tuple[Module, ast.ClassDef]]:
     return [
         (module, node)
         for module in everything()
-        for node in ast.walk(module.tree)
+        for node in module.nodes
         if isinstance(node, ast.ClassDef)
     ]
 

@@ -129,10 +129,10 @@ def test_signed_seats_are_taken_renewed_and_returned() -> None:
 def test_an_event_loop_checks_signatures_too() -> None:
     """K3."""
 
-    async def check_out(servername: str, key: str) -> bool:
+    async def check_out(servername: str, key: str, timeout_s: float = 30) -> bool:
         async with (
             AsyncClient(servername, publisher_keys=[key]) as client,
-            client.checkout("X") as lease,
+            client.checkout("X", timeout=timeout_s) as lease,
         ):
             return lease.valid
 
@@ -140,7 +140,7 @@ def test_an_event_loop_checks_signatures_too() -> None:
         servername = f"{server.port}@127.0.0.1"
         assert asyncio.run(check_out(servername, PUBLISHER.public.hex()))
         with pytest.raises(NoServerReachable):
-            asyncio.run(check_out(servername, SERVER.public.hex()))
+            asyncio.run(check_out(servername, SERVER.public.hex(), timeout_s=0))
 
 
 def test_each_of_several_publisher_keys_counts() -> None:

@@ -101,7 +101,7 @@ def install(wheel: Path, extras: frozenset[str], folder: Path) -> Installed:
     )
     (folder / "elsewhere").mkdir()
     installed = Installed(path=folder / "env", elsewhere=folder / "elsewhere")
-    pip("--python", installed.programs / "python", "install", "--no-deps", wheel)
+    pip("--python", installed.programs / "python", "install", "--no-deps", "--no-compile", wheel)
     (metadata,) = installed.packages.glob("palclient-*.dist-info/METADATA")
     asked = [
         line.partition(":")[2]

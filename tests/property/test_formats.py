@@ -5,17 +5,13 @@ from __future__ import annotations
 import ipaddress
 import re
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from palclient.errors import IniError, ServerNameError
 from palclient.formats.ini import IniDocument, read_ini
 from palclient.formats.servername import parse_servername
 from palclient.models import Endpoint, ServerName
-
-# A busy machine must not fail a test.
-settings.register_profile("formats", deadline=None)
-settings.load_profile("formats")
 
 LABELS = st.from_regex(r"[A-Za-z0-9_-]{0,12}[A-Za-z_-][A-Za-z0-9_-]{0,12}", fullmatch=True)
 NAMES = st.lists(LABELS, min_size=1, max_size=5).map(".".join)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from datetime import date
 
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from palclient.errors import LicenseFileError
@@ -20,9 +20,6 @@ from palclient.formats.license.server_lines import ServerLine
 from palclient.formats.license.signing import read_sign, signed_text
 from palclient.formats.options_file import OptionsFile, options_problems, read_options_file
 from palclient.models import Endpoint, ServerName
-
-settings.register_profile("license-formats", deadline=None)  # for busy machines
-settings.load_profile("license-formats")
 
 WORDS = (
     "SERVER server VENDOR DAEMON USE_SERVER FEATURE INCREMENT UPGRADE PACKAGE FEATURESET"

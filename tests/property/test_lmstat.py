@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from palclient import read_lmstat
@@ -21,9 +21,6 @@ from palclient.models import (
     SeatHolder,
     TriadStatus,
 )
-
-settings.register_profile("lmstat", deadline=None)  # for busy machines
-settings.load_profile("lmstat")
 
 AT = datetime(2026, 12, 31, 23, 59, tzinfo=UTC)
 NUMBERS = st.integers(1, 10**6)

@@ -16,11 +16,6 @@ from palclient.redirect.plan import plan_redirect, undo_redirect
 from palclient.redirect.results import FileChange, Status
 from palclient.redirect.undo_journal import read_journal
 
-settings.register_profile(
-    "redirect", deadline=None
-)  # speed is tested elsewhere; a busy machine must not fail a test
-settings.load_profile("redirect")
-
 NEW = "27000@new1,27000@new2,27000@new3"
 EDITS = [
     EditRequest(to=parse_servername(NEW)),
