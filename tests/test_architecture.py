@@ -41,8 +41,7 @@ BUDGETS = {
 MEDIAN_MODULE_LINES = 150
 FUNCTION_LINES = 50
 LONG_FUNCTIONS = {
-    "palclient.checkout": "its documentation takes two thirds of it",
-    "palclient.core.checkout.checkout": "one loop, with the documentation of eight arguments",
+    "palclient.checkout": "three statements; the rest declares and documents twelve arguments",
 }
 """Functions over the limit, with the reason."""
 

@@ -172,17 +172,21 @@ def checkout(
                 pause_s = _pause_s(ended.reply, request, on_waiting)
         may_have_acted |= ended.may_have_acted
         if pause_s is None:
-            progress.may_be_taken = may_have_acted or (
-                # A master may still keep the place in its queue.
-                master_answered
-                if isinstance(ended, Unanswered)
-                else isinstance(ended.reply, Granted | Queued)
+            progress.may_be_taken = may_have_acted or _may_be_held(
+                ended, has_waited=master_answered
             )
             raise error_messages.no_seat(request, ended, master_answered=master_answered)
         master_answered = True
         # Earlier than the server said rather than later, or the place is lost.
         pause_s *= 1 - JITTER * context.random()
         now = yield from sleep(ended.now, min(give_up_at, ended.now + pause_s))
+
+
+def _may_be_held(ended: Served | Unanswered, *, has_waited: bool) -> bool:
+    """Whether a master may still hold a seat, or a place in its queue, for a failed checkout."""
+    if isinstance(ended, Unanswered):
+        return has_waited
+    return isinstance(ended.reply, Granted | Queued)
 
 
 def _pause_s(
