@@ -31,8 +31,6 @@ from palclient.events import Waiting
 from palclient.models import Grant
 from palclient.values import Value, replace
 
-# Denials that end when somebody returns a seat.
-QUEUEABLE = frozenset({"seats-taken", "over-max", "reserved"})
 # How often to ask for a seat of a full pool whose server has no queue and names no time.
 POLL_S = 1.0
 # No server can make a client ask more often.
@@ -197,7 +195,7 @@ def _pause_s(
         case Queued():
             on_waiting(Waiting(lease_id=request.id, position=reply.position, of=reply.of))
             return max(LEAST_POLL_S, reply.poll_s)
-        case Problem(name=name) if name in QUEUEABLE:
+        case Problem(name=name) if name in error_messages.SEATS:
             return max(LEAST_POLL_S, reply.retry_after_s or POLL_S)
     return None
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from palclient.core.flow import Outcome
 from palclient.core.identity import IdentityFinding
 from palclient.core.protocol import CheckoutRequest, Granted, Problem, Queued, Reply, Request
-from palclient.core.server_selection import Served, Unanswered
+from palclient.core.server_selection import INVALID_REQUEST, Served, Unanswered
 from palclient.errors import (
     CheckoutDenied,
     CheckoutTimeout,
@@ -20,10 +20,9 @@ from palclient.errors import (
 )
 from palclient.models import ROLES, Endpoint, Grant, Probe
 
+# Denials that end when somebody returns a seat.
 SEATS = frozenset({"seats-taken", "over-max", "reserved"})
-OUR_FAULT = frozenset(
-    {"bad-request", "too-large", "unsupported-version", "other-request", "id-returned"}
-)
+OUR_FAULT = INVALID_REQUEST | {"other-request", "id-returned"}
 
 ADVICE = {
     "seats-taken": (

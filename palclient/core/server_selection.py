@@ -49,7 +49,7 @@ LAST_EVENTS_S = 0.05
 # At least so many fit into the time that is left, so that every node is asked within it.
 STAGGERS = 4
 # No other node would answer otherwise.
-OUR_FAULT = frozenset({"bad-request", "too-large", "unsupported-version"})
+INVALID_REQUEST = frozenset({"bad-request", "too-large", "unsupported-version"})
 
 
 class RequestContext(Value):
@@ -351,7 +351,7 @@ class MasterSearch:
             self._distrust(attempt, now, "another cluster", detail)
             return None
         self._cancel_other_ports(index)
-        is_final = isinstance(reply, Problem) and reply.name in OUR_FAULT
+        is_final = isinstance(reply, Problem) and reply.name in INVALID_REQUEST
         if is_final or (reply.serves and is_current(topology, reply)):
             # A parked call is dropped by its node when it is cancelled.
             is_unanswered = any(other.parking is None for other in self.open.values())
