@@ -64,12 +64,12 @@ def run(options: argparse.Namespace) -> int:
         options.parser.error("name a feature")
     with Client(options.servers, ini=options.ini, timeout=options.timeout) as client:
         if options.for_s is not None:
-            _tell_unusable(client.borrowed())
+            _report_unusable(client.borrowed())
         if options.list:
             seats = client.borrowed()
         elif is_returning:
             seats = client.return_borrowed(feature)
-            _tell_unusable(client.borrowed())
+            _report_unusable(client.borrowed())
         else:
             seats = (
                 client.borrow(
@@ -92,7 +92,7 @@ def run(options: argparse.Namespace) -> int:
     return ExitCode.OK if is_usable else ExitCode.FAILED
 
 
-def _tell_unusable(seats: tuple[BorrowedSeat, ...]) -> None:
+def _report_unusable(seats: tuple[BorrowedSeat, ...]) -> None:
     """Name the other seats that cannot be used; listing them has removed those that ended (B3)."""
     for seat in seats:
         if seat.problem:

@@ -333,14 +333,14 @@ def _read_paths(options: argparse.Namespace) -> Iterable[str]:
 
 
 def _plan(paths: Iterable[str], options: argparse.Namespace) -> SpooledPlan:
-    from palclient.redirect.atomic_write import Keeping
+    from palclient.redirect.atomic_write import WriteOptions
     from palclient.redirect.file_batches import Limits
     from palclient.redirect.plan import edit_request
     from palclient.redirect.spooled_plan import plan_files, plan_restores
 
     with progress_bar("reading") as on_progress, _unchanged_if_interrupted():
         limits = Limits(jobs=options.jobs, path_timeout=options.path_timeout)
-        keeping = Keeping(
+        keeping = WriteOptions(
             allow_group_change=options.allow_group_change, preserve_mtime=options.preserve_mtime
         )
         with_diff = options.dry_run

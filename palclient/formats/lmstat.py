@@ -240,7 +240,7 @@ def _read_pool(lines: list[str], today: _Date | None) -> FeatureUsage:
         lingering=tuple(seat for seat in seats if seat.linger_s),
         queue=queue,
         reservations=reservations,
-        version=_told(about[1], "0.0") if about else "",
+        version=_known_or_empty(about[1], "0.0") if about else "",
         vendor=about[2] if about else "",
         # As text, "permanent" comes after all dates.
         expires=max((_read_expiry(found[3]) for found in licenses if found[3]), default=""),
@@ -255,17 +255,17 @@ def _version_key(version: str) -> list[float]:
 
 def _read_expiry(text: str) -> str:
     day = parse_date(text)
-    return "permanent" if day == NEVER else str(day or _told(text, "unknown"))
+    return "permanent" if day == NEVER else str(day or _known_or_empty(text, "unknown"))
 
 
-def _told(text: str, unknown: str) -> str:
+def _known_or_empty(text: str, unknown: str) -> str:
     """Return ``text``, or nothing if it is what stands for an unknown value."""
     return "" if text == unknown else printable(text)
 
 
 def _read_user(found: re.Match[str], today: _Date | None) -> SeatHolder:
     count, pid, linger = (find(found["rest"]) for find in (_find_count, _find_pid, _find_linger))
-    user, host, display, app = (_told(name, "-") for name in _read_names(found["who"]))
+    user, host, display, app = (_known_or_empty(name, "-") for name in _read_names(found["who"]))
     # Some vendors' daemons have the process id behind the display.
     if number := _match_number(app):
         pid, app = pid or number, ""
@@ -276,7 +276,7 @@ def _read_user(found: re.Match[str], today: _Date | None) -> SeatHolder:
         ),
         count=int(count[1]) if count else 1,
         since="" if found["queued"] else _start(found, today),
-        version=_told(found["version"] or "", "0.0"),
+        version=_known_or_empty(found["version"] or "", "0.0"),
         linger_s=float(linger[1]) if linger else 0.0,
         linger_total_s=float(linger[2] or 0) if linger else 0.0,
     )

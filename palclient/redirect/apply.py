@@ -10,7 +10,7 @@ from palclient.formats.ini import SIZE_LIMIT_BYTES, read_ini
 from palclient.formats.source import read_limited
 from palclient.redirect.atomic_write import (
     KEEP,
-    Keeping,
+    WriteOptions,
     create_file,
     discard,
     owner_doubt,
@@ -34,7 +34,7 @@ from palclient.redirect.results import (
 
 
 def apply_change(
-    change: FileChange, run: str, is_wanted: Callable[[], bool], keeping: Keeping = KEEP
+    change: FileChange, run: str, is_wanted: Callable[[], bool], keeping: WriteOptions = KEEP
 ) -> FileOutcome:
     """Write the change, unless the file was changed since it was planned.
 
@@ -60,7 +60,7 @@ def apply_change(
 
 
 def plan_restore(
-    history: Sequence[FileChange], keeping: Keeping, *, with_diff: bool
+    history: Sequence[FileChange], keeping: WriteOptions, *, with_diff: bool
 ) -> FileChange | FileOutcome:
     """Return the change that undoes the changes of one file.
 
@@ -172,7 +172,7 @@ def _create(change: FileChange, run: str) -> None:
 
 
 def _replace(
-    change: FileChange, run: str, is_wanted: Callable[[], bool], keeping: Keeping
+    change: FileChange, run: str, is_wanted: Callable[[], bool], keeping: WriteOptions
 ) -> tuple[str, ...]:
     raw, identity = _read(change.target)
     content = change.applied_to(raw) if sha256(raw) == change.old_sha256 else None

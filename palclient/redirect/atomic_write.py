@@ -33,7 +33,7 @@ _ACCESS_LIST = "system.posix_acl_access"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Keeping:
+class WriteOptions:
     """What a new file keeps of the old one, besides mode, owner and access list.
 
     Attributes:
@@ -45,14 +45,14 @@ class Keeping:
     preserve_mtime: bool = False
 
 
-KEEP = Keeping()
+KEEP = WriteOptions()
 
 
 def replace_file(
     path: str,
     content: bytes,
     *,
-    keeping: Keeping = KEEP,
+    keeping: WriteOptions = KEEP,
     scratch: str | None = None,
     before_swap: Callable[[], None] | None = None,
     swap: Callable[[str, str], None] | None = None,
@@ -162,7 +162,7 @@ def refuse_unwritable(target: str) -> os.stat_result:
     return status
 
 
-def owner_doubt(target: str, keeping: Keeping) -> str:
+def owner_doubt(target: str, keeping: WriteOptions) -> str:
     """Return why a new file will probably not get the owner of ``target``; empty if it will.
 
     Only trying tells for certain: some users may give files away, and on some mounted shares all
@@ -251,7 +251,7 @@ if sys.platform == "win32":
         if not replace(target, temporary, None, flags, None, None):
             raise ctypes.WinError(ctypes.get_last_error())
 
-    def _keep(target: str, descriptor: int, keeping: Keeping) -> Iterator[str]:
+    def _keep(target: str, descriptor: int, keeping: WriteOptions) -> Iterator[str]:
         """Do nothing: ReplaceFileW does it."""
         del target, descriptor, keeping
         yield from ()
@@ -263,7 +263,7 @@ else:
 
     _swap_without_access_list = _swap
 
-    def _keep(target: str, descriptor: int, keeping: Keeping) -> Iterator[str]:
+    def _keep(target: str, descriptor: int, keeping: WriteOptions) -> Iterator[str]:
         """Copy owner, mode and access list, in this order; yield what could not be copied.
 
         A change of owner drops the set-user bit, and a change of mode rewrites the access list.

@@ -15,7 +15,7 @@ from palclient.formats.ini import IniDocument, IniEntry, IniWarning, read_ini
 from palclient.formats.lexical import BLANKS, QUOTES
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.redirect.atomic_write import KEEP, Keeping, owner_doubt, refuse_unwritable
+from palclient.redirect.atomic_write import KEEP, WriteOptions, owner_doubt, refuse_unwritable
 from palclient.redirect.diff import unified_diff
 from palclient.redirect.hosts import names_host
 from palclient.redirect.results import (
@@ -48,7 +48,7 @@ class EditRequest:
     sources: frozenset[str] = frozenset()
     from_hosts: tuple[str, ...] = ()
     add: str | None = None
-    keeping: Keeping = KEEP
+    keeping: WriteOptions = KEEP
     with_diff: bool = True
     # For one plan only: links may change until the next.
     real_folder: Callable[[str], str] = field(

@@ -13,7 +13,7 @@ _ROUNDS = 2
 # Twice as many jobs must be faster by this factor to be worth it.
 _GAIN = 1.2
 # After so many windows more jobs are tried again: other files may be elsewhere.
-_PATIENCE = 20
+_RETRY_WINDOWS = 20
 
 
 class JobLimit:
@@ -30,7 +30,7 @@ class JobLimit:
         self.current = fixed or _FIRST
         self._is_fixed = fixed is not None
         self._before: tuple[int, float] | None = None  # a smaller number, and its speed
-        self._patience = 0
+        self._windows_to_retry = 0
         self._since = now
         self._ended = 0
 
@@ -49,10 +49,10 @@ class JobLimit:
 
     def _judge(self, speed: float) -> None:
         if self._before is not None and speed < _GAIN * self._before[1]:
-            self.current, self._patience = self._before[0], _PATIENCE
+            self.current, self._windows_to_retry = self._before[0], _RETRY_WINDOWS
             self._before = None
-        elif self._patience:
-            self._patience -= 1
+        elif self._windows_to_retry:
+            self._windows_to_retry -= 1
         elif self.current < MOST:
             self._before = self.current, speed
             self.current *= 2

@@ -11,7 +11,7 @@ from palclient.errors import ConfigError
 from palclient.formats.lexical import PORT_LIMIT
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.redirect.atomic_write import KEEP, Keeping, create_file
+from palclient.redirect.atomic_write import KEEP, WriteOptions, create_file
 from palclient.redirect.edit import EditRequest, source_values
 from palclient.redirect.file_batches import (
     PATH_TIMEOUT_S,
@@ -75,7 +75,7 @@ def plan_redirect(
         ServerNameError: ``to`` is no valid SERVERNAME (R2).
         ConfigError: another argument is out of range, or two exclude each other.
     """
-    keeping = Keeping(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
+    keeping = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
     request = edit_request(
         to, port, only_from, from_host, add=add, with_diff=with_diff, keeping=keeping
     )
@@ -92,7 +92,7 @@ def edit_request(
     *,
     add: str | None,
     with_diff: bool,
-    keeping: Keeping,
+    keeping: WriteOptions,
 ) -> EditRequest:
     """Check these arguments of `plan_redirect`.  Raises as it does."""
     sources, from_hosts = _listed(only_from), _listed(from_host)
@@ -141,7 +141,7 @@ def plan_undo(
     Raises:
         ConfigError: the journal cannot be read or is none, or an argument is out of range.
     """
-    keeping = Keeping(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
+    keeping = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
     limits = Limits(jobs=jobs, path_timeout=path_timeout)
     plan = plan_restores(os.fsdecode(journal), keeping, limits, on_progress, with_diff=True)
     results, undone = tuple(plan.results), dict(plan.undone or ())
@@ -182,7 +182,7 @@ class RedirectPlan:
 
     results: tuple[FileChange | FileOutcome, ...]
     run: str
-    keeping: Keeping = KEEP
+    keeping: WriteOptions = KEEP
     undone: Mapping[int, FileChange] | None = None
     journal: str | None = None
 

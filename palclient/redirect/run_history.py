@@ -16,7 +16,7 @@ from palclient.redirect.file_batches import Limits, NumberedChange, run_changes
 from palclient.redirect.results import FileOutcome
 from palclient.redirect.spool import Items, Spool
 from palclient.redirect.undo_journal import (
-    Became,
+    ChangeState,
     JournalContent,
     append_lines,
     by_file,
@@ -106,10 +106,11 @@ def _cleaned_up(file: BinaryIO, content: JournalContent) -> JournalContent:
     tasks = Spool(
         (number, change)
         for number, change in changes
-        if number in listed or (is_first_try and (is_undo or content.became[number] == Became.OPEN))
+        if number in listed
+        or (is_first_try and (is_undo or content.became[number] == ChangeState.OPEN))
     )
-    names: dict[object, Became] = {True: Became.WRITTEN, False: Became.UNTOUCHED}
-    found, became, unsure = Spool[tuple[int, Became]](), bytearray(content.became), list[int]()
+    names: dict[object, ChangeState] = {True: ChangeState.WRITTEN, False: ChangeState.UNTOUCHED}
+    found, became, unsure = Spool[tuple[int, ChangeState]](), bytearray(content.became), list[int]()
     written = _written(content)
     for number, result in run_changes(
         tasks, lambda task, _: clean_up(task[1], content.run), _CLEANING
@@ -119,9 +120,9 @@ def _cleaned_up(file: BinaryIO, content: JournalContent) -> JournalContent:
         if isinstance(result, FileOutcome) and is_first_try:
             unsure.append(number)
         else:
-            became[number] = outcome = names.get(result, Became.UNKNOWN)
+            became[number] = outcome = names.get(result, ChangeState.UNKNOWN)
             found.append((number, outcome))
-            written += outcome is Became.WRITTEN
+            written += outcome is ChangeState.WRITTEN
     files = len(changes) if is_first_try else int(content.event["files"])
     line = event_line(event, written=written, files=files, unsure=unsure)
     if is_undo:
@@ -141,7 +142,7 @@ def _restored(content: JournalContent) -> Items[NumberedChange]:
 
 def _written(content: JournalContent) -> int:
     """Return how many changes were written, as far as the journal says."""
-    return int(content.event.get("written", content.became.count(Became.WRITTEN)))
+    return int(content.event.get("written", content.became.count(ChangeState.WRITTEN)))
 
 
 def _count_files(content: JournalContent) -> tuple[int, int]:
@@ -152,9 +153,9 @@ def _count_files(content: JournalContent) -> tuple[int, int]:
     files = written = 0
     for _, same in groupby(content.targets, itemgetter(0)):
         files += 1
-        written += any(content.became[number] == Became.WRITTEN for _, number in same)
+        written += any(content.became[number] == ChangeState.WRITTEN for _, number in same)
     # If the disk was full, the journal lacks outcomes.
-    lost = _written(content) - content.became.count(Became.WRITTEN)
+    lost = _written(content) - content.became.count(ChangeState.WRITTEN)
     return min(files, written + lost), files
 
 

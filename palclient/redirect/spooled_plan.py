@@ -17,7 +17,7 @@ from palclient.redirect.apply import (
     predicted_outcome,
     remove_scratch,
 )
-from palclient.redirect.atomic_write import Keeping
+from palclient.redirect.atomic_write import WriteOptions
 from palclient.redirect.discovery import Candidate, Found, nothing_found, visit
 from palclient.redirect.edit import EditRequest
 from palclient.redirect.file_batches import AHEAD, Limits, NumberedChange, Progress, run_changes
@@ -70,7 +70,7 @@ class SpooledPlan:
     results: Items[Result]
     counts: Mapping[Status, int]
     run: str
-    keeping: Keeping
+    keeping: WriteOptions
     undone: Items[NumberedChange] | None = None
     journal: str | None = None
 
@@ -181,7 +181,12 @@ def plan_files(
 
 
 def plan_restores(
-    journal: str, keeping: Keeping, limits: Limits, on_progress: Progress | None, *, with_diff: bool
+    journal: str,
+    keeping: WriteOptions,
+    limits: Limits,
+    on_progress: Progress | None,
+    *,
+    with_diff: bool,
 ) -> SpooledPlan:
     """Return what undoing the run of ``journal`` changes.  Raises as `read_journal` does."""
     path = os.path.abspath(journal)

@@ -39,7 +39,7 @@ _HEADER_LIMIT_BYTES = 500
 _CHANGES_LIMIT = 1 << 26  # each takes a byte of memory; the journal of so many has 30 GB
 
 
-class Became(IntEnum):
+class ChangeState(IntEnum):
     """What a journal says about a change.  ``OPEN``: nothing."""
 
     OPEN = 0
@@ -48,7 +48,7 @@ class Became(IntEnum):
     UNKNOWN = 3
 
 
-_OUTCOMES = {each.name.lower(): each for each in Became if each is not Became.OPEN}
+_OUTCOMES = {each.name.lower(): each for each in ChangeState if each is not ChangeState.OPEN}
 
 
 class Journal:
@@ -77,8 +77,8 @@ class Journal:
         self._file = file
         self._files = files
         self._is_undo = is_undo
-        # A `Became` for each change; UNKNOWN while it is written. Several threads set them.
-        self._became = bytearray(each or Became.UNKNOWN for each in earlier)
+        # A `ChangeState` for each change; UNKNOWN while it is written. Several threads set them.
+        self._became = bytearray(each or ChangeState.UNKNOWN for each in earlier)
         self._error: OSError | None = None
 
     @classmethod
@@ -153,11 +153,11 @@ class Journal:
     def add_start(self, number: int) -> None:
         """Note that the file of the change with this number may get a scratch file."""
         _make_room(self._became, number)
-        self._became[number] = Became.UNKNOWN
+        self._became[number] = ChangeState.UNKNOWN
 
     def add_outcome(self, number: int, outcome: FileOutcome) -> None:
         """Add the outcome of the change with this number.  `close` reports an error."""
-        became = Became.WRITTEN if outcome.status is Status.CHANGED else Became.UNTOUCHED
+        became = ChangeState.WRITTEN if outcome.status is Status.CHANGED else ChangeState.UNTOUCHED
         self._became[number] = became
         if not self._is_undo:
             self._add(outcome_line(number, became))
@@ -165,8 +165,8 @@ class Journal:
     def close(self) -> tuple[str, ...]:
         """Close the journal; return sentences for the user."""
         event, became = "undone" if self._is_undo else "ended", self._became.copy()
-        written = became.count(Became.WRITTEN)
-        unsure = [number for number, each in enumerate(became) if each == Became.UNKNOWN]
+        written = became.count(ChangeState.WRITTEN)
+        unsure = [number for number, each in enumerate(became) if each == ChangeState.UNKNOWN]
         if self._files:
             self._add(event_line(event, written=written, files=self._files, unsure=unsure))
         if self._file is not None:
@@ -242,7 +242,7 @@ def _make_room(became: bytearray, number: int) -> None:
     became.extend(bytes(max(0, number + 1 - len(became))))
 
 
-def outcome_line(number: int, became: Became) -> dict[str, object]:
+def outcome_line(number: int, became: ChangeState) -> dict[str, object]:
     """Return the line about a change."""
     return {"n": number, "became": became.name.lower()}
 
@@ -332,7 +332,7 @@ class JournalContent:
         changes: the changes that may have been written, with their numbers.
         targets: the file and number of every change, sorted; several runs may have planned a change
             of one file.
-        became: a `Became` for each change, by its number.
+        became: a `ChangeState` for each change, by its number.
         event: the last line about the run as a whole: ``ended``, ``undone`` ...; empty if there is
             none.
     """
@@ -420,8 +420,8 @@ def read_content(path: str, *, with_changes: bool = True) -> JournalContent:
         run=header["run"],
         began=str(header.get("began", "")),
         changes=View(
-            sum(became[each] != Became.UNTOUCHED for _, each in targets),
-            lambda: (each for each in changes if became[each[0]] != Became.UNTOUCHED),
+            sum(became[each] != ChangeState.UNTOUCHED for _, each in targets),
+            lambda: (each for each in changes if became[each[0]] != ChangeState.UNTOUCHED),
         ),
         targets=targets,
         became=bytes(became),
@@ -432,11 +432,11 @@ def read_content(path: str, *, with_changes: bool = True) -> JournalContent:
 def _note_never_begun(event: Mapping[str, Any], became: bytearray) -> None:
     """Note the changes that a run had not begun with when it was interrupted."""
     # If the disk was full, the journal lacks outcomes: then any change may have been written.
-    if became.count(Became.WRITTEN) == event["written"] and event["event"] == "ended":
+    if became.count(ChangeState.WRITTEN) == event["written"] and event["event"] == "ended":
         unsure = set(event["unsure"])
         for number, each in enumerate(became):
-            if each == Became.OPEN and number not in unsure:
-                became[number] = Became.UNTOUCHED
+            if each == ChangeState.OPEN and number not in unsure:
+                became[number] = ChangeState.UNTOUCHED
 
 
 def _complete_lines(file: BinaryIO) -> Iterator[bytes]:

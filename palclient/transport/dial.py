@@ -29,7 +29,7 @@ MAX_TRIES = 4
 CHECK_S = 0.02
 
 
-class Try(Value):
+class ConnectAttempt(Value):
     """An attempt to connect to one address, which began at ``began``."""
 
     address: Address
@@ -63,7 +63,7 @@ class Dial:
         self._by = by
         self._next_at = now
         self._tried: set[Address] = set()
-        self._tries: list[Try] = []
+        self._tries: list[ConnectAttempt] = []
         self._errors: list[TransportError] = []
 
     def advance(self, now: float) -> Connection | None:
@@ -89,7 +89,7 @@ class Dial:
             self._connections.close(each.connection)
         self._tries.clear()
 
-    def _connected(self) -> Try | None:
+    def _connected(self) -> ConnectAttempt | None:
         """Return an attempt that succeeded, and end those that failed."""
         for each in tuple(self._tries):
             sock = each.connection.sock
@@ -102,7 +102,7 @@ class Dial:
                 self._end(each, Outcome.REFUSED, "nobody listens there")
         return None
 
-    def _try_next(self, now: float) -> Try | None:
+    def _try_next(self, now: float) -> ConnectAttempt | None:
         """Try the next addresses that are due.  Returns an attempt that succeeded at once."""
         untried = [each for each in self._search.addresses(now) if each not in self._tried]
         while untried and (now >= self._next_at or not self._tries):
@@ -134,12 +134,12 @@ class Dial:
             # No descriptor is left, or this machine does not support the address family.
             self._note_failure(address, *describe_errno(error.errno or 0))
             return
-        self._tries.append(Try(address=address, connection=connection, began=now))
+        self._tries.append(ConnectAttempt(address=address, connection=connection, began=now))
         code = connection.sock.connect_ex((ip, self._port, *rest))
         if code and code not in IN_PROGRESS:
             self._end(self._tries[-1], *describe_errno(code))
 
-    def _end(self, tried: Try, outcome: Outcome, detail: str) -> None:
+    def _end(self, tried: ConnectAttempt, outcome: Outcome, detail: str) -> None:
         """End an attempt that failed."""
         self._note_failure(tried.address, outcome, detail)
         self._connections.close(tried.connection)

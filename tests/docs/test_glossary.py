@@ -17,6 +17,7 @@ ROOT = Path(__file__).resolve().parents[2]
 GLOSSARY = ROOT / "docs" / "explanation" / "glossary.md"
 
 REPLACED = {
+    "Became": "change state",
     "Bell": "wakeup",
     "Campaign": "voting",
     "Conductor": "loop scheduler",
@@ -31,6 +32,7 @@ REPLACED = {
     "House": "launcher",
     "Impostor": "inactive node",
     "Keeper": "renewal thread",
+    "Keeping": "write options",
     "Kept": "tracked lease",
     "Late": "timed out",
     "Life": "run",
