@@ -150,8 +150,8 @@ def checkout(
         wait: Seconds to wait in the queue when the pool is full; None means no limit.
         reacquire: ``"auto"`` reacquires a lost seat, ``"never"`` does not.
         on_event: Called with each event of the lease, in order, on a separate thread.
-        publisher_keys: Public keys of the publisher of the application: only servers count that it
-            has licensed.
+        publisher_keys: Public keys of the application's publisher. Only servers that it has
+            licensed are accepted.
         offline: When to use a borrowed seat: ``"auto"`` if no master answers, ``"prefer"`` before
             one is asked, ``"never"``.
         ttl: Seconds that the seats may stay taken if this process is killed. The servers grant at

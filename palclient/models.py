@@ -84,7 +84,7 @@ class Grant(Value):
     """Seats that a master granted.
 
     ``seq`` is the fencing token: it never falls within one ``cluster`` and changes only when the
-    seats are granted anew. In seconds: the grant ends after ``ttl_s`` without renewal, the server
+    seats are granted again. In seconds: the grant ends after ``ttl_s`` without renewal, the server
     asks for a renewal every ``renew_s``, and the request was parked for ``waited_s`` before it was
     served. ``granted_at`` is RFC 3339, in UTC, as is ``borrowed_until``, which is empty unless the
     seats are borrowed.
@@ -200,10 +200,10 @@ class TriadStatus(Value):
 class SeatHolder(Value):
     """One checkout in the usage report.
 
-    ``id`` is the number that ``lmstat`` reports; palclient's servers tell none.
+    ``id`` is the number that ``lmstat`` reports; palclient's servers report none.
     ``since`` is RFC 3339, in UTC; without an offset, from a report of ``lmstat``, it is the local
     time there. A returned seat that lingers stays taken for another ``linger_s`` seconds, of
-    ``linger_total_s`` in all (0 if the server does not tell).
+    ``linger_total_s`` in all (0 if the server does not report it).
     """
 
     id: str
@@ -227,7 +227,7 @@ class FeatureUsage(Value):
     """One pool: ``total``, ``in_use`` and ``reserved`` count seats, ``queued`` counts requests.
 
     ``in_use`` includes the seats that are ``lingering``, but not those that are only reserved.
-    ``queue`` and ``reservations`` are empty if the server tells only their numbers. ``expires`` is
+    ``queue`` and ``reservations`` are empty if the server sends only their numbers. ``expires`` is
     a date or ``permanent``; ``note`` says why a feature has no seats to count.
     """
 

@@ -1,7 +1,7 @@
-"""The page of the control port: one HTML file, and what it is told while it is open.
+"""The page of the control port: one HTML file, and the updates it gets while it is open.
 
-The page loads nothing from elsewhere. Its policy allows the script and the style that are in the
-file, and no HTML that is made from text.
+Belongs here: what the page shows. Does not: its server (`control_api`). The page loads nothing from
+elsewhere. Its policy allows only its own script and style, and no HTML that is made from text.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""``palclient borrow``: take a seat along to where no license server can be reached."""
+"""``palclient borrow``: borrow a seat for use without a license server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``palclient doctor``: find out why licenses cannot be had."""
+"""``palclient doctor``: find out why checkouts fail."""
 
 from __future__ import annotations
 

@@ -127,7 +127,7 @@ def _expiry(expires: str) -> str:
 
 
 def _unnamed(pool: FeatureUsage) -> tuple[Reservation, ...]:
-    """Return the reservations of which the server told only the number."""
+    """Return the reservations of which the server reported only the number."""
     count = pool.reserved - sum(kept.count for kept in pool.reservations)
     return (Reservation(type="GROUP", name="unknown", count=count),) if count > 0 else ()
 

@@ -165,7 +165,7 @@ def _add_safeguards(group: Any) -> None:
     group.add_argument(
         "--allow-group-change",
         action="store_true",
-        help="change your own files also if you cannot keep their group",
+        help="change your own files even if you cannot keep their group",
     )
     group.add_argument(
         "--preserve-mtime",
@@ -238,7 +238,7 @@ def _parse(words: list[str], command: str, others: list[str]) -> argparse.Namesp
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the command; with ``--json``, print a document also if it fails."""
+    """Run the command; with ``--json``, print a document even if it fails."""
     try:
         return _run(options)
     except BrokenPipeError:
@@ -279,7 +279,7 @@ def _run(options: argparse.Namespace) -> int:
         if failure:
             note = f"{options.report}: the table is incomplete: {failure}."
             report = replace(report, notes=(*report.notes, note))
-        # Also if the table is incomplete: the INI files have been changed.
+        # Even if the table is incomplete: the INI files have been changed.
         _print_report(report, plan, words, options)
     if report.is_interrupted:
         print_message("Interrupted.")

@@ -1,4 +1,4 @@
-"""``seat``: one seat of a feature for the whole process, whoever asks for it.
+"""``seat``: one seat of a feature that all callers in a process share.
 
 The seats are kept in this module. A global of an application would not do: process pools copy the
 functions that they run together with such globals, and each copy would take a seat of its own.

@@ -1,4 +1,4 @@
-"""How many ids a request may have, by what has passed the network so far."""
+"""Limit the ids in a request, based on the sizes that the network has delivered."""
 
 from __future__ import annotations
 

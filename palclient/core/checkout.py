@@ -1,4 +1,4 @@
-"""Bring a request to the serving master, and the two that need most care: checkout and return.
+"""Send a request to the serving master; check out and return seats.
 
 Durations in seconds, instants on the client's monotonic clock. Nothing here blocks: a runner does.
 """
@@ -44,7 +44,7 @@ def ask_master(
 
     Args:
         request: What to ask.
-        context: The knowledge and the policy to go by.
+        context: What is known of the triad, and the retry policy.
         now: The current instant.
         deadline: When to give up.
         once: Ask each node once, whatever the deadline.
@@ -137,11 +137,11 @@ def checkout(
     now: float,
     on_waiting: Callable[[Waiting], None],
 ) -> Flow[CheckoutResult]:
-    """Take seats.
+    """Check out seats.
 
     Args:
         request: What to take, under which id.
-        context: The knowledge and the policy to go by.
+        context: What is known of the triad, and the retry policy.
         limits: How long it may take.
         progress: Updated at every step: whether the id must be returned if the flow is closed.
         now: The current instant.

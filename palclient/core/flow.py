@@ -108,7 +108,7 @@ class Failed(Value):
 
     ``sent`` is False only if no byte of the request can have left. ``detail`` is the system's text.
     ``was_idle``: the connection had been idle before, and may have been dead. ``connected``: there
-    was a connection, also if nothing was sent because of TLS. ``lacks_feature``: the server proved
+    was a connection, even if nothing was sent because of TLS. ``lacks_feature``: the server proved
     that its license has no line for the feature of a checkout.
     """
 

@@ -101,7 +101,7 @@ class LeaseRecord:
         self.confirm(sent_at, grant.ttl_s, grant.waited_s)
 
     def confirm(self, sent_at: float, ttl_s: float, waited_s: float) -> None:
-        """Count the time anew: a master confirmed the request that was sent at ``sent_at``."""
+        """Restart the ttl: a master confirmed the request that was sent at ``sent_at``."""
         self.confirmed_at, self.ttl_s = sent_at, ttl_s
         self.valid_until = valid_until(sent_at, ttl_s, waited_s)
 

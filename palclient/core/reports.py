@@ -1,4 +1,4 @@
-"""Status and usage: the requests, their replies, and the flows that bring them.
+"""Status and usage: the requests, their replies, and the flows that fetch them.
 
 Durations in seconds, instants on the client's monotonic clock. Nothing here blocks: a runner does.
 """
@@ -264,7 +264,7 @@ def explain_names(
 
 
 def _names_in(event: Event, cluster: str | None) -> tuple[str, ...]:
-    """Return how the servers of this triad are called; empty if the answer does not tell."""
+    """Return the names of this triad's servers; empty if the answer has none."""
     if isinstance(event, Answered):
         with suppress(NotOursError):
             reply = decode(StatusRequest(), event)

@@ -107,7 +107,7 @@ def search_master(
 
     Args:
         request: What to ask.
-        context: The knowledge and the policy to go by.
+        context: What is known of the triad, and the retry policy.
         now: When the request began.
         deadline: When to give up.
         once: Ask each node only once.
@@ -380,7 +380,7 @@ class MasterSearch:
         self.schedule.ask_others(now)
 
     def _restart(self, topology: Topology, now: float) -> None:
-        """Begin anew after another cluster replaced the triad: terms of the old one say nothing."""
+        """Restart after another cluster replaced the triad: terms of the old one do not count."""
         self.generation = topology.generation
         self.failed_term = topology.failed_term
         self.cancelled += self.open

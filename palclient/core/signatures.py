@@ -1,4 +1,4 @@
-"""Accept only answers that a server signed which the publisher of the application has licensed.
+"""Accept only answers signed by a server that the application's publisher has licensed.
 
 Each request has a nonce; the answer is signed together with it (``docs/reference/signatures.md``).
 The chain: the publisher's key signs the lines of the license, these name the keys of the servers,

@@ -156,7 +156,7 @@ class Topology(Value):
 
 
 def fresh(servername: ServerName) -> Topology:
-    """Return what SERVERNAME tells: the n-th entry is taken for the n-th role."""
+    """Return the initial topology: entry n of SERVERNAME is assumed to have role n."""
     roles = ROLES if servername.is_triad else (None,)
     return Topology(
         nodes=tuple(

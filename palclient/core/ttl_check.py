@@ -61,7 +61,7 @@ def check_fit(
 
     Args:
         leases: The leases of the client.
-        context: The knowledge and the policy to go by.
+        context: What is known of the triad, and the retry policy.
         on_misfit: Called with ttl and failover time, in seconds, if a failover can outlast a lease.
         now: The current instant.
     """

@@ -192,7 +192,7 @@ def _refuse_encoding(raw: bytes, encoding: str, path: str | None) -> None:
 
 
 def _without_doubles(entries: tuple[IniEntry, ...]) -> tuple[IniEntry, ...]:
-    """Mark the first entry as ignored if its section stands twice, first behind a UTF-8 BOM.
+    """Mark the first entry as ignored if its section occurs twice, first after a UTF-8 BOM.
 
     Windows' own functions leave such files: they do not see the first section, and write another.
     """

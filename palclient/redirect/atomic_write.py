@@ -37,7 +37,7 @@ class WriteOptions:
     """What a new file keeps of the old one, besides mode, owner and access list.
 
     Attributes:
-        allow_group_change: replace a file of this user also if its group cannot be kept.
+        allow_group_change: replace a file of this user even if its group cannot be kept.
         preserve_mtime: keep the time of the last modification.
     """
 

@@ -65,7 +65,7 @@ def plan_redirect(
             be patterns (``lic*``). With ``only_from``, one of both must fit.
         add: the section in which files without SERVERNAME get one; missing files are created.
         with_diff: False leaves the diff of the plan empty, which saves time and memory.
-        allow_group_change: change files of this user also if their group cannot be kept.
+        allow_group_change: change files of this user even if their group cannot be kept.
         preserve_mtime: keep the time of the last modification of each file.
         jobs: how many files are read at the same time, 1 to 64; None for as many as speed it up.
         path_timeout: seconds after which a file or folder that does not answer is given up.

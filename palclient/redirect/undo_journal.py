@@ -92,7 +92,7 @@ class Journal:
                 undone, or is none. It is as it was before.
         """
         file, is_new = _open_journal(path)
-        # Keeps the lock, also while `file` is closed.
+        # Keeps the lock, even while `file` is closed.
         duplicate = FileIO(os.dup(file.fileno()), "r+")
         end: int | None = None
         try:

@@ -38,7 +38,7 @@ def new_parent_check() -> Callable[[], bool]:
 def _has_ended(process_id: int | None) -> bool:
     """Return whether there is no such process; False where the system does not say.
 
-    It tells of a parent that ended before the first checkout. Then the first parent seen is already
+    It detects a parent that ended before the first checkout. Then the first parent seen is already
     the other one, and workers that were forked later keep the sentinel open.
     """
     # On Windows signal 0 is Ctrl-C, and the sentinel always tells.

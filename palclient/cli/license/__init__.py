@@ -1,4 +1,8 @@
-"""``palclient license``: check, show or write a license file, or create a key."""
+"""``palclient license``: check, show or write a license file, or create a key.
+
+Belongs here: options and output, one file per subcommand.
+Does not: the grammar, checks and signatures of license files (`formats.license`).
+"""
 
 from __future__ import annotations
 

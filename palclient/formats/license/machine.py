@@ -20,7 +20,7 @@ _match_address = re.compile(r"(?:[0-9a-f]{2}:){5}[0-9a-f]{2}").fullmatch
 class MachineId(Value):
     """An Ethernet address of this machine, as 12 hexadecimal digits.
 
-    ``interface`` has it; empty where the system does not tell. An address that is not ``lasting``
+    ``interface`` has it; empty where the system reports none. An address that is not ``lasting``
     belongs to a container or virtual interface, and can change when that is created again.
     """
 
@@ -35,7 +35,7 @@ def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:
     On Linux they are those of all network adapters, whether in use or not: built-in ones before
     those on USB, as these are unplugged. Bridges, tunnels and other interfaces without an adapter
     do not count. A container has only interfaces of that kind; there, those count that lead out of
-    it. Other systems tell one address.
+    it. Other systems report one address.
     """
     if sys.platform != "linux" and network is NETWORK:
         return _by_uuid()
