@@ -9,7 +9,7 @@ import sys
 from collections.abc import Collection
 
 from palclient.core.checkout import WaitLimits
-from palclient.core.protocol import CheckoutRequest
+from palclient.core.protocol import MAX_INTEGER, CheckoutRequest
 from palclient.core.retry import RetryPolicy
 from palclient.errors import ClientClosed, ConfigError
 from palclient.events import Listener
@@ -20,8 +20,6 @@ from palclient.values import Value, as_float, as_int, quoted, replace
 MAX_NAME, MAX_WORD = 100, 256
 # Characters that the protocol forbids. The last range stands for bytes that cannot be decoded.
 FORBIDDEN = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
-# The largest number of seats in the protocol.
-MAX_COUNT = 2**53
 # The protocol admits a day. The license servers allow less.
 MAX_TTL_S = 24 * 3600
 # Ours: ten years. The license servers allow less.
@@ -145,7 +143,7 @@ def check_asked(feature: str, count: int, version: str = "0") -> int:
         raise ConfigError('version must not be empty: omit it, or use "0", if any version will do.')
     _check_word("version", version, 'a text such as "2026.1"')
     seats = as_int(count)
-    if seats is None or not 1 <= seats <= MAX_COUNT:
+    if seats is None or not 1 <= seats <= MAX_INTEGER:
         raise ConfigError(f"count must be a positive integer, got {quoted(count)}.")
     return seats
 

@@ -13,11 +13,8 @@ from palclient.core.batch_size import UNLIMITED, BatchSize
 from palclient.core.flow import Call, HttpRequest
 from palclient.core.protocol import NodeInfo, Reply
 from palclient.events import MasterChanged
-from palclient.models import ROLES, Endpoint, Role, ServerName
+from palclient.models import DEFAULT_PORTS, ROLES, Endpoint, Role, ServerName
 from palclient.values import Value, replace
-
-# N2: where a server listens that has no port in SERVERNAME.
-DYNAMIC_PORTS = range(27000, 27010)
 
 # A shorter round trip changes no time limit; what takes longer is a slow server, not a slow path.
 SHORT_ROUND_TRIP_S = 0.01
@@ -77,8 +74,8 @@ class NodeView(Value):
 
     @property
     def addresses(self) -> tuple[Endpoint, ...]:
-        """Where to ask it: one address, or all dynamic ports while its port is unknown."""
-        ports = DYNAMIC_PORTS if self.port is None else (self.port,)
+        """Where to ask it: one address, or all default ports while its port is unknown."""
+        ports = DEFAULT_PORTS if self.port is None else (self.port,)
         return tuple(Endpoint(host=self.endpoint.host, port=port) for port in ports)
 
 

@@ -7,7 +7,6 @@ from datetime import datetime, timedelta
 
 from palclient.core.flow import Outcome
 from palclient.core.identity import Mismatch, compare_configuration, compare_links
-from palclient.core.topology import DYNAMIC_PORTS
 from palclient.core.ttl_check import least_ttl_s, outlasts
 from palclient.diagnosis import catalog
 from palclient.diagnosis.catalog import CheckKind, Verdict
@@ -15,7 +14,7 @@ from palclient.diagnosis.facts import Facts
 from palclient.errors import CheckoutDenied, PalError, TriadUnavailable
 from palclient.formats.excerpt import printable
 from palclient.formats.license.checks import expiry_problems, servername_problems
-from palclient.models import FeatureUsage, NodeStatus
+from palclient.models import DEFAULT_PORTS, FeatureUsage, NodeStatus
 from palclient.values import Value
 
 SLOW_S = 0.5
@@ -199,7 +198,7 @@ def _searched(facts: Facts, node: NodeStatus) -> str:
         return entry.host
     if entry.port is not None:
         return str(entry)
-    return f"{entry.host}, each port from {min(DYNAMIC_PORTS)} to {max(DYNAMIC_PORTS)}"
+    return f"{entry.host}, each port from {min(DEFAULT_PORTS)} to {max(DEFAULT_PORTS)}"
 
 
 def _share(nodes: Collection[NodeStatus], facts: Facts) -> str:

@@ -12,7 +12,6 @@ LINE_END = re.compile(r"\r\n|\r|\n")
 
 PORT_LIMIT = 65535
 PORT_RULE = f"A port is a number from 1 to {PORT_LIMIT}; license servers mostly use 27000 to 27009."
-DEFAULT_PORTS = range(27000, 27010)  # N2, T13: where a server without a port is found
 
 _OCTET = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 IPV4 = rf"{_OCTET}(?:\.{_OCTET}){{3}}(?![\w.-])"

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from datetime import date
 
 from palclient.formats.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
-from palclient.formats.lexical import DEFAULT_PORTS, comparable_host, find_duplicate
+from palclient.formats.lexical import comparable_host, find_duplicate
 from palclient.formats.license.feature_lines import FeatureLine, PackageLine, is_served
 from palclient.formats.license.hostid import comparable_hostid
 from palclient.formats.license.lexer import Record, shown
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.server_lines import ServerLine, VendorLine
-from palclient.models import Endpoint, ServerName
+from palclient.models import DEFAULT_PORTS, Endpoint, ServerName
 
 _EXPIRES_SOON_DAYS = 30
 
