@@ -144,6 +144,8 @@ def test_ctrl_c_during_the_first_checkout_does_not_affect_later_ones(stride: int
                     )
             if not where:
                 break
+    # While the warnings are ignored, instead of during a later test.
+    gc.collect()
     assert moment > 300
 
 
