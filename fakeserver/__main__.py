@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from fakeserver.arguments import add_triad_arguments, triad_options
 from fakeserver.model.config import Settings, named
-from fakeserver.model.errors import FakeTriadError
-from fakeserver.runtime.main import EXIT_REFUSED, run_node
+from fakeserver.model.errors import EXIT_REFUSED, FakeTriadError
+from fakeserver.runtime.main import run_node
 from fakeserver.runtime.signals import on_termination, wait_for
 from palclient.errors import LicenseFileError
 

@@ -156,7 +156,7 @@ class Replica:
             return
         self._note_sender(reply, now, is_reply=True)
         match reply:
-            # Operations are numbered anew in each term. A reply of an older one confirms nothing.
+            # Each term numbers its operations from 1. A reply of an older one confirms nothing.
             case HeartbeatReply() if self.replication and reply.term == self.ballot.term:
                 self.replication.heartbeat_answered(reply)
             case AppendReply() if self.replication and reply.term == self.ballot.term:
@@ -322,7 +322,7 @@ class Replica:
         return self._source.reply(ask, now)
 
     def _extend_barrier(self, now: float) -> None:
-        """Wait for a transfer that advances (E3). Another election would begin it anew."""
+        """Wait for a transfer that advances (E3). Another election would begin it again."""
         self._barrier_until = now + self.failover_s
 
     def _on_piece(self, fetch: TableFetch, reply: TableReply, now: float) -> None:

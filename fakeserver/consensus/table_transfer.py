@@ -72,7 +72,7 @@ class TableSource:
         )
 
     def drop_unused(self, *, before: float) -> None:
-        """Drop the snapshots of transfers that ended without a word before this moment."""
+        """Drop the snapshots of transfers that have been silent since before this moment."""
         for role, snapshot in tuple(self._snapshots.items()):
             if snapshot.used_at < before:
                 del self._snapshots[role]

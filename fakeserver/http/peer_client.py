@@ -16,10 +16,9 @@ import ssl
 from collections import deque
 from collections.abc import Callable
 
+from fakeserver.http.codec import PEER_LIMIT_BYTES
 from fakeserver.model.config import DEFAULT_PORTS
 
-# same as codec.PEER_LIMIT_BYTES
-REPLY_LIMIT_BYTES = 16 * 1024 * 1024
 HEAD_LIMIT_BYTES = 64 * 1024
 JSON_HEAD = b"content-type: application/json\r\ncontent-length: %d\r\n\r\n"
 
@@ -277,7 +276,7 @@ class Connection(asyncio.Protocol):
         if (
             not self._expects_reply
             or length is None
-            or not len(rest) <= int(length[1]) <= REPLY_LIMIT_BYTES
+            or not len(rest) <= int(length[1]) <= PEER_LIMIT_BYTES
         ):
             self.disconnect()
         elif len(rest) == int(length[1]):

@@ -1,8 +1,11 @@
-"""The error of the fake triad."""
+"""The error of the fake triad, and the exit codes of a node."""
 
 from __future__ import annotations
 
 from palclient.errors import PalError
+
+EXIT_FAILED = 1
+EXIT_REFUSED = 2
 
 
 class FakeTriadError(PalError):

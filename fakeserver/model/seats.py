@@ -385,7 +385,7 @@ class Table:
     def apply(self, records: Iterable[Record], now: float) -> None:
         """Take over each record that is newer than the one here."""
         flipped: dict[str, list[int]] = {}
-        # The checkouts whose seats must be collected anew, and what they gained.
+        # The checkouts whose seats must be collected again, and what they gained.
         touched: dict[str, list[SeatRecord]] = {}
         for record in records:
             if isinstance(record, DeadId):

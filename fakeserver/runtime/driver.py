@@ -24,6 +24,7 @@ from fakeserver.http import codec
 from fakeserver.http.peer_client import Link
 from fakeserver.model import events, peer_messages
 from fakeserver.model.config import named
+from fakeserver.model.errors import EXIT_FAILED, EXIT_REFUSED
 from fakeserver.model.json_fields import to_json
 from fakeserver.model.roles import Role
 from fakeserver.model.seats import FRESH, Version
@@ -34,8 +35,6 @@ from fakeserver.runtime.storage import Storage
 
 LONGEST_SLEEP_S = 1.0  # the loop's timers do not count the time the machine sleeps
 WALL_CLOCK_ERROR_S = 0.1  # own: the largest error of the dates that the node writes
-EXIT_FAILED = 1
-EXIT_REFUSED = 2
 
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 

@@ -14,11 +14,12 @@ from fakeserver.faults.behavior import Fault
 from fakeserver.faults.injector import FaultInjector
 from fakeserver.http.server import HttpServer
 from fakeserver.model.config import Settings
+from fakeserver.model.errors import EXIT_REFUSED
 from fakeserver.model.events import Tick
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.commands import NodeCommands
 from fakeserver.runtime.credentials import guard_of, server_context
-from fakeserver.runtime.driver import EXIT_REFUSED, End, NodeDriver
+from fakeserver.runtime.driver import End, NodeDriver
 from fakeserver.runtime.journal import Recorder
 from fakeserver.runtime.node_runtime import NodeRuntime
 from fakeserver.runtime.signals import on_termination

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from fakeserver.model.config import Settings
-from fakeserver.model.errors import FakeTriadError
+from fakeserver.model.errors import EXIT_REFUSED, FakeTriadError
 from fakeserver.runtime.parent_link import ParentGone, die_with_parent, watch_commands
 
 if TYPE_CHECKING:
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from fakeserver.faults.behavior import Fault
     from fakeserver.runtime.commands import NodeCommands
 
-EXIT_REFUSED = 2
 STDIN = 0
 
 

@@ -11,12 +11,13 @@ from dataclasses import replace
 from fakeserver.http import codec
 from fakeserver.model import events
 from fakeserver.model.config import Settings, named
+from fakeserver.model.errors import EXIT_REFUSED
 from fakeserver.model.roles import Role
 from fakeserver.node.inactive import InactiveNode
 from fakeserver.node.node import Node
 from fakeserver.runtime.clock import now_s, wall_epoch_s
 from fakeserver.runtime.credentials import peer_context
-from fakeserver.runtime.driver import EXIT_REFUSED, NodeDriver
+from fakeserver.runtime.driver import NodeDriver
 from fakeserver.runtime.journal import Recorder
 from fakeserver.runtime.license_source import LicenseSource, read_license, read_options
 from fakeserver.runtime.state_lines import StateRefused

@@ -108,7 +108,7 @@ class Storage:
         self.ballot = ballot
 
     def open_log(self, *, is_new: bool = False) -> None:
-        """Continue the log of the seat table, or begin it anew."""
+        """Continue the log of the seat table, or start a new one."""
         self._need_room()
         self.table.open(is_new=is_new)
 

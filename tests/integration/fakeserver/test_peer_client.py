@@ -9,7 +9,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from fakeserver.http.peer_client import HEAD_LIMIT_BYTES, REPLY_LIMIT_BYTES, Link
+from fakeserver.http.codec import PEER_LIMIT_BYTES
+from fakeserver.http.peer_client import HEAD_LIMIT_BYTES, Link
 from fakeserver.http.ports import bound
 
 LIMIT_S = 45.0
@@ -385,7 +386,7 @@ def test_a_refused_message_has_no_reply_and_keeps_the_connection() -> None:
         pytest.param(b"HTTP/1.1 200 OK\r\n\r\n", id="no length"),
         pytest.param(b"220 mail ready\r\n\r\n", id="not HTTP"),
         pytest.param(
-            b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n" % (REPLY_LIMIT_BYTES + 1),
+            b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n" % (PEER_LIMIT_BYTES + 1),
             id="too large",
         ),
         pytest.param(b"HTTP/1.1 200 OK\r\n" + b"x" * HEAD_LIMIT_BYTES, id="a head without end"),
