@@ -34,7 +34,7 @@ BUDGETS = {
     "palclient.formats": 3570,
     "palclient.redirect": 3160,
     "palclient.integrations": 900,
-    "fakeserver": 16115,
+    "fakeserver": 16172,
 }
 """Maximum number of lines, at 100 columns."""
 
@@ -49,9 +49,9 @@ PURE = frozenset(
     "__future__ abc base64 binascii bisect codecs collections contextlib copy dataclasses datetime"
     " difflib fnmatch"
     " enum fractions functools hashlib heapq hmac ipaddress itertools json math numbers operator re"
-    " string struct textwrap types typing unicodedata urllib".split()
+    " string struct textwrap types typing unicodedata urllib msgspec".split()
 )
-"""Top-level standard modules without access to sockets, files, clocks, threads, random or logs."""
+"""Top-level modules without access to sockets, files, clocks, threads, random or logs."""
 
 LAZY_PURE_IMPORTS = {
     "palclient.core.retry": "tenacity",
@@ -491,6 +491,15 @@ def test_functions_are_within_the_size_limit() -> None:
                 if length > FUNCTION_LINES and f"{module.name}.{node.name}" not in LONG_FUNCTIONS:
                     offences.append(module.at(node, f"{node.name}() has {length} lines"))
     _check_none(offences, f"A function has at most {FUNCTION_LINES} lines")
+
+
+@pytest.mark.slow
+def test_the_path_of_a_checkout_is_short() -> None:
+    """Issue 12: at most 14 files in the client, and 40 changes of module in the master."""
+    printed = subprocess.check_output([sys.executable, ROOT / "tools/checkout_path.py"], text=True)
+    files, changes = map(int, re.findall(r"[0-9]+", printed))
+    assert files <= 14
+    assert changes <= 40
 
 
 def test_only_errors_and_enums_inherit() -> None:

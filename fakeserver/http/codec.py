@@ -7,13 +7,11 @@ cannot go unnoticed.
 
 from __future__ import annotations
 
-import json
 import math
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import NoReturn
 
 from fakeserver.model import json_fields
 from fakeserver.model.events import Checkout, ClientCall, Renew, Request, Return, Status, Usage
@@ -95,7 +93,7 @@ def read_call(*, method: str, path: str, headers: Headers, body: bytes) -> Clien
 def read_object(body: bytes) -> dict[str, object]:
     """Decode a body that must be one JSON object in UTF-8 with finite numbers. Raises Refused."""
     try:
-        value = _JSON.decode(body.decode("utf-8"))
+        value = json_fields.from_json(body)
     except UnicodeDecodeError as error:
         raise Refused(f"The body is not UTF-8: {error.reason} at byte {error.start}.") from error
     except (ValueError, RecursionError) as error:
@@ -259,15 +257,3 @@ _RESOURCES: dict[tuple[str, bool], dict[str, Callable[[str, bytes], Request]]] =
     ("returns", False): {"POST": lambda _id, body: Return(ids=_ids(body))},
 }
 """The decoders, by resource and whether an id follows it, then by method."""
-
-
-def _finite(text: str) -> float:
-    number = float(text)
-    return number if math.isfinite(number) else _not_a_number(text)
-
-
-def _not_a_number(text: str) -> NoReturn:
-    raise ValueError(f"{text[:TEXT_LIMIT]} is not a JSON number")
-
-
-_JSON = json.JSONDecoder(parse_float=_finite, parse_constant=_not_a_number)

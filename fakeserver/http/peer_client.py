@@ -121,13 +121,14 @@ class Link:
             return
         self._current, self._current_era = self._waiting.popleft(), self._era
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(self._timeout_s, self._give_up)
         if self._connection is None:
             self._start_connect()
         else:
+            self._connection.ask(self._current)
             if self._doubt_s is not None and self._connection.has_replied:
                 self._doubt = loop.call_later(self._doubt_s, self._doubt_connection)
-            self._connection.ask(self._current)
+        # Last, while the peer is at work already.
+        self._timer = loop.call_later(self._timeout_s, self._give_up)
 
     def _doubt_connection(self) -> None:
         self._is_renewed = True

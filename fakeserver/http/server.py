@@ -564,7 +564,7 @@ class HttpServer:
         try:
             is_from_peer = request.is_from_peer
             self.guard.check(request.headers, is_from_peer=is_from_peer, certified=certified)
-            limit_bytes = self.body_limit_bytes(request.path, request.headers, certified)
+            limit_bytes = codec.PEER_LIMIT_BYTES if is_from_peer else codec.REQUEST_LIMIT_BYTES
             if len(request.body) > limit_bytes:
                 raise codec.too_large(limit_bytes)
             if is_from_peer:

@@ -8,9 +8,12 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from math import inf
+from typing import TYPE_CHECKING
 
 from fakeserver.model.problems import ProblemReply, problem
-from palclient.formats.options_file import OptionRule, OptionsFile
+
+if TYPE_CHECKING:
+    from palclient.formats.options_file import OptionRule, OptionsFile
 
 Holder = Mapping[str, object]
 

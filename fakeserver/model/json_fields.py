@@ -1,4 +1,4 @@
-"""Encode JSON, and read the members of decoded JSON: check their types, or raise `FieldError`.
+"""Encode and decode JSON, and read its members: check their types, or raise `FieldError`.
 
 Every reader takes the value and the member's name, which the message repeats.
 """
@@ -6,18 +6,24 @@ Every reader takes the value and the member's name, which the message repeats.
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Callable, Collection, Mapping
-from typing import Any
+from typing import Any, NoReturn
 
-from fakeserver.model.limits import NUMBER_LIMIT
+from fakeserver.model.limits import NUMBER_LIMIT, TEXT_LIMIT
+
+# Optional, and only for the usual cases: the standard library decides all others (decision 19).
+try:
+    from msgspec import DecodeError
+    from msgspec import json as fast_json
+
+    IS_FAST = True
+except ImportError:
+    IS_FAST = False
 
 _UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 _SHOWN_CHARACTERS = 60
-
-to_json = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False).encode
-"""Encode as compact ASCII JSON. Raises ValueError for a number that JSON cannot represent."""
-
 
 Reader = Callable[[Any, str], Any]
 """Takes a value and the name of its member. Returns the value, or raises `FieldError`."""
@@ -25,6 +31,45 @@ Reader = Callable[[Any, str], Any]
 
 class FieldError(ValueError):
     """A member is missing, has the wrong type, or is out of range. The message is a sentence."""
+
+
+def _finite(text: str) -> float:
+    number = float(text)
+    return number if math.isfinite(number) else _not_a_number(text)
+
+
+def _not_a_number(text: str) -> NoReturn:
+    raise ValueError(f"{text[:TEXT_LIMIT]} is not a JSON number")
+
+
+_DECODER = json.JSONDecoder(parse_float=_finite, parse_constant=_not_a_number)
+_COMPACT = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False)
+_SPACED = json.JSONEncoder(default=dict, allow_nan=False, check_circular=False)
+
+
+def to_json(value: object, *, is_spaced: bool = False) -> str:
+    """Encode as one line of ASCII. Raises ValueError for a number that JSON cannot represent."""
+    if IS_FAST:
+        try:
+            content = fast_json.encode(value)
+            # msgspec writes null for NaN and infinity.
+            if b"null" not in content:
+                content = fast_json.format(content, indent=0) if is_spaced else content
+                return content.decode("ascii")
+        except (TypeError, UnicodeError):
+            pass
+    return (_SPACED if is_spaced else _COMPACT).encode(value)
+
+
+def from_json(content: bytes) -> Any:
+    """Decode JSON in UTF-8 with finite numbers. Raises ValueError, or RecursionError."""
+    if IS_FAST:
+        try:
+            return fast_json.decode(content)
+        # Before msgspec 0.21 it is no ValueError.
+        except (DecodeError, ValueError):
+            pass
+    return _DECODER.decode(content.decode("utf-8"))
 
 
 def read_int(value: object, name: str, *, minimum: int = 0, maximum: int = NUMBER_LIMIT) -> int:

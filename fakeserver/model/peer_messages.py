@@ -111,8 +111,8 @@ class Append:
     sent_at: float
     base_op: int
     op: int
-    records: tuple[Record, ...]
     lineage: Lineage
+    records: tuple[Record, ...]
 
 
 @fast_dataclass

@@ -7,13 +7,13 @@ arrives late must not revive a returned checkout.
 
 from __future__ import annotations
 
-import json
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from itertools import chain
 from typing import Any, NamedTuple
 
+from fakeserver.model.json_fields import from_json
 from fakeserver.model.limits import NUMBER_LIMIT
 from fakeserver.model.values import fast_dataclass
 
@@ -49,7 +49,7 @@ class Grant:
     @property
     def holder(self) -> dict[str, Any]:
         """The members of the holder that the client sent."""
-        members: dict[str, Any] = json.loads(self.holder_json)
+        members: dict[str, Any] = from_json(self.holder_json.encode())
         return members
 
 

@@ -13,6 +13,7 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
+from fakeserver.model.json_fields import to_json
 from fakeserver.runtime.clock import wall_s
 
 DEBUG_LOG = "debug.log"
@@ -23,8 +24,6 @@ JOURNAL = "journal.jsonl"
 DAEMON = "palisade"
 # So long after a line, the log needs the date again.
 SILENCE_S = 3600
-
-_to_json = json.JSONEncoder(default=dict, check_circular=False).encode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,8 +119,8 @@ class Recorder:
 
     def report(self, members: Mapping[str, object], at_s: float) -> None:
         """Add a JSON object to the report log, with date and time (RFC 3339, UTC) first."""
-        line = _to_json({"at": self._date(), "at_s": round(at_s * 1e6) / 1e6, **members})
-        self._report_lines.append(f"{line}\n")
+        dated = {"at": self._date(), "at_s": round(at_s * 1e6) / 1e6, **members}
+        self._report_lines.append(f"{to_json(dated, is_spaced=True)}\n")
 
     def flush(self) -> None:
         """Write the new lines of both logs, those of each log in one piece."""

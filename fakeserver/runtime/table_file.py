@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from fakeserver.model.events import AdoptPieces, AppendPiece, AppendRecords
+from fakeserver.model.json_fields import to_json
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.seats import Record, Version, has_borrowed, records_from_json, records_to_json
 from fakeserver.model.table_log import Entry, TableLog
@@ -27,6 +28,7 @@ from fakeserver.runtime.state_lines import (
     encode_line,
     flush_folder,
     refuse_foreign,
+    with_checksum,
     write_all,
 )
 
@@ -106,7 +108,7 @@ class TableFile:
             self._must_flush |= self._has_borrowed
         elif has_borrowed(entry.records):
             self._has_borrowed = self._must_flush = True
-        line = encode_line(members)
+        line = with_checksum(to_json(members))
         write_all(self._file, line)
         self._is_dirty = True
         if isinstance(entry, AppendRecords):

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
 
+from fakeserver.model import json_fields
 from fakeserver.model.json_fields import (
     FieldError,
     printable,
@@ -78,3 +83,52 @@ def test_any_other_member_is_refused_with_what_was_expected_and_what_came(
         read(value, "member")
     assert str(caught.value).startswith("member must be ")
     assert str(caught.value).endswith(message)
+
+
+# --- with and without msgspec ---------------------------------------------------------------------
+
+TEXTS = st.text(st.characters(), max_size=5) | st.sampled_from(["null", "a: b, c", "\ud800"])
+VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats() | TEXTS,
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3),
+    max_leaves=6,
+)
+
+
+def both_ways(function: Callable[[], object]) -> set[str]:
+    """Return the results or errors with msgspec and without it."""
+    results = set()
+    for is_fast in (True, False):
+        with patch.object(json_fields, "IS_FAST", is_fast):
+            try:
+                results.add(repr(function()))
+            except ValueError as error:
+                results.add(repr(error))
+    return results
+
+
+@given(VALUES)
+@example([float("nan")])
+@example({"user": "J\u00fcrgen"})
+@example(["\ud800", 2**70])
+def test_msgspec_changes_no_encoded_value(value: object) -> None:
+    """Decision 19: the text is ASCII, and NaN is refused."""
+    assert len(both_ways(lambda: json.loads(json_fields.to_json(value).encode("ascii")))) == 1
+
+
+@given(VALUES.map(lambda value: json.dumps(value).encode()) | st.binary(max_size=8))
+@example(b"[1e999]")
+@example(b'{"a": 1, "a": -0.0, "b": 18446744073709551617, "c": -9223372036854775809}')
+@example(b'"\\ud800"')
+@example(b'"\xff"')
+@example(b"\xef\xbb\xbf{}")
+@example(b"9" * 5000)
+def test_msgspec_changes_no_decoded_value_and_no_error(content: bytes) -> None:
+    """Decision 19."""
+    assert len(both_ways(lambda: json_fields.from_json(content))) == 1
+
+
+def test_the_report_log_has_spaces_either_way() -> None:
+    """People search it for ``"event": "OUT"``."""
+    line = partial(json_fields.to_json, {"event": "OUT", "a": [1, 2]}, is_spaced=True)
+    assert both_ways(line) == {repr('{"event": "OUT", "a": [1, 2]}')}
