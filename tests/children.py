@@ -25,6 +25,17 @@ POLL_S = 0.005
 ATTEMPTS = 5
 """Number of times a promised duration may be exceeded because the machine is busy."""
 
+READ_LINE = """
+import select, sys
+while not select.select([sys.stdin], [], [], 0.05)[0]:
+    pass
+sys.stdin.readline()
+"""
+"""Source that waits for a line, for a program that gets signals meanwhile. POSIX only.
+
+If a signal comes just before a blocking call, Python runs its handler only after the call.
+"""
+
 
 def wait_until(condition: Callable[[], bool], what: str, limit_s: float = LIMIT_S) -> None:
     """Poll a condition until a deadline."""

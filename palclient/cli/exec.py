@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 FORWARDED = ("SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGXCPU", "SIGALRM")
 FROM_TERMINAL = ("SIGINT", "SIGQUIT", "SIGBREAK")  # a terminal sends these to the command as well
 GRACE_S = 10.0  # between SIGTERM and SIGKILL
+SLICE_S = 0.2  # the longest delay of a signal that does not interrupt the main thread
 REAP_S = 1.0  # how often process 1 of a container looks for ended processes
 
 
@@ -135,6 +136,8 @@ class Command:
         self._process: subprocess.Popen[bytes] | None = None
         self._stopped = threading.Event()
         self._previous: dict[int, Any] = {}
+        # The signals that came while the child was being started; None before that.
+        self._early: list[int] | None = None
 
     def __enter__(self) -> Self:
         for name in FORWARDED + FROM_TERMINAL:
@@ -157,12 +160,16 @@ class Command:
         """Start the child, wait for it, and return the exit code."""
         if self._stopped.is_set():
             return ExitCode.FAILED
+        self._early = []
         try:
             self._process = subprocess.Popen(self._words)
         except OSError as error:
             print_message(f"palclient: {self._words[0]}: {error.strerror}")
             is_missing = isinstance(error, FileNotFoundError)
             return ExitCode.COMMAND_NOT_FOUND if is_missing else ExitCode.CANNOT_RUN
+        # Windows cannot send Ctrl-C to one process.
+        for number in self._early if sys.platform != "win32" else ():
+            self._process.send_signal(number)
         if os.getpid() == 1:
             threading.Thread(
                 target=reap_orphans, args=(self._process.pid,), name="palclient-reaper", daemon=True
@@ -170,7 +177,7 @@ class Command:
         if self._stopped.is_set():
             # While the child was being started, `stop` did not see it.
             self.stop()
-        code = self._process.wait()
+        code = _wait_for(self._process)
         if self._stopped.is_set():
             return ExitCode.FAILED
         return code if code >= 0 else ExitCode.SIGNALED - code
@@ -190,12 +197,23 @@ class Command:
             self._process.kill()
 
     def _forward(self, number: int, _frame: FrameType | None) -> None:
-        if self._process is None:
+        if self._early is None:
             if signal.Signals(number).name == "SIGINT":
                 raise KeyboardInterrupt
             sys.exit(ExitCode.SIGNALED + number)
-        if signal.Signals(number).name in FORWARDED or not _shares_terminal():
+        if self._process is None:
+            self._early.append(number)
+        elif signal.Signals(number).name in FORWARDED or not _shares_terminal():
             self._process.send_signal(number)
+
+
+def _wait_for(process: subprocess.Popen[bytes]) -> int:
+    """Return the exit code. Waits in slices, since Python runs signal handlers only in between."""
+    waiter = threading.Thread(target=process.wait, name="palclient-command", daemon=True)
+    waiter.start()
+    while waiter.is_alive():
+        waiter.join(SLICE_S)
+    return process.wait()
 
 
 def reap_orphans(child: int) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.children import Child, wait_until
+from tests.children import READ_LINE, Child, wait_until
 from tests.engines.recipes import FEATURE, TRIAD, check_ending, in_use, start
 
 pytestmark = [
@@ -24,7 +24,7 @@ pytestmark = [
     TRIAD,
 ]
 
-PROGRAM = "import os, sys; print(os.getpid(), flush=True); sys.stdin.readline()"
+PROGRAM = "import os; print(os.getpid(), flush=True)" + READ_LINE
 # print() fails in a signal handler that has interrupted another print().
 SAVING = """
 import os, signal

@@ -18,7 +18,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client
-from tests.children import Child, wait_until
+from tests.children import READ_LINE, Child, wait_until
 from tests.engines.recipes import FEATURE, TRIAD, check_ending, in_use, start
 
 IN_CONTAINER = (
@@ -45,7 +45,8 @@ pytestmark = [
     TRIAD,
 ]
 
-PROGRAM = """
+PROGRAM = (
+    """
 import os, signal, subprocess, sys, time
 def on_signal(number, frame):
     os.write(1, f"got {signal.Signals(number).name}\\n".encode())
@@ -54,7 +55,9 @@ def on_signal(number, frame):
 signal.signal(signal.SIGTERM, on_signal)
 signal.signal(signal.SIGUSR1, on_signal)
 print(os.getppid(), os.getuid(), os.access("/", os.W_OK), "HOME" in os.environ, flush=True)
-sys.stdin.readline()
+"""
+    + READ_LINE
+    + """
 if sys.argv[1] == "orphan":
     # The shell ends before the process that it has started.
     command = ["sh", "-c", "sleep 0.1 >/dev/null & echo $!"]
@@ -62,6 +65,7 @@ if sys.argv[1] == "orphan":
     while os.path.exists(f"/proc/{orphan}"):
         time.sleep(0.05)
 """
+)
 
 
 def container(triad: FakeTriad, folder: Path, kind: str = "") -> Child:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -16,7 +17,7 @@ from palclient.cli.exec import Command
 from palclient.cli.exit_codes import ExitCode
 from tests import hostile
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, Child, wait_until
+from tests.children import LIMIT_S, READ_LINE, Child, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -31,17 +32,18 @@ SIGNALS = [
     for name in "SIGTERM SIGHUP SIGUSR1 SIGUSR2 SIGXCPU SIGALRM SIGINT".split()
     if hasattr(signal, name)
 ]
-SAY_SIGNALS = """
-import signal, sys
+SAY_SIGNALS = f"""
+import os, signal, sys
+# print() fails in a signal handler that has interrupted another print().
 def report(number, frame):
-    print("got", signal.Signals(number).name, flush=True)
+    os.write(1, b"got %b\\n" % signal.Signals(number).name.encode())
 
-for number in {signals}:
+for number in {[*map(int, SIGNALS)]}:
     signal.signal(number, report)
-print("running", flush=True)
-sys.stdin.readline()
+os.write(1, b"running\\n")
+{READ_LINE}
 sys.exit(7)
-""".replace("{signals}", str([*map(int, SIGNALS)]))
+"""
 
 
 @pytest.fixture(scope="module")
@@ -134,6 +136,36 @@ def test_wrong_usage_exits_with_2(argv: list[str], capsys: pytest.CaptureFixture
         cli.main(["exec", *argv])
     assert ended.value.code == 2
     assert "usage: palclient exec" in capsys.readouterr().err
+
+
+@POSIX
+def test_a_signal_during_the_start_of_the_command_is_forwarded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise the seat is returned, and the command runs without one."""
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+
+        def start(_words: list[str]) -> subprocess.Popen[bytes]:
+            signal.raise_signal(signal.SIGTERM)
+            return process
+
+        monkeypatch.setattr(subprocess, "Popen", start)
+        with Command(["cat"]) as command:
+            assert command.run() == ExitCode.SIGNALED + signal.SIGTERM
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has process ids for threads")
+def test_a_signal_that_another_thread_receives_is_forwarded(triad: FakeTriad) -> None:
+    """The system may choose any thread. Then no call of the main thread is interrupted."""
+    with Child(MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)) as child:
+        child.wait_for("running")
+        threads = {int(task.name) for task in Path(f"/proc/{child.pid}/task").iterdir()}
+        os.kill(min(threads - {child.pid}), signal.SIGTERM)
+        try:
+            child.wait_for("got SIGTERM")
+        finally:
+            child.send_line()
+        assert child.end() == 7
 
 
 @POSIX

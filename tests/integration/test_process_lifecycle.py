@@ -19,7 +19,7 @@ import pytest
 from fakeserver import FakeTriad
 from tests import hostile
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, Child, wait_until
+from tests.children import LIMIT_S, READ_LINE, Child, wait_until
 
 pytestmark = [
     pytest.mark.real,
@@ -341,7 +341,7 @@ def test_a_child_forked_during_socket_creation_inherits_no_socket(
 
 # --- signals --------------------------------------------------------------------------------------
 
-HOLD_AND_WAIT = """
+HOLD_AND_WAIT = f"""
 import signal, sys, time
 from palclient import Client, ClientClosed, install_signal_handlers
 
@@ -362,7 +362,7 @@ install_signal_handlers()
 client = Client(sys.argv[1])
 leases = [client.checkout("X") for _ in range(2)]
 print("held", flush=True)
-sys.stdin.readline()
+{READ_LINE}
 print("goes on", leases[0].state.value, flush=True)
 """
 
@@ -492,7 +492,8 @@ install_signal_handlers()
 try:
     with Client(sys.argv[1]).checkout("X"):
         print("held", flush=True)
-        time.sleep(60)
+        for _ in range(6000):
+            time.sleep(0.01)
 except KeyboardInterrupt:
     print("interrupted", flush=True)
     sys.stdin.readline()
@@ -506,7 +507,8 @@ install_signal_handlers()
 async def main():
     async with acheckout("X", servers=sys.argv[1]):
         print("held", flush=True)
-        await asyncio.sleep(60)
+        for _ in range(6000):
+            await asyncio.sleep(0.01)
 try:
     asyncio.run(main())
 except KeyboardInterrupt:
