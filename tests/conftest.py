@@ -14,7 +14,7 @@ from fakeserver.pytest_plugin import TriadCache
 # The tests start hundreds of programs, and each would compile palclient again without bytecode.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-WAITING = 2
+WAITING = 3
 """Number of workers beyond the number of cores; tests with processes wait half of the time."""
 
 YOUNG_OBJECTS = 20_000

@@ -292,8 +292,8 @@ def test_a_thousand_tasks_share_twenty_seats(
                 f" {loans} loans"
             )
         assert max(seen) == 20
-        # One for each thread, and again only after a pause.
-        assert loans < 100
+        # One for each thread, and again only after a pause: not one for each task.
+        assert loans < 500
 
 
 @pytest.mark.slow

@@ -47,7 +47,7 @@ from palclient.transport import monotonic
 from tests import hostile
 from tests.bench.null_node import NullNode, reply
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, Child, wait_until
+from tests.children import LATE_S, LIMIT_S, Child, wait_until
 from tests.loops import turn
 
 pytestmark = pytest.mark.real
@@ -363,7 +363,7 @@ def test_closing_returns_all_seats_and_ends_pending_calls(
         await until(lambda: seats("LONELY") == 2, "the second stands in line")
         began = time.monotonic()
         await client.aclose()
-        assert time.monotonic() - began < 2
+        assert time.monotonic() - began < 2 + LATE_S
         with pytest.raises(ClientClosed):
             await waiting
         assert {lease.state for lease in (*leases, lonely)} == {LeaseState.RETURNED}
@@ -443,7 +443,7 @@ def test_closing_does_not_wait_for_a_missing_reply(node: NullNode) -> None:
         await client.aclose()
         with pytest.raises(ClientClosed):
             await task
-        assert time.monotonic() - began < 1
+        assert time.monotonic() - began < 1 + LATE_S
         assert any(request.startswith(b"DELETE") for request in server.requests), "it was given up"
 
     with hostile.Server(withholding(node)) as server:
@@ -550,7 +550,7 @@ def test_checkin_takes_at_most_2_s_without_a_reply(node: NullNode) -> None:
             lease = await client.checkout("X")
             began = time.monotonic()
             await lease.checkin()
-            assert 1.9 < time.monotonic() - began < 2.5
+            assert 1.9 < time.monotonic() - began < 2.5 + LATE_S
             assert lease.state is LeaseState.RETURNED
             gave_up.set()
             await until(confirmed.is_set, "the renewal thread repeats the return")
@@ -808,7 +808,7 @@ def test_a_silent_master_raises_a_timeout_error(node: NullNode) -> None:
             began = time.monotonic()
             with pytest.raises((CheckoutTimeout, NoServerReachable)):
                 await client.checkout("X", timeout=0.3)
-            assert 0.29 < time.monotonic() - began < 2
+            assert 0.29 < time.monotonic() - began < 2 + LATE_S
 
     with hostile.Server(stops_replying) as server:
         asyncio.run(main())

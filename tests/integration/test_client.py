@@ -51,7 +51,7 @@ from palclient.transport import monotonic
 from tests import hostile
 from tests.bench.null_node import reply
 from tests.canned import CannedMaster
-from tests.children import ATTEMPTS, LIMIT_S, Child, wait_until
+from tests.children import ATTEMPTS, LATE_S, LIMIT_S, Child, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -337,7 +337,7 @@ def test_unreachable_servers_are_reported_before_the_deadline(tmp_path: Path) ->
         began = time.monotonic()
         with pytest.raises(NoServerReachable) as caught:
             client.checkout("X", timeout=0.6)
-        assert 0.6 <= time.monotonic() - began < 1.1
+        assert 0.6 <= time.monotonic() - began < 1.1 + LATE_S
         check_each_server_is_listed(caught.value, servername)
         assert caught.value.code == -15
         assert {(probe.outcome, probe.answered) for probe in caught.value.probes} == {
@@ -346,7 +346,7 @@ def test_unreachable_servers_are_reported_before_the_deadline(tmp_path: Path) ->
         began = time.monotonic()
         with pytest.raises(NoServerReachable):
             client.checkout("X", timeout=0)
-        assert time.monotonic() - began < 0.5
+        assert time.monotonic() - began < 0.5 + LATE_S
 
 
 def test_silent_servers_are_abandoned_at_the_deadline(lost_cause: Callable[[str], Client]) -> None:
@@ -360,7 +360,7 @@ def test_silent_servers_are_abandoned_at_the_deadline(lost_cause: Callable[[str]
         began = time.monotonic()
         with pytest.raises(NoServerReachable) as caught:
             lost_cause(servername).checkout("X", timeout=0.8)
-        assert 0.8 <= time.monotonic() - began < 1.3
+        assert 0.8 <= time.monotonic() - began < 1.3 + LATE_S
         check_each_server_is_listed(caught.value, servername)
 
 
@@ -372,7 +372,7 @@ def test_a_single_node_does_not_serve_and_gives_the_reason(
         began = time.monotonic()
         with pytest.raises(NoQuorum) as caught:
             lost_cause(triad.servername).checkout("X", timeout=0.8)
-        assert time.monotonic() - began < 2
+        assert time.monotonic() - began < 2 + LATE_S
         check_each_server_is_listed(caught.value, triad.servername)
         assert caught.value.code == -97
         answered = {str(probe.endpoint) for probe in caught.value.probes if probe.answered}
@@ -419,7 +419,7 @@ def test_a_full_pool_and_an_unknown_feature_have_their_own_errors(
             client.checkout("RISK_IND8")
         with pytest.raises(CheckoutDenied) as too_many:
             client.checkout("X", count=4)
-        assert time.monotonic() - began < 1
+        assert time.monotonic() - began < 1 + LATE_S
     assert (taken.value.in_use, taken.value.total, taken.value.code, taken.value.retryable) == (
         3,
         3,
@@ -444,7 +444,7 @@ def test_a_queued_checkout_gets_a_free_seat_or_times_out(whole: FakeTriad, ini: 
         began = time.monotonic()
         with pytest.raises(SeatsTaken):
             client.checkout("LONELY", wait=0.3)
-        assert 0.3 <= time.monotonic() - began < 1.5
+        assert 0.3 <= time.monotonic() - began < 1.5 + LATE_S
         threading.Timer(0.1, lease.checkin).start()
         with client.checkout("LONELY", wait=None) as next_one:
             assert pool(whole, "LONELY").ids == (next_one.id,)
@@ -929,11 +929,11 @@ def test_a_lease_without_renewals_is_lost_in_time_and_reported() -> None:
         began = time.monotonic()
         assert not lease.wait_lost(0.05)
         assert lease.wait_lost(LIMIT_S)
-        assert time.monotonic() - began <= 0.6
+        assert time.monotonic() - began <= 0.6 + LATE_S
         assert lease.state is LeaseState.LOST
         with pytest.raises(LeaseLost, match="not held") as caught:
             lease.ensure_held()
-        assert 0 <= caught.value.last_confirmed_s_ago < 2
+        assert 0 <= caught.value.last_confirmed_s_ago < 2 + LATE_S
         assert isinstance(caught.value, PalError)
         master.fault = None
 

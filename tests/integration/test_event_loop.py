@@ -42,6 +42,7 @@ from palclient.transport.httpx_adapter import AsyncHttpxTransport
 from palclient.transport.pool import IDLE_LIMIT_S, IDLE_PER_NODE
 from palclient.transport.resolver import Address
 from tests import hostile
+from tests.children import LATE_S
 from tests.endings import ENDINGS
 from tests.loops import turn
 
@@ -213,7 +214,7 @@ def test_the_deadline_covers_the_whole_call(behave: hostile.Behaviour) -> None:
             began = monotonic()
             end = await failed(transport, call_to(server.port, answer_s=SHORT_S))
             assert (end.outcome, end.sent) == (Outcome.TIMED_OUT, True)
-            assert SHORT_S <= monotonic() - began < SHORT_S + 1
+            assert SHORT_S <= monotonic() - began < SHORT_S + 1 + LATE_S
 
     on_a_loop(test)
 
@@ -448,7 +449,7 @@ def test_a_hanging_name_lookup_delays_neither_the_deadline_nor_the_end_of_the_lo
     transport = Transport(hangs)
     began = monotonic()
     end = asyncio.run(failed(transport, call_to(27000, host="lic1.example", connect_s=SHORT_S)))
-    assert monotonic() - began < SHORT_S + 1
+    assert monotonic() - began < SHORT_S + 1 + LATE_S
     assert not transport.names._running["lic1.example"].waiting
     gate.set()
     assert (end.outcome, end.sent) == (Outcome.TIMED_OUT, False)

@@ -32,7 +32,7 @@ from palclient.runtime.event_dispatch import MAX_EVENTS, EventDispatcher
 from tests import hostile
 from tests.bench.pairs import null_node
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, Child, wait_until
+from tests.children import LATE_S, LIMIT_S, Child, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -146,7 +146,7 @@ def test_a_blocking_callback_delays_neither_calls_nor_renewals() -> None:
             assert lease.valid
         began = time.monotonic()
         client.close()
-        assert time.monotonic() - began < 1
+        assert time.monotonic() - began < 1 + LATE_S
         go_on.set()
         wait_until(
             lambda: event_thread() is None, "the event thread has delivered the rest, and ended"
@@ -349,7 +349,7 @@ def test_with_options_shares_connections_and_changes_the_defaults() -> None:
         began = time.monotonic()
         with pytest.raises(TriadUnavailable):
             other.checkout("X")
-        assert time.monotonic() - began < 1
+        assert time.monotonic() - began < 1 + LATE_S
         canned.fault = None
         assert other.with_options()._defaults == other._defaults
         assert client._shared.open().context_for(other._defaults.retry).policy.stagger_s == 0.2

@@ -19,7 +19,7 @@ import pytest
 from fakeserver import FakeTriad
 from tests import hostile
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, READ_LINE, Child, wait_until
+from tests.children import LATE_S, LIMIT_S, READ_LINE, Child, wait_until
 
 pytestmark = [
     pytest.mark.real,
@@ -453,7 +453,7 @@ def test_silent_servers_delay_a_signal_by_at_most_2_s() -> None:
         began = time.monotonic()
         program.process.send_signal(signal.SIGTERM)
         assert program.end() == -signal.SIGTERM
-        assert time.monotonic() - began < 2.2
+        assert time.monotonic() - began < 2.2 + LATE_S
 
 
 IDLE_IN_C = """

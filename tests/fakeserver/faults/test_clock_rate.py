@@ -22,8 +22,9 @@ def test_a_clock_that_runs_too_fast(triad: FakeTriad) -> None:
 
     triad.tertiary.clock_rate(100)
     began, first = time.monotonic(), server_s()
-    wait_for(lambda: server_s() - first > 3.0, "the clock is seconds ahead")
-    assert time.monotonic() - began < 2.0
+    wait_for(
+        lambda: server_s() - first > time.monotonic() - began + 3, "the clock is seconds ahead"
+    )
     triad.heal()
     healed, again = time.monotonic(), server_s()
     assert again > first
