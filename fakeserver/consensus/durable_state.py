@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from fakeserver.consensus import election_rules
-from fakeserver.consensus.election_rules import LONG_AGO, NEVER
+from fakeserver.consensus import voting_rules
+from fakeserver.consensus.voting_rules import LONG_AGO, NEVER
 from fakeserver.model import events
 from fakeserver.model.lineage import Lineage, extended, position
 from fakeserver.model.roles import Role
@@ -36,7 +36,7 @@ class DurableState:
     def __init__(
         self, config: events.NodeConfig, disk: events.DiskImage, *, failover_s: float, now: float
     ) -> None:
-        self.voter = election_rules.voter_state_at_start(
+        self.voter = voting_rules.voter_state_at_start(
             disk, failover=failover_s, ttl_s=config.ttl_s, now=now
         )
         fresh = events.SaveBallot(cluster=config.cluster, term=0, voted_for=None, incarnation=0)
@@ -73,7 +73,7 @@ class DurableState:
 
     def has_history(self, candidate: Role) -> bool:
         """Whether a node other than ``candidate`` may have granted seats, as far as known here."""
-        return election_rules.has_history(self.ballot, self.in_step.term, candidate)
+        return voting_rules.has_history(self.ballot, self.in_step.term, candidate)
 
     def header(self) -> dict[str, Any]:
         """The members that every message of this node has, without its kind."""

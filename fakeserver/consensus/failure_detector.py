@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from fakeserver.consensus.election_rules import LONG_AGO, NEVER
+from fakeserver.consensus.voting_rules import LONG_AGO, NEVER
 from fakeserver.model.peer_messages import Heartbeat, Message
 from fakeserver.model.roles import Role
 from fakeserver.model.values import fast_dataclass

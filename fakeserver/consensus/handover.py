@@ -10,9 +10,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from fakeserver.consensus.durable_state import DurableState
-from fakeserver.consensus.election_rules import CANDIDATES, LONG_AGO, NEVER
 from fakeserver.consensus.failure_detector import FailureDetector
 from fakeserver.consensus.replication import Replication
+from fakeserver.consensus.voting_rules import CANDIDATES, LONG_AGO, NEVER
 from fakeserver.model.events import Happened, NodeConfig, PeerSend
 from fakeserver.model.lineage import position
 from fakeserver.model.peer_messages import Transfer

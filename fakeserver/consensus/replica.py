@@ -1,6 +1,6 @@
 """A node among its peers: votes, terms, following, leading (E1 to E6).
 
-The rules are functions of `election_rules`. This module keeps the order that makes them safe: a
+The rules are functions of `voting_rules`. This module keeps the order that makes them safe: a
 promise is on disk before any message relies on it. Clients are served elsewhere.
 """
 
@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from fakeserver.consensus.durable_state import BARRIER_OP, DurableState
-from fakeserver.consensus.election_rules import LONG_AGO, NEVER, Verdict
 from fakeserver.consensus.failure_detector import detector_at_start
 from fakeserver.consensus.handover import Handover
 from fakeserver.consensus.link_log import LinkLog
 from fakeserver.consensus.replication import Replication
 from fakeserver.consensus.states import LEADING, NEEDS_LEASE, TRANSITIONS, ReplicaState, Transition
 from fakeserver.consensus.table_transfer import TableFetch, TableSource
-from fakeserver.consensus.voting import Voting
+from fakeserver.consensus.vote_exchange import Voting
+from fakeserver.consensus.voting_rules import LONG_AGO, NEVER, Verdict
 from fakeserver.model.config import FLEXNET
 from fakeserver.model.configuration import digest_configuration
 from fakeserver.model.events import DiskImage, Halt, Happened, NodeConfig, PeerSend, SaveBallot

@@ -11,7 +11,7 @@ from collections import deque
 from itertools import chain, islice
 
 from fakeserver.consensus.durable_state import BARRIER_OP
-from fakeserver.consensus.election_rules import LONG_AGO
+from fakeserver.consensus.voting_rules import LONG_AGO
 from fakeserver.model.lineage import Lineage, extended
 from fakeserver.model.peer_messages import Append, AppendReply, HeartbeatReply
 from fakeserver.model.roles import Role

@@ -13,13 +13,13 @@ from dataclasses import dataclass, replace
 from typing import Any
 from unittest.mock import patch
 
-from fakeserver.consensus import durable_state, election_rules, replica
+from fakeserver.consensus import durable_state, replica, voting_rules
 from fakeserver.consensus.durable_state import DurableState
-from fakeserver.consensus.election_rules import LONG_AGO, NEVER, VoterState
 from fakeserver.consensus.replica import Replica
 from fakeserver.consensus.replication import Replication
 from fakeserver.consensus.states import ReplicaState
 from fakeserver.consensus.table_transfer import TableFetch
+from fakeserver.consensus.voting_rules import LONG_AGO, NEVER, VoterState
 from fakeserver.http import guard
 from fakeserver.licensing import service
 from fakeserver.licensing.queue import WaitQueue
@@ -150,23 +150,23 @@ def _votes_forgotten() -> Iterator[None]:
 
 @contextmanager
 def _no_wait_after_start() -> Iterator[None]:
-    original = election_rules.voter_state_at_start
+    original = voting_rules.voter_state_at_start
 
     def replacement(*args: Any, **members: Any) -> VoterState:
         return replace(original(*args, **members), waits_until=LONG_AGO)
 
-    with patch.object(election_rules, "voter_state_at_start", replacement):
+    with patch.object(voting_rules, "voter_state_at_start", replacement):
         yield
 
 
 @contextmanager
 def _losses_forgotten() -> Iterator[None]:
-    original = election_rules.voter_state_at_start
+    original = voting_rules.voter_state_at_start
 
     def replacement(*args: Any, **members: Any) -> VoterState:
         return replace(original(*args, **members), lost=False, fresh=False)
 
-    with patch.object(election_rules, "voter_state_at_start", replacement):
+    with patch.object(voting_rules, "voter_state_at_start", replacement):
         yield
 
 
@@ -318,7 +318,7 @@ def _is_flipped_only(record: LeaseRecord, _now: float) -> bool:
 
 @contextmanager
 def _flag_forgotten() -> Iterator[None]:
-    original = election_rules.voter_state_at_start
+    original = voting_rules.voter_state_at_start
 
     def replacement(disk: DiskImage, **members: Any) -> VoterState:
         return original(
@@ -326,7 +326,7 @@ def _flag_forgotten() -> Iterator[None]:
             **members,
         )
 
-    with patch.object(election_rules, "voter_state_at_start", replacement):
+    with patch.object(voting_rules, "voter_state_at_start", replacement):
         yield
 
 
@@ -546,7 +546,7 @@ _ALL = (
     ),
     Mutation(
         rule="E1 one vote per term",
-        off=_attribute(election_rules, "is_vote_free", lambda *_: True),
+        off=_attribute(voting_rules, "is_vote_free", lambda *_: True),
         directed="duel",
     ),
     Mutation(
@@ -684,7 +684,7 @@ _ALL = (
     ),
     Mutation(
         rule="E2 a node without history respects the history of others",
-        off=_attribute(election_rules, "has_history", lambda *_: False),
+        off=_attribute(voting_rules, "has_history", lambda *_: False),
         directed="wiped",
     ),
     Mutation(

@@ -9,12 +9,12 @@ from dataclasses import replace
 
 import pytest
 
-from fakeserver.consensus import election_rules
+from fakeserver.consensus import voting_rules
 from fakeserver.consensus.durable_state import DurableState
-from fakeserver.consensus.election_rules import LONG_AGO, VoterState
 from fakeserver.consensus.failure_detector import detector_at_start
 from fakeserver.consensus.states import ReplicaState
-from fakeserver.consensus.voting import Voting
+from fakeserver.consensus.vote_exchange import Voting
+from fakeserver.consensus.voting_rules import LONG_AGO, VoterState
 from fakeserver.model.events import (
     Checkout,
     DiskImage,
@@ -59,10 +59,10 @@ def verdict(
     term: int = 6,
     history: bool = True,
     leading_until: float = LONG_AGO,
-) -> election_rules.Verdict:
+) -> voting_rules.Verdict:
     """Return the decision of a voter at time 100."""
     ask = VoteAsk(sender=sender, cluster="c1", term=0, asked_term=term, has_history=history)
-    return election_rules.decide_vote(
+    return voting_rules.decide_vote(
         ask,
         ballot=ballot,
         voter=voter,
@@ -128,7 +128,7 @@ def test_a_node_votes_once_in_a_term_and_never_in_a_lower_one() -> None:
 def test_the_tertiary_is_never_a_candidate() -> None:
     """T2."""
     assert not verdict(sender=TERTIARY).granted
-    assert may_ask_at(TERTIARY, heard=PRIMARY) == election_rules.NEVER
+    assert may_ask_at(TERTIARY, heard=PRIMARY) == voting_rules.NEVER
 
 
 def test_the_secondary_lets_a_running_primary_go_first() -> None:
@@ -206,11 +206,11 @@ def test_a_fresh_disk_in_a_triad_with_a_past_counts_as_one_that_lost_records(
 
 def test_two_of_three_make_a_master_and_early_votes_only_all_three() -> None:
     """Two votes are a quorum. E2: with one wiped node, two are not enough."""
-    assert not election_rules.is_elected([], own_vote_early=False)
-    assert election_rules.is_elected([vote(TERTIARY)], own_vote_early=False)
-    assert not election_rules.is_elected([vote(TERTIARY, early=True)], own_vote_early=False)
-    assert not election_rules.is_elected([vote(TERTIARY)], own_vote_early=True)
-    assert election_rules.is_elected(
+    assert not voting_rules.is_elected([], own_vote_early=False)
+    assert voting_rules.is_elected([vote(TERTIARY)], own_vote_early=False)
+    assert not voting_rules.is_elected([vote(TERTIARY, early=True)], own_vote_early=False)
+    assert not voting_rules.is_elected([vote(TERTIARY)], own_vote_early=True)
+    assert voting_rules.is_elected(
         [vote(TERTIARY, early=True), vote(SECONDARY, early=True)], own_vote_early=True
     )
 
@@ -235,7 +235,7 @@ def candidate() -> tuple[Voting, DurableState]:
 def test_a_node_that_heard_a_master_is_no_candidate_for_e() -> None:
     """E1."""
     heard = AWAKE.heard(PRIMARY, 99.9)
-    start = election_rules.election_from(heard, failover=FAILOVER_S)
+    start = voting_rules.election_from(heard, failover=FAILOVER_S)
     assert start == pytest.approx(99.9 + FAILOVER_S)
 
 

@@ -1,13 +1,13 @@
-"""Vote, and ask for votes (E1, E2). The rules are functions of `election_rules`."""
+"""Vote, and ask for votes (E1, E2). The rules are functions of `voting_rules`."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
-from fakeserver.consensus import election_rules
+from fakeserver.consensus import voting_rules
 from fakeserver.consensus.durable_state import DurableState
-from fakeserver.consensus.election_rules import LONG_AGO, NEVER, Candidacy, Verdict
 from fakeserver.consensus.failure_detector import FailureDetector
+from fakeserver.consensus.voting_rules import LONG_AGO, NEVER, Candidacy, Verdict
 from fakeserver.model.events import Happened, PeerSend
 from fakeserver.model.peer_messages import VoteAsk, VoteReply
 from fakeserver.model.roles import Role
@@ -36,7 +36,7 @@ class Voting:
         if self._goes_first(ask, now):
             verdict = Verdict(granted=False, retry_s=self._heartbeat_s)
             return self.reply(ask, verdict, history=history)
-        verdict = election_rules.decide_vote(
+        verdict = voting_rules.decide_vote(
             ask,
             ballot=durable.ballot,
             voter=durable.voter,
@@ -48,7 +48,7 @@ class Voting:
         if verdict.granted:
             self._candidacy = None
             # Leave the other candidate time to win and to be heard.
-            self._retry_at = now + 1.5 * election_rules.retry_pause_s(self._role, self._heartbeat_s)
+            self._retry_at = now + 1.5 * voting_rules.retry_pause_s(self._role, self._heartbeat_s)
             # The vote is on disk before the reply leaves: a node that restarts in between must not
             # vote for somebody else in this term (E1).
             durable.join(ask.cluster)
@@ -91,14 +91,14 @@ class Voting:
 
     def next_election_at(self, detector: FailureDetector, now: float) -> float:
         """From when this node may ask for votes, as far as known now."""
-        if self._role not in election_rules.CANDIDATES or not detector.has_quorum(now):
+        if self._role not in voting_rules.CANDIDATES or not detector.has_quorum(now):
             return NEVER
         is_fresh = self._durable.ballot.term == 0 and detector.is_fresh_triad()
         if self._role is Role.PRIMARY and is_fresh:
             # A fresh triad need not wait (E2).
             return self._retry_at
         start = max(
-            election_rules.election_from(self._durable.voter, failover=self._failover_s),
+            voting_rules.election_from(self._durable.voter, failover=self._failover_s),
             detector.quorum_since,
         )
         # Only once it may start does it matter whether the primary is alive, which goes first (E1).
@@ -121,7 +121,7 @@ class Voting:
     def _start_election(self, now: float) -> None:
         # Nothing is saved or promised before the first vote comes. So a failed election changes no
         # term and disturbs no master (E1).
-        pause_s = election_rules.retry_pause_s(self._role, self._heartbeat_s)
+        pause_s = voting_rules.retry_pause_s(self._role, self._heartbeat_s)
         asked_term = max(self._durable.ballot.term, self.seen_term) + 1
         last = self._candidacy
         votes = last.votes if last and last.asked_term == asked_term else ()
@@ -149,7 +149,7 @@ class Voting:
             # This node's own vote of that term is spent. No term is led twice.
             return None
         own_vote_early = now < durable.voter.waits_until
-        if not election_rules.is_elected(mine.votes, own_vote_early=own_vote_early):
+        if not voting_rules.is_elected(mine.votes, own_vote_early=own_vote_early):
             return None
         # The candidate obeys the rules of every voter (E1): a master may have been heard, or a vote
         # may report a history that this node lacks, since it asked.
