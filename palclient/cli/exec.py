@@ -236,7 +236,7 @@ def _shares_terminal() -> bool:
     if sys.platform != "win32":
         try:
             is_shared = os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
-        except (OSError, ValueError):
-            # stdin is no terminal, or closed.
+        except (OSError, ValueError, AttributeError):
+            # stdin is no terminal, closed, or None.
             is_shared = False
     return is_shared

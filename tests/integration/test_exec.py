@@ -276,3 +276,19 @@ def test_a_seat_that_is_lost_while_the_command_starts_ends_it(
     monkeypatch.setattr(subprocess, "Popen", start)
     assert command.run() == ExitCode.FAILED
     assert started[0].returncode == -signal.SIGTERM
+
+
+@POSIX
+def test_sigint_is_forwarded_without_a_standard_input(triad: FakeTriad) -> None:
+    """Python sets ``sys.stdin`` to None if the process is started with a closed one."""
+    main = f"import sys; sys.stdin = None; {MAIN}"
+    with Child(main, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)) as child:
+        child.wait_for("running")
+        try:
+            # The second signal comes after the start of the command for certain.
+            for _ in range(2):
+                child.process.send_signal(signal.SIGINT)
+                child.wait_for("got SIGINT")
+        finally:
+            child.send_line()
+        assert (child.end(), child.complained) == (7, "")
