@@ -66,8 +66,8 @@ def from_json(content: bytes) -> Any:
     if IS_FAST:
         try:
             return fast_json.decode(content)
-        # Before msgspec 0.21 it is no ValueError.
-        except (DecodeError, ValueError):
+        # Before msgspec 0.21 DecodeError is no ValueError.
+        except (DecodeError, ValueError, RecursionError):
             pass
     return _DECODER.decode(content.decode("utf-8"))
 

@@ -102,7 +102,7 @@ def both_ways(function: Callable[[], object]) -> set[str]:
         with patch.object(json_fields, "IS_FAST", is_fast):
             try:
                 results.add(repr(function()))
-            except ValueError as error:
+            except (ValueError, RecursionError) as error:
                 results.add(repr(error))
     return results
 
@@ -123,6 +123,7 @@ def test_msgspec_changes_no_encoded_value(value: object) -> None:
 @example(b'"\xff"')
 @example(b"\xef\xbb\xbf{}")
 @example(b"9" * 5000)
+@example(b"[" * 60_000)
 def test_msgspec_changes_no_decoded_value_and_no_error(content: bytes) -> None:
     """Decision 19."""
     assert len(both_ways(lambda: json_fields.from_json(content))) == 1
