@@ -28,6 +28,8 @@ async def serve(
                 answer = "no license at the moment, try again"
             except ValueError:
                 answer = "not a number"
+            except OverflowError:
+                answer = "too large"
             writer.write(f"{answer}\n".encode())
             await writer.drain()
 

@@ -43,6 +43,8 @@ def test_the_service_answers_and_returns_its_seat(triad: FakeTriad) -> None:
         with socket.create_connection(("127.0.0.1", port), timeout=10) as client:
             client.sendall(b"3\n")
             assert client.recv(100) == b"9.0\n"
+            client.sendall(b"1e200\n")
+            assert client.recv(100) == b"too large\n"
             triad.primary.kill()
             triad.wait_for_master()
             client.sendall(b"4\n")
