@@ -7,7 +7,7 @@ import re
 import sys
 from dataclasses import replace
 from hashlib import sha256
-from threading import Event
+from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
 from fakeserver.arguments import add_triad_arguments, triad_options
@@ -149,8 +149,8 @@ def _run_triad(options: argparse.Namespace) -> int:
     shared_fork_server()  # it starts while the other modules are imported
     from fakeserver.triad import FakeTriad
 
-    ended = Event()
-    with on_termination(ended.set), FakeTriad(**triad_options(options)) as triad:
+    ended = SimpleQueue[None]()
+    with on_termination(lambda: ended.put(None)), FakeTriad(**triad_options(options)) as triad:
         print(f"[Network]\nSERVERNAME={triad.servername}", flush=True)
         wait_for(ended)
     return 0

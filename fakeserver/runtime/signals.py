@@ -6,7 +6,8 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from queue import Empty, SimpleQueue
 
 
 @contextmanager
@@ -30,8 +31,9 @@ def on_termination(stop: Callable[[], object]) -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def wait_for(ended: threading.Event) -> None:
-    """Wait until a signal handler or another thread sets the event."""
+def wait_for(ended: SimpleQueue[None]) -> None:
+    """Wait for an entry. A signal handler that sets an ``Event`` instead can deadlock."""
     # On Windows a wait without a limit keeps the process from handling signals.
-    while not ended.wait(0.5):
-        pass
+    while True:
+        with suppress(Empty):
+            return ended.get(timeout=0.5)

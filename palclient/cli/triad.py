@@ -9,7 +9,8 @@ import argparse
 import json
 import sys
 import textwrap
-from threading import Event, Thread
+from queue import SimpleQueue
+from threading import Thread
 from typing import TYPE_CHECKING, Any
 
 from palclient.cli.arguments import integer
@@ -102,8 +103,12 @@ def run(options: argparse.Namespace) -> int:
         return ExitCode.USAGE
     if options.license and (note := stand_ins(options.license)):
         print_message(note)
-    ended = Event()
-    with on_termination(ended.set), triad, Control(triad, port=options.control) as control:
+    ended = SimpleQueue[None]()
+    with (
+        on_termination(lambda: ended.put(None)),
+        triad,
+        Control(triad, port=options.control) as control,
+    ):
         triad.wait_for_master(timeout=10)
         page = control.page if options.page else ""
         _print_addresses(triad.servername, control.address, page, as_json=options.json)
@@ -129,16 +134,16 @@ def _print_addresses(servername: str, address: str, page: str, *, as_json: bool)
         print_message("Type help for the commands.")
 
 
-def _read_commands(acts: Acts, ended: Event) -> None:
+def _read_commands(acts: Acts, ended: SimpleQueue[None]) -> None:
     """Run the commands on stdin, one a line."""
     for line in sys.stdin:
         if line.strip() in {"quit", "exit"}:
-            ended.set()
+            ended.put(None)
             return
         if line.strip():
             _run_command(acts, line.split())
     if sys.stdin.isatty():
-        ended.set()
+        ended.put(None)
 
 
 def _run_command(acts: Acts, words: list[str]) -> None:
