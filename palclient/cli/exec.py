@@ -232,11 +232,11 @@ def reap_orphans(child: int) -> None:
 
 def _shares_terminal() -> bool:
     """Whether the terminal sends Ctrl-C to the child as well."""
-    is_shared = True  # a Windows console sends it to all its processes
+    in_foreground: list[bool] = []
     if sys.platform != "win32":
-        try:
-            is_shared = os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
-        except (OSError, ValueError, AttributeError):
-            # stdin is no terminal, closed, or None.
-            is_shared = False
-    return is_shared
+        # Each of stdin, stdout and stderr may be redirected, or closed.
+        for descriptor in range(3):
+            with suppress(OSError):
+                in_foreground.append(os.tcgetpgrp(descriptor) == os.getpgrp())
+    # A Windows console sends it to all its processes.
+    return os.name == "nt" or any(in_foreground)

@@ -292,3 +292,21 @@ def test_sigint_is_forwarded_without_a_standard_input(triad: FakeTriad) -> None:
         finally:
             child.send_line()
         assert (child.end(), child.complained) == (7, "")
+
+
+ON_A_TERMINAL = """
+import os, pty, sys
+from palclient.cli.exec import _shares_terminal
+child, terminal = pty.fork()
+if not child:
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os._exit(0 if _shares_terminal() else 3)
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"""
+
+
+@POSIX
+def test_a_terminal_is_noticed_although_the_input_is_redirected() -> None:
+    """Otherwise the command gets each Ctrl-C twice."""
+    with Child(ON_A_TERMINAL) as child:
+        assert child.end() == 0, child.complained
