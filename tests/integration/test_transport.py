@@ -26,6 +26,7 @@ from palclient.transport.resolver import Address, Resolve, Resolver
 from palclient.transport.response import begin_response
 from palclient.values import replace
 from tests import hostile
+from tests.children import wait_until
 from tests.endings import ENDINGS
 
 LONG_S = 20.0  # a deadline that no test reaches
@@ -595,6 +596,7 @@ def test_known_addresses_are_used_while_the_resolver_is_slow() -> None:
     transport = Transport(resolve=slower_each_time)
     with hostile.Server(hostile.says_close) as server:
         answered(transport, call_to(server.port, host="lic1.example"))
+        wait_until(lambda: not transport.names._running, "both address families are looked up")
         answered(transport, call_to(server.port, host="lic1.example"))  # fresh, so no second lookup
         assert len(asked) == 2
         wakeup, now = Wakeup(), monotonic() + 60
