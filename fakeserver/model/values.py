@@ -15,6 +15,7 @@ def fast_dataclass(cls: type[Instance]) -> type[Instance]:
 
     With the guard of ``frozen=True`` it takes twice as long to create an instance. Only
     ``__init__`` is generated: compiling the other methods would delay the start of each triad.
+    All members are compared and shown.
     """
     made: Any = dataclass(slots=True, kw_only=True, eq=False, repr=False)(cls)
     members = attrgetter("__class__", *made.__slots__)

@@ -74,6 +74,7 @@ class Updates:
         self._wake = Event()
         self.was_opened = Event()
         self._is_closed = False
+        self._since_s = 0.0
         self._follower: LogFollower | None = None
         self._history = {is_seat: deque[Entry](maxlen=ENTRIES_LIMIT) for is_seat in (True, False)}
         self._state: dict[str, Any] = {}
@@ -130,7 +131,9 @@ class Updates:
         for entry in entries:
             self._history[_is_seat(entry)].append(entry)
         changed = self._look(has_news=bool(entries))
-        if changed:
+        # `reset` may return after its last event was sent.
+        since_s, self._since_s = self._since_s, self._follower.since_s()
+        if changed or since_s != self._since_s:
             self._send(known, [], changed)
         new = [stream for stream in streams if stream.is_new]
         if new:

@@ -25,6 +25,7 @@ from fakeserver.faults.catalog import FAULTS
 from fakeserver.faults.settings import Seconds
 from fakeserver.page.snapshot import HOLDERS_LIMIT
 from fakeserver.page.updates import QUEUE_LIMIT, STREAMS_LIMIT, Stream
+from fakeserver.runtime.clock import now_s
 from palclient import Client
 from palclient.models import Holder
 from tests.integration import probing
@@ -189,6 +190,16 @@ def test_after_a_reset_the_earlier_entries_are_gone(control: Control, page: Page
         later = Page(reply)
         later.wait_for(lambda: later.state)
     assert "latency" not in {each["name"] for each in later.entries}
+
+
+def test_a_reset_is_sent_although_nothing_happens_after_it(triad: FakeTriad, page: Page) -> None:
+    """The page may get the new election before ``reset`` has returned."""
+    page.wait_for(lambda: page.state)
+    # Twice: the first may be sent with the last events of the start.
+    for _ in range(2):
+        sent_ms = page.state["since_ms"]
+        triad._since_s = max(triad._since_s, now_s()) + 10
+        page.wait_for(partial(lambda old: page.state["since_ms"] > old + 1000, sent_ms))
 
 
 def test_few_pages_can_be_open_and_a_closed_one_makes_room(control: Control) -> None:
