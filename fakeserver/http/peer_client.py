@@ -20,6 +20,7 @@ from fakeserver.http.codec import PEER_LIMIT_BYTES
 from fakeserver.model.config import DEFAULT_PORTS
 
 HEAD_LIMIT_BYTES = 64 * 1024
+HANDSHAKE_LIMIT_S = 3.0  # it takes milliseconds, and a second on an overloaded machine
 JSON_HEAD = b"content-type: application/json\r\ncontent-length: %d\r\n\r\n"
 
 _LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})\r\n", re.IGNORECASE)
@@ -37,6 +38,8 @@ class Link:
     A message that is not answered on an older connection within ``doubt_s`` is sent again on a new
     one: a firewall may have forgotten the older. If that is answered, ``when_renewed`` is called,
     and the other links to this peer should be renewed. None: never.
+
+    A TLS handshake is not part of an exchange; it may take ``HANDSHAKE_LIMIT_S``.
 
     All calls must come from one event loop. A task exists only while a connection is opened,
     because elections need messages to leave at once.
@@ -134,16 +137,20 @@ class Link:
         self._is_renewed = True
         self.renew()
 
+    def _restart_timer(self, timeout_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = asyncio.get_running_loop().call_later(timeout_s, self._give_up)
+
     def _start_connect(self) -> None:
         loop = asyncio.get_running_loop()
         self._connecting = loop.create_task(self._connect(), name=f"link for {self._kind}")
 
     async def _connect(self) -> None:
-        connection = Connection(self._replied, self._lost)
         try:
             loop = asyncio.get_running_loop()
-            await loop.create_connection(
-                lambda: connection, self._host, self._ports[0], ssl=self._tls
+            _, connection = await loop.create_connection(
+                self._new_connection, self._host, self._ports[0], ssl=self._tls
             )
         except OSError as error:
             self._note_tls_error(error)
@@ -152,6 +159,16 @@ class Link:
         self._connection = connection
         if self._current is not None:
             connection.ask(self._current)
+        if self._tls is not None:
+            self._restart_timer(self._timeout_s)
+
+    def _new_connection(self) -> Connection:
+        """Return the protocol for a socket that has just connected. A TLS handshake follows."""
+        # A handshake can take longer than an exchange may. If each timeout started a new one, none
+        # would finish, and the triad would never have a quorum.
+        if self._tls is not None:
+            self._restart_timer(max(self._timeout_s, HANDSHAKE_LIMIT_S))
+        return Connection(self._replied, self._lost)
 
     def _replied(self, body: bytes | None) -> None:
         era = self._current_era

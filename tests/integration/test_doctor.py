@@ -190,7 +190,7 @@ def test_servers_without_tls_fail_that_check(triad: FakeTriad, tmp_path: Path) -
 def test_a_triad_with_tls_and_signatures(tmp_path: Path) -> None:
     """No check is skipped but that of the license file, and a frozen node is no closed port."""
     with FakeTriad(features={"X": 3}, in_process=True, tls=True, signed=True) as triad:
-        triad.wait_until_serving(45)
+        triad.wait_until_serving()
         ini, keys = triad.write_ini(tmp_path / "x.ini"), triad.publisher_keys
         checks = doctor(ini=ini, publisher_keys=keys).checks
         assert [each.name for each in checks if each.verdict is not Verdict.OK] == ["license file"]

@@ -14,7 +14,7 @@ from palclient import Client, TriadUnavailable
 def triad() -> Iterator[FakeTriad]:
     """Share a triad with TLS; each test heals it."""
     with FakeTriad(features={"F": 2}, in_process=True, tls=True) as triad:
-        triad.wait_until_serving(45)
+        triad.wait_until_serving()
         yield triad
 
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 import pytest
+import trustme
 
 from fakeserver.http.codec import PEER_LIMIT_BYTES
-from fakeserver.http.peer_client import HEAD_LIMIT_BYTES, Link
+from fakeserver.http.peer_client import HANDSHAKE_LIMIT_S, HEAD_LIMIT_BYTES, Link
 from fakeserver.http.ports import bound
 
 LIMIT_S = 45.0
@@ -108,6 +110,7 @@ class Linked:
         limit: int = 5,
         timeout_s: float = LIMIT_S,
         doubt_s: float | None = None,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         self.renewed = 0
         self.replies: asyncio.Queue[bytes] = asyncio.Queue()
@@ -120,6 +123,7 @@ class Linked:
             when_forbidden=lambda _reason: self.forbidden.append(address),
             doubt_s=doubt_s,
             when_renewed=self._count_renewal,
+            tls=tls,
         )
         self.forbidden: list[tuple[str, int]] = []
         self.send = self.link.send
@@ -470,3 +474,52 @@ def test_a_closed_link_sends_nothing(when: str) -> None:
 
     asyncio.run(main())
     assert b"late" not in peer.bodies
+
+
+class ManualClockLoop(asyncio.SelectorEventLoop):
+    """An event loop whose clock moves only when the test sets it."""
+
+    now_s = 0.0
+
+    def time(self) -> float:
+        """Return the time that the test has set."""
+        return self.now_s
+
+
+@pytest.mark.parametrize(
+    "handshake_s, reply_s, is_answered",
+    [(2 * SHORT_S, 0, True), (2 * HANDSHAKE_LIMIT_S, 0, False), (0, 2 * SHORT_S, False)],
+)
+def test_a_tls_handshake_has_a_time_limit_of_its_own(
+    handshake_s: float, reply_s: float, is_answered: bool
+) -> None:
+    """Under the limit of an exchange, a busy triad started its handshakes again for ever."""
+    loop, authority = ManualClockLoop(), trustme.CA()
+    ours, theirs = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.configure_trust(ours)
+    authority.issue_cert("127.0.0.1").configure_cert(theirs)
+
+    def delay_handshake(*_hello: object) -> None:
+        loop.now_s += handshake_s
+
+    async def delay_reply(
+        reader: asyncio.StreamReader, writer: asyncio.StreamWriter, body: bytes
+    ) -> None:
+        loop.now_s += reply_s
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        await echo(reader, writer, body)
+        writer.transport.abort()
+
+    async def run() -> None:
+        theirs.sni_callback = delay_handshake
+        peer = Peer(delay_reply)
+        async with await asyncio.start_server(peer.serve, "127.0.0.1", 0, ssl=theirs) as server:
+            link = Linked(server.sockets[0].getsockname(), timeout_s=SHORT_S, tls=ours)
+            link.send(b"1")
+            await link.idle()
+            link.link.close()
+        assert link.replies.qsize() == is_answered
+
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(run())
