@@ -39,7 +39,7 @@ CHECKERS = {
     "valid too long": "`valid` after the deadline that the confirmed requests allow",
     "needless loss": "a lease expired without a fault, or with a single fault at the nodes",
     "liveness": "some time after all faults have ended, a client's request is not granted",
-    "impostor": "a client with the publisher's key believes what no node of its triad said (K3)",
+    "forgery": "a client with the publisher's key accepts an answer that no node sent (K3)",
     "stopped": "the product or the simulator raised an exception",
 }
 
@@ -171,7 +171,7 @@ class Checks:
 
     def believed(self, client: VirtualClient, way: str) -> None:
         """Record that a client has accepted a forged answer."""
-        self.fail("impostor", f"{client.name} believes {way}")
+        self.fail("forgery", f"{client.name} believes {way}")
 
     def on_event(self, client: VirtualClient, event: Event) -> None:
         """Check the reason for which a lease ended."""
