@@ -1,0 +1,44 @@
+"""Source files and make targets that the prose of a page names exist.
+
+``test_pages.py`` checks links and code blocks. This module checks names in backticks.
+"""
+
+from __future__ import annotations
+
+import re
+
+from tools.markdown import PAGES, ROOT
+
+# Pages may leave out the package: `core/checkout.py`.
+BASES = (ROOT, ROOT / "palclient", ROOT / "fakeserver")
+SOURCE_PATH = r"\w[\w-]*/(?:[\w/-]+\.(?:py|md|in|txt|yaml|sh))?"
+# The reader of docs/howto/add-a-fault.md creates the files of this fault.
+EXAMPLE_FAULT = "too_early"
+
+
+def find_in_pages(pattern: str) -> set[tuple[str, str]]:
+    """Return each match of the pattern's group with its page. Fail if there is none."""
+    found = {
+        (page.relative_to(ROOT).as_posix(), name)
+        for page in PAGES
+        for name in re.findall(pattern, page.read_text("utf-8"))
+    }
+    assert found
+    return found
+
+
+def test_named_source_paths_exist() -> None:
+    """Moving a file leaves no stale path on a page."""
+    assert not [
+        (page, path)
+        for page, path in find_in_pages(rf"`({SOURCE_PATH})`")
+        if EXAMPLE_FAULT not in path and not any((base / path).exists() for base in BASES)
+    ]
+
+
+def test_named_make_targets_exist() -> None:
+    """Renaming a target leaves no stale command on a page."""
+    targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE)
+    assert not [
+        (page, name) for page, name in find_in_pages(r"`make\s+([a-z-]+)") if name not in targets
+    ]
