@@ -14,9 +14,9 @@ unexport PYTHONDONTWRITEBYTECODE
 $(shell test ! -e $(READY) || $(BIN)/python -c '' 2>/dev/null || rm -rf $(VENV))
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all fast lint quick types fmt bench load compare prove soak pyz lock clean venv
+.PHONY: help demo test test-all fast lint quick types fmt bench load compare prove soak pyz
 .PHONY: test-lowest test-newest test-pythons test-desktop test-frozen test-hosts test-page
-.PHONY: test-engines docs linkcheck release-check
+.PHONY: test-engines docs linkcheck release-check lock clean venv
 
 help:
 	@echo 'make demo      start three servers, kill the master, check that the seat is kept (15 s)'
@@ -114,6 +114,8 @@ bench: $(READY) $(BASELINE:%=build/baseline-%/.venv/.ready)
 	    $(BIN)/python -m tests.bench $(ROUNDS:%=--rounds %) $(PARTS)
 
 build/baseline-%/.venv/.ready:
+	@git cat-file -e '$*^{commit}' 2>/dev/null || \
+	    { echo 'BASELINE must be a commit of this repository, got $*.' >&2; exit 2; }
 	@mkdir -p build/baseline-$*
 	@git archive $* | tar -x -C build/baseline-$*
 	@$(MAKE) --no-print-directory -C build/baseline-$* VENV=.venv venv
@@ -279,7 +281,7 @@ release-check:
 	    else echo "$$name was not found, and is not tested."; fi; \
 	done; $(RELEASE)/bin/python -m tools.release_check "$$@"
 
-# The engines of clusters, without the tools for development. With CI set, the slow tests are left out.
+# Cluster engines, without the development tools. With CI set, the slow tests are left out.
 ENGINES := $(VENV)-engines
 
 test-engines:

@@ -6,7 +6,6 @@ they must not return.
 
 from __future__ import annotations
 
-import ast
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -68,9 +67,8 @@ def names(package: str) -> Iterator[tuple[str, str]]:
     for path in sorted((ROOT / package).rglob("*.py")):
         place = path.relative_to(ROOT).as_posix()
         yield path.stem if path.stem != "__init__" else path.parent.name, place
-        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
-            if isinstance(node, ast.ClassDef):
-                yield node.name, f"{place}:{node.lineno}"
+        for name in re.findall(r"^ *class (\w+)[(:\[]", path.read_text("utf-8"), re.MULTILINE):
+            yield name, place
 
 
 def words(name: str) -> set[str]:

@@ -30,6 +30,8 @@ from tools.markdown import PAGES, ROOT, Block, anchors, blocks, links, run_block
 
 API = (ROOT / "docs" / "reference" / "api.md").read_text(encoding="utf-8")
 RUN_LIMIT_S = 120.0
+BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]
+SHIPPED = ["pyproject.toml", *BUILD["targets"]["sdist"]["include"]]
 
 # The README's example calls a function of the reader's program.
 PRELUDE = "import builtins\nbuiltins.run_the_application = lambda lease: lease.ensure_held()\n"
@@ -153,15 +155,13 @@ def test_all_code_runs_or_says_why_not() -> None:
 @pytest.mark.parametrize("page", PAGES, ids=[page.relative_to(ROOT).as_posix() for page in PAGES])
 def test_links_work(page: Path) -> None:
     """Relative links point to files or folders of the source package, anchors to headings."""
-    build = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]
-    shipped = ["pyproject.toml", *build["targets"]["sdist"]["include"]]
     broken = []
     for target in links(page):
         name, _, anchor = target.partition("#")
         path = (page.parent / name).resolve() if name else page
         if (
             not path.exists()
-            or not any(path.is_relative_to(ROOT / each.lstrip("/")) for each in shipped)
+            or not any(path.is_relative_to(ROOT / each.lstrip("/")) for each in SHIPPED)
             or (anchor and anchor not in anchors(path))
         ):
             broken.append(target)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -22,16 +22,16 @@ from palclient.models import (
     TriadStatus,
 )
 
+NEW_YEAR = datetime(2026, 1, 1, tzinfo=UTC)
 AT = datetime(2026, 12, 31, 23, 59, tzinfo=UTC)
 NUMBERS = st.integers(1, 10**6)
 # Names as clients send them, without the characters that the writer replaces.
-WORDS = st.text(st.characters(codec="utf-8", exclude_categories=("C", "Z")), min_size=1).filter(
-    lambda word: '"' not in word and word != "-"
-)
+LETTERS = st.characters(codec="utf-8", exclude_categories=("C", "Z"), exclude_characters='"')
+WORDS = st.text(LETTERS, min_size=1).filter(lambda word: word != "-")
 VERSIONS = st.sampled_from(["", "8.0", "2026.11", "1.2.3"])
 KINDS = st.sampled_from(["USER", "HOST", "GROUP", "HOST_GROUP"])
-STARTS = st.datetimes(datetime(2026, 1, 1), datetime(2026, 12, 31, 12)).map(  # noqa: DTZ001
-    lambda at: at.replace(second=0, microsecond=0).isoformat(timespec="minutes")
+STARTS = st.integers(0, 364 * 24 * 60 + 12 * 60).map(
+    lambda minutes: f"{NEW_YEAR + timedelta(minutes=minutes):%Y-%m-%dT%H:%M}"
 )
 
 
@@ -54,19 +54,26 @@ def seats(
     return st.lists(one, max_size=3).map(tuple)
 
 
+# Built once: hypothesis validates each new strategy, which takes longer than drawing from it.
+RESERVATIONS = st.lists(st.builds(Reservation, type=KINDS, name=WORDS, count=NUMBERS), max_size=2)
+QUEUED = seats(since=st.just(""), linger_s=st.just(0.0))
+HELD = seats(since=STARTS, linger_s=st.just(0.0))
+LINGERING = seats(since=STARTS, linger_s=NUMBERS.map(float))
+
+
 @st.composite
 def pools(draw: st.DrawFn) -> FeatureUsage:
     """Return the usage of a feature, as a server reports it."""
-    kept = draw(st.lists(st.builds(Reservation, type=KINDS, name=WORDS, count=NUMBERS), max_size=2))
-    queue = draw(seats(since=st.just(""), linger_s=st.just(0.0)))
+    kept = draw(RESERVATIONS)
+    queue = draw(QUEUED)
     pool = FeatureUsage(
         feature=draw(WORDS),
         total=draw(NUMBERS),
         in_use=draw(NUMBERS),
         reserved=sum(one.count for one in kept),
         queued=len(queue),
-        holders=draw(seats(since=STARTS, linger_s=st.just(0.0))),
-        lingering=draw(seats(since=STARTS, linger_s=NUMBERS.map(float))),
+        holders=draw(HELD),
+        lingering=draw(LINGERING),
         queue=queue,
         reservations=tuple(kept),
     )
