@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from fakeserver.arguments import add_triad_arguments, triad_options
 from fakeserver.model.config import Settings, named
 from fakeserver.model.errors import EXIT_REFUSED, FakeTriadError
+from fakeserver.model.roles import ROLES
 from fakeserver.runtime.main import run_node
 from fakeserver.runtime.signals import on_termination, wait_for
 from palclient.errors import LicenseFileError
@@ -163,7 +164,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     add_triad_arguments(parser)
     node = parser.add_argument_group("one node instead of three")
-    node.add_argument("--node", choices=("primary", "secondary", "tertiary"))
+    node.add_argument("--node", choices=ROLES)
     node.add_argument(
         "--listen",
         action="store_true",

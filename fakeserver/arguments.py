@@ -9,6 +9,7 @@ import argparse
 from typing import Any
 
 from fakeserver.model.config import GRANTS
+from fakeserver.model.timing import DEFAULT_HEARTBEAT_S
 
 
 def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
@@ -29,9 +30,9 @@ def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--heartbeat",
         type=float,
-        default=0.1,
+        default=DEFAULT_HEARTBEAT_S,
         metavar="S",
-        help="seconds between heartbeats; a failover takes four (default 0.1)",
+        help=f"seconds between heartbeats; a failover takes four (default {DEFAULT_HEARTBEAT_S})",
     )
     parser.add_argument(
         "--ttl",

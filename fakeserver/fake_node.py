@@ -290,6 +290,12 @@ class FakeNode(FaultMethods):
         self._note(Entry(at_s=now_s(), node=self.role, name=name, facts=facts or {}))
 
 
+def newest_master(statuses: dict[FakeNode, Any]) -> FakeNode | None:
+    """Return the serving node. If two nodes claim to serve, return the one in the higher term."""
+    serving = [node for node, status in statuses.items() if is_serving(status or {})]
+    return max(serving, key=lambda node: statuses[node]["term"], default=None)
+
+
 def is_serving(status: dict[str, Any]) -> bool:
     """Whether a status is that of a serving node."""
     return status.get("state") == "master" and status.get("quorum") is True

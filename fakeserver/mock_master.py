@@ -29,7 +29,8 @@ from fakeserver.model.events import (
 )
 from fakeserver.model.peer_messages import Message
 from fakeserver.model.roles import Role
-from fakeserver.model.timing import check_ttl
+from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl
+from fakeserver.node.inactive import node_info
 from fakeserver.node.node import Node
 from palclient.formats.servername import parse_servername
 
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
 
     from fakeserver.http.server import Request, Respond
 
-HEARTBEAT_S = 0.1
 SERVERS = "27000@lic1,27000@lic2,27000@lic3"
 EPOCH_S = 1767225600.0  # 2026-01-01, so that replies do not depend on the day
 ELECTION_LIMIT = 1_000  # ticks until all nodes know the master; it takes about ten
@@ -66,7 +66,7 @@ def answer(
     # Here, so that the package can be imported where h11 is missing.
     from fakeserver.http.server import HttpServer
 
-    check_ttl(ttl_s, HEARTBEAT_S)
+    check_ttl(ttl_s, DEFAULT_HEARTBEAT_S)
     named = parse_servername(servers or SERVERS)
     if not named.is_triad:
         raise ValueError(f"servers must name three servers, got {servers!r}.")
@@ -97,16 +97,15 @@ class _Triad:
     """Three nodes that settled on the primary as master; since then their clock stands still."""
 
     def __init__(self, names: tuple[str, ...], features: Mapping[str, int], ttl_s: float) -> None:
-        primary, secondary, tertiary = names
         self._now = 0.0
         self._nodes = {
             role: Node(
                 NodeConfig(
                     role=role,
-                    triad=(primary, secondary, tertiary),
+                    triad=names,
                     cluster="mock",
                     features=features,
-                    heartbeat_s=HEARTBEAT_S,
+                    heartbeat_s=DEFAULT_HEARTBEAT_S,
                     ttl_s=ttl_s,
                     wall_epoch_s=EPOCH_S,
                 ),
@@ -146,10 +145,9 @@ class _Endpoint:
         self._triad = triad
         self._role = role
 
-    def begin(self, call: ClientCall, respond: Respond) -> Callable[[], None]:
+    def begin(self, call: ClientCall, respond: Respond) -> None:
         """Answer a client's request before returning, so that there is nothing to cancel."""
         respond(self._ask(call))
-        return _do_nothing
 
     def call_peer(self, message: Message) -> NoReturn:
         """Refuse messages from outside: the other nodes are inside."""
@@ -157,8 +155,7 @@ class _Endpoint:
 
     def node_info(self) -> dict[str, object]:
         """Return the members that every reply contains."""
-        status = self._ask(ClientCall(token=0, request=Status())).body
-        return {name: status[name] for name in ("node", "role", "cluster", "term")}
+        return node_info(self._ask(ClientCall(request=Status())).body)
 
     def _ask(self, call: ClientCall) -> Answer:
         # A standby refuses at once instead of parking the request, since no other master follows.
@@ -189,7 +186,3 @@ def _response_type(request: httpx.Request) -> type[httpx.Response]:
     import httpx
 
     return httpx.Response
-
-
-def _do_nothing() -> None:
-    """Cancel nothing."""

@@ -15,16 +15,15 @@ from typing import Any, Literal, Self
 from fakeserver.backends.credentials import new_credentials
 from fakeserver.backends.launcher import TriadLauncher
 from fakeserver.backends.triad_config import LicenseFiles, TriadOptions, plan_triad
-from fakeserver.fake_node import POLL_S, SETTLE_S, FakeNode, is_serving
+from fakeserver.fake_node import POLL_S, SETTLE_S, FakeNode, is_serving, newest_master
 from fakeserver.faults.catalog import read_fault
 from fakeserver.faults.fill import Fill
 from fakeserver.faults.partition import Partition
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.roles import Role
+from fakeserver.model.roles import ROLES
+from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, LONG_AGO
 from fakeserver.runtime.journal import Entry, Journal, merged
 from fakeserver.runtime.log_follower import LogFollower
-
-ROLES = tuple(role.value for role in Role)
 
 
 class NotServing(FakeTriadError, TimeoutError):
@@ -81,7 +80,7 @@ class FakeTriad:
         license_file: LicenseFiles | None = None,
         options_file: str | os.PathLike[str] | None = None,
         primary_is_master: bool = True,
-        heartbeat_s: float = 0.1,
+        heartbeat_s: float = DEFAULT_HEARTBEAT_S,
         ttl_s: float | None = None,
         in_process: bool = False,
         grants: Literal["replicated", "flexnet"] = "replicated",
@@ -117,7 +116,7 @@ class FakeTriad:
         self._inside = in_process
         self._nodes: tuple[FakeNode, ...] = ()
         self._entries: list[Entry] = []
-        self._since_s = float("-inf")
+        self._since_s = LONG_AGO
         self._launcher: TriadLauncher | None = None
         self._close: weakref.finalize[..., FakeTriad] | None = None
 
@@ -378,13 +377,7 @@ class FakeTriad:
             time.sleep(POLL_S)
 
     def _master(self) -> FakeNode | None:
-        """Return the serving node. If two nodes claim to serve, return that of the higher term."""
-        statuses = [
-            (status["term"], node)
-            for node in self.nodes[:2]
-            if is_serving(status := node.inside("/v1/status") or {})
-        ]
-        return max(statuses, key=lambda pair: pair[0])[1] if statuses else None
+        return newest_master({node: node.inside("/v1/status") for node in self.nodes[:2]})
 
     def _followed_master(self) -> FakeNode | None:
         """Return the serving node if all others that run follow it, in the same term."""

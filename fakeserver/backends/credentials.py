@@ -180,18 +180,13 @@ def _signing_keys(
 def _license(
     features: Mapping[str, int], servers: Sequence[SigningKey], publisher: SigningKey, expiry: str
 ) -> str:
-    from palclient.formats.license.reader import read_license_file
+    from fakeserver.licensing.license_file import format_license
 
     lines = [
         f"SERVER {role} ID={number} KEY={key.public.hex()}"
         for number, (role, key) in enumerate(zip(Role, servers, strict=True), start=1)
     ]
-    lines.append("VENDOR palisade")
-    lines += [f"FEATURE {name} palisade 999.0 {expiry} {n}" for name, n in features.items()]
-    unsigned = read_license_file("".join(f"{line}\n" for line in lines).encode())
-    for feature in unsigned.features:
-        lines[feature.line - 1] += f" SIGN={publisher.sign_for(unsigned, feature)}"
-    return "".join(f"{line}\n" for line in lines)
+    return format_license(lines, features, publisher, "999.0", expiry)
 
 
 def _certificates(folder: Path, hosts: Sequence[str]) -> tuple[Path, tuple[str, ...]]:

@@ -106,7 +106,9 @@ class ForkServer:
         return result
 
     def _exchange(self, line: bytes, descriptors: Sequence[int]) -> bytes:
-        _send(self._control, line, descriptors)
+        if sys.platform == "linux":
+            sent = socket.send_fds(self._control, [line], descriptors)
+            self._control.sendall(line[sent:])
         answer = b""
         while not answer.endswith(b"\n"):
             chunk = self._control.recv(4096)
@@ -177,12 +179,6 @@ class Forked:
             )
         except ForkServerGone:
             return True
-
-
-def _send(control: socket.socket, line: bytes, descriptors: Sequence[int]) -> None:
-    if sys.platform == "linux":
-        sent = socket.send_fds(control, [line], descriptors)
-        control.sendall(line[sent:])
 
 
 def shared_fork_server() -> ForkServer | None:

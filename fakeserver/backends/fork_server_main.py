@@ -22,12 +22,11 @@ from fakeserver.backends.parent_death import has_changed
 
 # Import what a node needs before the first fork.
 from fakeserver.runtime import lifecycle  # noqa: F401
-from fakeserver.runtime.main import run_child
+from fakeserver.runtime.main import STDIN, run_child
 from fakeserver.runtime.parent_link import load_prctl
 
 CHUNK_BYTES = 65536
 DESCRIPTORS = 4  # for each fork: stdin, stdout, stderr, listening socket
-STDIN = 0
 
 if sys.platform == "linux":
 

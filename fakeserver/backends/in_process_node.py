@@ -21,10 +21,11 @@ from fakeserver.backends.subprocess_node import (
     START_LIMIT_S,
     STOP_LIMIT_S,
     failure,
+    start_failure,
 )
 from fakeserver.faults.behavior import Fault
 from fakeserver.http.ports import Port, bound
-from fakeserver.model.config import Settings, named
+from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
 
 if TYPE_CHECKING:
@@ -82,10 +83,7 @@ class InProcessNode:
         if not self._scheduler.wait(run.ready, START_LIMIT_S):
             raise failure(self.settings, f"did not start within {START_LIMIT_S:g} s.")
         if run.commands is None:
-            raise FakeTriadError(
-                run.last_words
-                or f"The {self.settings.role} at {named(self.settings.address)} did not start."
-            )
+            raise start_failure(self.settings, run.last_words)
 
     def execute(self, name: str, /, **arguments: object) -> dict[str, Any]:
         """See ``SubprocessNode.execute``."""

@@ -10,8 +10,7 @@ import shutil
 import tempfile
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
-from dataclasses import replace
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -24,7 +23,6 @@ from fakeserver.backends.subprocess_node import SubprocessNode, require_packages
 from fakeserver.http.ports import Port
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.events import SaveBallot
 from fakeserver.model.roles import Role
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.storage import cluster_of, open_storage
@@ -61,7 +59,7 @@ class TriadLauncher:
         self._owner_pid = os.getpid()
         with ExitStack() as stack:
             self.folder = _folder(state_dir, stack)
-            ports = [_port(stack, address) for address in addresses]
+            ports = [stack.enter_context(closing(Port(*address))) for address in addresses]
             make = (_in_process_factory if inside else _subprocess_factory)(stack)
             found = (cluster_of(self.folder / role.value) for role in Role)
             common = {
@@ -162,25 +160,17 @@ def _send_all(
 
 
 def _term_on_disk(process: AnyNode) -> int:
-    disk = open_storage(process.settings)
-    try:
-        ballot = disk.load().ballot
-    finally:
-        disk.close()
-    return ballot.term if ballot else 0
+    with closing(open_storage(process.settings)) as disk:
+        disk.load()
+        return disk.term
 
 
 def _write_fresh_state(settings: Settings, term: int) -> None:
     """Prepare the state of a node that is down: the term of the reset, and no leases."""
-    disk = open_storage(settings)
-    try:
+    with closing(open_storage(settings)) as disk:
         disk.load()
-        fresh = SaveBallot(cluster=settings.cluster, term=term, voted_for=None, incarnation=0)
-        old = disk.ballot or fresh
         disk.open_log(is_new=True)
-        disk.save_ballot(replace(fresh, cluster=old.cluster, incarnation=old.incarnation))
-    finally:
-        disk.close()
+        disk.save_ballot(disk.ballot_after_reset(term))
 
 
 def _folder(wanted: str | os.PathLike[str] | None, stack: ExitStack) -> Path:
@@ -198,20 +188,11 @@ def _folder(wanted: str | os.PathLike[str] | None, stack: ExitStack) -> Path:
     return folder
 
 
-def _port(stack: ExitStack, address: tuple[str, int | None]) -> Port:
-    port = Port(*address)
-    stack.callback(port.release)
-    return port
-
-
 def _subprocess_factory(stack: ExitStack) -> Callable[[Settings, Port], AnyNode]:
     """Return a function that creates nodes in processes of their own."""
     interpreter()
-    spawner = SpawnerThread()
-    stack.callback(spawner.close)
-    reaper = Reaper() if NEEDS_REAPER else None
-    if reaper is not None:
-        stack.callback(reaper.close)
+    spawner = stack.enter_context(closing(SpawnerThread()))
+    reaper = stack.enter_context(closing(Reaper())) if NEEDS_REAPER else None
     return partial(SubprocessNode, spawner=spawner, reaper=reaper, fork_server=shared_fork_server)
 
 
@@ -220,7 +201,6 @@ def _in_process_factory(stack: ExitStack) -> Callable[[Settings, Port], AnyNode]
     from fakeserver.backends.in_process_node import InProcessNode
     from fakeserver.backends.loop_scheduler import LoopScheduler
 
-    scheduler = LoopScheduler()
-    stack.callback(scheduler.close)
+    scheduler = stack.enter_context(closing(LoopScheduler()))
     scheduler.start()
     return partial(InProcessNode, scheduler=scheduler)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import selectors
 import socket
 import threading
@@ -18,6 +17,8 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any
+
+from fakeserver.model.timing import NEVER
 
 Waiting: type[selectors.BaseSelector] = getattr(selectors, "PollSelector", selectors.SelectSelector)
 """Windows has no poll(). On other systems, select() fails for descriptors above 1023."""
@@ -135,7 +136,7 @@ class ScheduledLoop:
         if self._task is None:
             self._task = self.loop.create_task(self._main(), name="main")
         idle_s = self.loop.take_turn()
-        self.due_s = float("inf") if idle_s is None else time.monotonic() + idle_s
+        self.due_s = NEVER if idle_s is None else time.monotonic() + idle_s
         return not self._task.done()
 
     def hold(self, held: OneShotEvent) -> None:
@@ -232,8 +233,8 @@ class LoopScheduler:
 
     def _run_once(self) -> None:
         up = [scheduled for scheduled in self._loops if not scheduled.is_held]
-        due_s = min((scheduled.due_s for scheduled in up), default=math.inf)
-        ready = self._wait(up, None if due_s == math.inf else max(due_s - time.monotonic(), 0.0))
+        due_s = min((scheduled.due_s for scheduled in up), default=NEVER)
+        ready = self._wait(up, None if due_s == NEVER else max(due_s - time.monotonic(), 0.0))
         self._run_queued()
         for scheduled in up:
             if (

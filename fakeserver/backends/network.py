@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import socket
 from collections.abc import Sequence
@@ -12,6 +11,7 @@ from fakeserver.backends.credentials import VARIABLE
 from fakeserver.backends.triad_config import TriadConfig
 from fakeserver.http.ports import bound, first_free
 from fakeserver.licensing.license_file import WRONG_HOST
+from fakeserver.model.config import is_loopback
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.roles import Role
 from palclient.formats.license.hostid import is_hostid_of
@@ -113,8 +113,8 @@ def _look_up(role: Role, name: str, port: int | None, hostids: tuple[str, ...]) 
         found = []
     addresses = tuple(dict.fromkeys(str(address[0]) for *_, address in found))
     # Loopback last: Debian's hosts file gives the own name 127.0.1.1, beside DNS.
-    own = next(filter(_is_own, sorted(addresses, key=_is_loopback)), "")
-    if own and own != name and _is_loopback(own):
+    own = next(filter(_is_own, sorted(addresses, key=is_loopback)), "")
+    if own and own != name and is_loopback(own):
         raise FakeTriadError(
             f"{name} is {own} on this machine, which the other servers cannot reach. Give it its"
             " address on the network in the hosts file, or write that on the SERVER line."
@@ -130,17 +130,13 @@ def _look_up(role: Role, name: str, port: int | None, hostids: tuple[str, ...]) 
     )
 
 
-def _is_loopback(address: str) -> bool:
-    return ipaddress.ip_address(address).is_loopback
-
-
 def _is_own(address: str) -> bool:
     """Return whether this machine has an address.
 
     What it sends to itself comes from that address. Binding would prove less: some systems are set
     up to bind addresses of other machines. Nothing is sent here.
     """
-    if _is_loopback(address):
+    if is_loopback(address):
         return True
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:

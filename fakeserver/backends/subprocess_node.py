@@ -59,6 +59,12 @@ def failure(settings: Settings, what: str) -> FakeTriadError:
     return FakeTriadError(f"The {settings.role} {what}".rstrip())
 
 
+def start_failure(settings: Settings, message: str, detail: str = "") -> FakeTriadError:
+    """Return the error for a node that did not start, with its own ``message`` if it left one."""
+    default = f"The {settings.role} at {named(settings.address)} did not start{detail}."
+    return FakeTriadError(message or default)
+
+
 class SubprocessNode:
     """The process of one node. It exists from ``launch`` to ``kill`` or ``stop``.
 
@@ -185,12 +191,8 @@ class SubprocessNode:
         if line.strip() != b"ready":
             process.wait(SIGNAL_LIMIT_S)
             self._release()
-            role, code = self.settings.role, process.returncode
-            raise FakeTriadError(
-                self.last_words
-                or f"The {role} at {named(self.settings.address)} did not start:"
-                f" exit code {code}, no message."
-            )
+            detail = f": exit code {process.returncode}, no message"
+            raise start_failure(self.settings, self.last_words, detail)
         self._is_ready = True
 
     # --- commands ---------------------------------------------------------------------------------

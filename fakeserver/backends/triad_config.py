@@ -12,10 +12,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from fakeserver.backends.memory import describe_shortage
-from fakeserver.model.config import GRANTS, REPLICATED, Settings, check_loopback
+from fakeserver.model.config import GRANTS, REPLICATED, Settings, check_loopback, is_loopback
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.roles import Role
-from fakeserver.model.timing import DEFAULT_INTERVAL_S, check_ttl, default_ttl_s
+from fakeserver.model.timing import (
+    DEFAULT_HEARTBEAT_S,
+    DEFAULT_INTERVAL_S,
+    check_ttl,
+    default_ttl_s,
+)
 
 if TYPE_CHECKING:
     from palclient.formats.license.model import LicenseFile
@@ -45,7 +50,7 @@ class TriadOptions:
     hosts: Sequence[str] | None = None
     ports: Sequence[int] | None = None
     primary_is_master: bool = True
-    heartbeat_s: float = 0.1
+    heartbeat_s: float = DEFAULT_HEARTBEAT_S
     ttl_s: float | None = None
     fsync: bool = False
     grants: str = REPLICATED
@@ -248,11 +253,7 @@ def read_triad(path: str) -> LicenseFile:
 def _addresses(machines: Sequence[ServerLine], options: TriadOptions) -> list[Address]:
     if options.is_on_network:
         return [(server.host, server.port) for server in machines]
-    hosts = (
-        [_loopback_address(server.host, number) for number, server in enumerate(machines, start=1)]
-        if options.hosts is None
-        else list(options.hosts)
-    )
+    hosts = _loopback_hosts(machines) if options.hosts is None else list(options.hosts)
     ports = [server.port for server in machines] if options.ports is None else list(options.ports)
     _check_three(hosts, ports)
     return list(zip(hosts, ports, strict=True))
@@ -261,10 +262,7 @@ def _addresses(machines: Sequence[ServerLine], options: TriadOptions) -> list[Ad
 def stand_ins(license_file: str) -> str:
     """Return a line that says which hosts are played on loopback addresses; empty for none."""
     servers = read_triad(license_file).servers
-    played = {
-        server.host: _loopback_address(server.host, number)
-        for number, server in enumerate(servers, start=1)
-    }
+    played = dict(zip([server.host for server in servers], _loopback_hosts(servers), strict=True))
     moved = ", ".join(f"{host} on {at}" for host, at in played.items() if host != at)
     return moved and (
         f"Playing {moved}, for this machine only. To serve on the network, run `python -m"
@@ -272,13 +270,12 @@ def stand_ins(license_file: str) -> str:
     )
 
 
-def _loopback_address(host: str, number: int) -> str:
-    """Return the loopback address for a machine: its own, if that is a loopback address."""
-    try:
-        check_loopback(host)
-    except ValueError:
-        return f"127.0.0.{number}"
-    return host
+def _loopback_hosts(servers: Sequence[ServerLine]) -> list[str]:
+    """Return a loopback address for each server: its own, if that is a loopback address."""
+    return [
+        server.host if is_loopback(server.host) else f"127.0.0.{number}"
+        for number, server in enumerate(servers, start=1)
+    ]
 
 
 def _vendor_options_path(license_file: LicenseFile) -> str | None:

@@ -10,11 +10,11 @@ from dataclasses import replace
 from typing import Any
 
 from fakeserver.consensus import voting_rules
-from fakeserver.consensus.voting_rules import LONG_AGO, NEVER
 from fakeserver.model import events
 from fakeserver.model.lineage import Lineage, extended, position
 from fakeserver.model.roles import Role
 from fakeserver.model.seats import FRESH, Record, Table, Version, first_number
+from fakeserver.model.timing import LONG_AGO, NEVER
 
 BARRIER_OP = 1
 """The first operation of each term. It writes no record (E3)."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from fakeserver.consensus.voting_rules import LONG_AGO, NEVER
 from fakeserver.model.peer_messages import Heartbeat, Message
 from fakeserver.model.roles import Role
+from fakeserver.model.timing import LONG_AGO, NEVER
 from fakeserver.model.values import fast_dataclass
 
 RECENT_INTERVALS = 2.2

@@ -12,11 +12,12 @@ from dataclasses import dataclass, replace
 from fakeserver.consensus.durable_state import DurableState
 from fakeserver.consensus.failure_detector import FailureDetector
 from fakeserver.consensus.replication import Replication
-from fakeserver.consensus.voting_rules import CANDIDATES, LONG_AGO, NEVER
+from fakeserver.consensus.voting_rules import CANDIDATES
 from fakeserver.model.events import Happened, NodeConfig, PeerSend
 from fakeserver.model.lineage import position
 from fakeserver.model.peer_messages import Transfer
 from fakeserver.model.roles import Role
+from fakeserver.model.timing import LONG_AGO, NEVER
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

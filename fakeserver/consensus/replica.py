@@ -16,7 +16,7 @@ from fakeserver.consensus.replication import Replication
 from fakeserver.consensus.states import LEADING, NEEDS_LEASE, TRANSITIONS, ReplicaState, Transition
 from fakeserver.consensus.table_transfer import TableFetch, TableSource
 from fakeserver.consensus.vote_exchange import Voting
-from fakeserver.consensus.voting_rules import LONG_AGO, NEVER, Verdict
+from fakeserver.consensus.voting_rules import Verdict
 from fakeserver.model.config import FLEXNET
 from fakeserver.model.configuration import digest_configuration
 from fakeserver.model.events import DiskImage, Halt, Happened, NodeConfig, PeerSend, SaveBallot
@@ -38,7 +38,7 @@ from fakeserver.model.peer_messages import (
 )
 from fakeserver.model.roles import Role
 from fakeserver.model.seats import Record, Version
-from fakeserver.model.timing import LEASE_SHARE, failover_s
+from fakeserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER, failover_s
 
 RESEND_INTERVALS = 2.0
 """An append or a request for records that is unanswered so long is sent again."""

@@ -7,10 +7,11 @@ from dataclasses import replace
 from fakeserver.consensus import voting_rules
 from fakeserver.consensus.durable_state import DurableState
 from fakeserver.consensus.failure_detector import FailureDetector
-from fakeserver.consensus.voting_rules import LONG_AGO, NEVER, Candidacy, Verdict
+from fakeserver.consensus.voting_rules import Candidacy, Verdict
 from fakeserver.model.events import Happened, PeerSend
 from fakeserver.model.peer_messages import VoteAsk, VoteReply
 from fakeserver.model.roles import Role
+from fakeserver.model.timing import LONG_AGO, NEVER
 
 
 class Voting:

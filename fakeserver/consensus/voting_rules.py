@@ -12,13 +12,10 @@ from dataclasses import dataclass, replace
 from fakeserver.model.events import DiskImage, SaveBallot
 from fakeserver.model.peer_messages import VoteAsk, VoteReply
 from fakeserver.model.roles import Role
-from fakeserver.model.timing import held_s
+from fakeserver.model.timing import LONG_AGO, held_s
 
 CANDIDATES = (Role.PRIMARY, Role.SECONDARY)
 """The tertiary is never a candidate (T2)."""
-
-NEVER = float("inf")
-LONG_AGO = float("-inf")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -194,8 +191,7 @@ def is_elected(votes: Iterable[VoteReply], *, own_vote_early: bool) -> bool:
 
 def election_from(voter: VoterState, *, failover: float) -> float:
     """From when a candidate may ask for votes: it obeys the rules of every voter (E1, E2)."""
-    lacking_until = voter.lacks_until if voter.lost else LONG_AGO
-    return max(voter.waits_until, voter.sticky_until(failover), lacking_until)
+    return max(voter.waits_until, voter.sticky_until(failover), voter.lacking_until(history=False))
 
 
 def retry_pause_s(role: Role, heartbeat_s: float) -> float:

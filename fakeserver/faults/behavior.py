@@ -6,7 +6,7 @@ behaviors of all active faults and applies them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import Field, dataclass
 from enum import Enum
 from typing import Any, ClassVar, Protocol
@@ -113,12 +113,22 @@ class PeerFilter:
     Attributes:
         lost_to: the peers that do not get this node's messages.
         lost_from: the peers whose messages do not arrive.
-        late_s: returns the delay of the next message in seconds; None for no delay.
+        delay: the delay of messages and replies; None for no delay.
     """
 
     lost_to: frozenset[Role] = frozenset()
     lost_from: frozenset[Role] = frozenset()
-    late_s: Callable[[], float] | None = None
+    delay: Delay | None = None
+
+
+def peer_filter(behaviors: Sequence[Behavior]) -> PeerFilter:
+    """Combine the effects of a node's faults on its links."""
+    isolated_from = frozenset(Role if any(each.is_isolated for each in behaviors) else ())
+    return PeerFilter(
+        lost_to=isolated_from | {each.lost_to for each in behaviors if each.lost_to},
+        lost_from=isolated_from | {each.lost_from for each in behaviors if each.lost_from},
+        delay=next((each.peer_delay for each in behaviors if each.peer_delay), None),
+    )
 
 
 class Fault(Protocol):

@@ -22,14 +22,14 @@ from fakeserver.model.peer_messages import (
 Finder = Callable[[events.Event, Sequence[events.Effect]], int | None]
 """The index of the effect before which to die; None when the place is not met."""
 
+Predicate = Callable[[events.Effect], bool]
 
-def _first(
-    effects: Sequence[events.Effect], is_wanted: Callable[[events.Effect], bool]
-) -> int | None:
+
+def _first(effects: Sequence[events.Effect], is_wanted: Predicate) -> int | None:
     return next((index for index, effect in enumerate(effects) if is_wanted(effect)), None)
 
 
-def _before(is_wanted: Callable[[events.Effect], bool]) -> Finder:
+def _before(is_wanted: Predicate) -> Finder:
     return lambda _event, effects: _first(effects, is_wanted)
 
 
@@ -41,11 +41,11 @@ def _after(find: Finder) -> Finder:
     return find_next
 
 
-def _named(name: str) -> Callable[[events.Effect], bool]:
+def _named(name: str) -> Predicate:
     return lambda effect: isinstance(effect, events.Happened) and effect.name == name
 
 
-def _accepts(kind: type[Reply]) -> Callable[[events.Effect], bool]:
+def _accepts(kind: type[Reply]) -> Predicate:
     """Whether an effect is a positive reply of this kind."""
     return lambda effect: (
         isinstance(effect, events.PeerAnswer)

@@ -11,15 +11,21 @@ from functools import partial, reduce
 from typing import Protocol
 
 from fakeserver.faults import catalog
-from fakeserver.faults.behavior import Behavior, Delay, Delivery, Fault, PeerFilter, Port
-from fakeserver.faults.connections import FaultyPort, FaultyTransport, draw_s
+from fakeserver.faults.behavior import (
+    Behavior,
+    Delivery,
+    Fault,
+    PeerFilter,
+    Port,
+    peer_filter,
+)
+from fakeserver.faults.connections import FaultyPort, FaultyTransport
 from fakeserver.faults.failpoints import Finder
 from fakeserver.faults.synthetic_holders import SyntheticHolders
 from fakeserver.http import codec
 from fakeserver.http.server import Cancel, Endpoint, HttpServer, Respond
 from fakeserver.model.events import Answer, Checkout, ClientCall, Event, Expired, Request
 from fakeserver.model.peer_messages import Message
-from fakeserver.model.roles import Role
 
 
 class Node(Protocol):
@@ -60,12 +66,7 @@ class FaultyEndpoint:
         """Whether clients get no answers."""
         return any(each.is_silent for each in self.behaviors)
 
-    @property
-    def peer_delay(self) -> Delay | None:
-        """The delay of messages and replies to peers."""
-        return next((each.peer_delay for each in self.behaviors if each.peer_delay), None)
-
-    def begin(self, call: ClientCall, respond: Respond) -> Cancel:
+    def begin(self, call: ClientCall, respond: Respond) -> Cancel | None:
         """See ``Endpoint.begin``."""
         request = call.request
 
@@ -75,14 +76,14 @@ class FaultyEndpoint:
                 respond(answer)
 
         if self.is_silent:
-            return _do_nothing
+            return None
         answers = (
             each.answer(request, self._node.status()) for each in self.behaviors if each.answer
         )
         instead = next((answer for answer in answers if answer is not None), None)
         if instead is not None:
             reply(instead)
-            return _do_nothing
+            return None
         if isinstance(request, Checkout):
             return self._node_endpoint.begin(call, partial(self._count, request, reply))
         return self._node_endpoint.begin(call, reply)
@@ -101,7 +102,7 @@ class FaultyEndpoint:
     def deliver(self, data: bytes, *, to_peer: bool) -> Delivery | None:
         """Return how to send a reply, or None if it is lost."""
         if to_peer:
-            return Delivery(data=data, delay=self.peer_delay)
+            return Delivery(data=data, delay=self._node.filter.delay)
         if self.is_silent:
             return None
         changes = [each.deliver for each in self.behaviors if each.deliver]
@@ -126,7 +127,6 @@ class FaultInjector:
     Args:
         server: the HTTP server of the node.
         node: the driver of the node.
-        role: the role of the node.
         ttl_s: the lease time of the node in seconds.
         set_disk_full: makes writes fail, or succeed again.
         set_credentials: signs replies and encrypts connections wrongly, or right again.
@@ -137,14 +137,12 @@ class FaultInjector:
         server: HttpServer,
         node: Node,
         *,
-        role: Role,
         ttl_s: float,
         set_disk_full: Callable[[bool], object],
         set_credentials: Callable[[str, str], object],
     ) -> None:
         self._server = server
         self._node = node
-        self._role = role
         self._set_disk_full = set_disk_full
         self._set_credentials = set_credentials
         self._played: dict[Fault, Behavior] = {}
@@ -209,12 +207,12 @@ class FaultInjector:
         """Apply exactly these faults."""
         self._played = played
         behaviors = tuple(played.values())
+        self._node.filter = peer_filter(behaviors)
         self._apply_to_http(behaviors)
         self._set_credentials(
             next((each.bad_signature for each in behaviors if each.bad_signature), ""),
             next((each.bad_certificate for each in behaviors if each.bad_certificate), ""),
         )
-        self._node.filter = self._peer_filter()
         self._node.failpoint = next((each.failpoint for each in behaviors if each.failpoint), None)
         rates = [each.clock_rate for each in behaviors if each.clock_rate != 1.0]
         self._node.set_clock_rate(next(iter(rates), 1.0))
@@ -236,23 +234,7 @@ class FaultInjector:
         )
         self._server.endpoint = self._endpoint if is_faulty else self._node_endpoint
         changes = {each.deliver for each in behaviors if each.deliver}
-        is_slow = is_silent or changes or self._endpoint.peer_delay
+        is_slow = is_silent or changes or self._node.filter.delay
         self._server.send = self._transport.send if is_slow else None
         if not before <= changes:
             self._transport.flush()
-
-    def _peer_filter(self) -> PeerFilter:
-        """Return what happens to messages between this node and its peers."""
-        behaviors, delay = self._endpoint.behaviors, self._endpoint.peer_delay
-        others = frozenset(self._role.others)
-        if any(each.is_isolated for each in behaviors):
-            return PeerFilter(lost_to=others, lost_from=others)
-        return PeerFilter(
-            lost_to=frozenset(each.lost_to for each in behaviors if each.lost_to),
-            lost_from=frozenset(each.lost_from for each in behaviors if each.lost_from),
-            late_s=None if delay is None else partial(draw_s, delay),
-        )
-
-
-def _do_nothing() -> None:
-    """Cancel nothing: the node did not get the request."""

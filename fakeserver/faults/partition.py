@@ -7,14 +7,14 @@ from typing import Annotated
 
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import Flag, one_of
-from fakeserver.model.roles import Role
+from fakeserver.model.roles import ROLES, Role
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Partition:
     """Lose messages to ``peer`` (``outward``) and from it (``inward``), but no client requests."""
 
-    peer: Annotated[str, one_of(*(role.value for role in Role))]
+    peer: Annotated[str, one_of(*ROLES)]
     outward: Flag = True
     inward: Flag = True
     name: str = "partition"

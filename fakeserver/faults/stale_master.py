@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from fakeserver.faults.behavior import Behavior
+from fakeserver.licensing.service import RENEWALS_PER_TTL
 from fakeserver.model.events import Answer, Checkout, Renew, Request, Return, Status
 from fakeserver.node.inactive import node_info
 
@@ -58,7 +59,7 @@ def _grant(request: Checkout, status: Mapping[str, object]) -> dict[str, object]
         "count": request.count,
         "seq": 1,
         "ttl_s": ttl_s,
-        "renew_s": ttl_s / 3,
+        "renew_s": ttl_s / RENEWALS_PER_TTL,
         "granted_at": status["server_time"],
         "nonce": request.nonce,
         "waited_s": 0.0,

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import Flag
-from fakeserver.http.codec import Refused
-from fakeserver.model.events import Request
+from fakeserver.http.codec import unsupported_version
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,9 +18,5 @@ class WrongVersion:
 
     def behavior(self) -> Behavior:
         """Refuse clients; without ``clients_only`` no peer message gets through."""
-        return Behavior(answer=_refuse, is_isolated=not self.clients_only)
-
-
-def _refuse(_request: Request, _status: Mapping[str, object]) -> Refused:
-    detail = "Version 'v1' of the protocol is not spoken here; 'v2' is."
-    return Refused(detail, name="unsupported-version")
+        refusal = unsupported_version("v1", supported="v2")
+        return Behavior(answer=lambda _request, _status: refusal, is_isolated=not self.clients_only)

@@ -67,6 +67,12 @@ def too_large(limit_bytes: int) -> Refused:
     return Refused(f"The body is larger than {limit_bytes} bytes.", name="too-large")
 
 
+def unsupported_version(version: str, *, supported: str) -> Refused:
+    """Return the refusal of a request in another version of the protocol."""
+    detail = f"Version {version!r} of the protocol is not spoken here; {supported!r} is."
+    return Refused(detail, name="unsupported-version")
+
+
 def read_call(*, method: str, path: str, headers: Headers, body: bytes) -> ClientCall:
     """Decode a client's request. Raises Refused, which contains the reply."""
     path, _, query = path.partition("?")
@@ -124,10 +130,7 @@ def _resource(path: str) -> tuple[str, str]:
     version, _, rest = path.removeprefix("/").partition("/")
     if version != "v1":
         if _VERSION.fullmatch(version):
-            raise Refused(
-                f"Version {version!r} of the protocol is not spoken here; 'v1' is.",
-                name="unsupported-version",
-            )
+            raise unsupported_version(version, supported="v1")
         raise Refused(f"There is nothing at {path!r}.", status=404)
     resource, _, checkout_id = rest.partition("/")
     return resource, checkout_id

@@ -7,7 +7,6 @@ prove by a shared secret that they belong to the triad, or by the certificates o
 from __future__ import annotations
 
 import hmac
-import ipaddress
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
@@ -15,6 +14,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING
 
 from fakeserver.http.codec import Headers, Refused, Reply, read_object
+from fakeserver.model.config import is_loopback
 from fakeserver.model.json_fields import to_json
 from palclient.formats.lexical import comparable_host
 
@@ -91,10 +91,7 @@ def _read_host(name: str) -> tuple[str, bool]:
     host = name.rpartition(":")[0] if name[-1:].isdecimal() and "]:" in name else name
     host = host.strip("[]") if "[" in host else host.partition(":")[0]
     host = comparable_host(host)
-    try:
-        return host, ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host, host.rpartition(".")[2] == "localhost"
+    return host, is_loopback(host) or host.rpartition(".")[2] == "localhost"
 
 
 def _is_for(name: str, host: str) -> bool:

@@ -88,6 +88,9 @@ class Listener:
             self._server.close()
         self.pause()
         self._socket.close()
+        self._release_reserve()
+
+    def _release_reserve(self) -> None:
         if self._reserve is not None:
             os.close(self._reserve)
             self._reserve = None
@@ -131,9 +134,7 @@ class Listener:
 
     def _refuse_one(self) -> None:
         """Refuse one connection by means of the descriptor that is kept for this."""
-        if self._reserve is not None:
-            os.close(self._reserve)
-            self._reserve = None
+        self._release_reserve()
         with suppress(OSError):
             connection, _ = self._socket.accept()
             with connection:

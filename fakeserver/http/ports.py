@@ -23,8 +23,6 @@ A node does not notice otherwise that a client is gone behind a firewall that fo
 """
 
 CAN_HAND_OVER_SOCKETS = os.name == "posix"
-
-
 CAN_RESERVE = sys.platform == "linux"  # other systems cannot bind a second socket to a port
 
 
@@ -45,7 +43,7 @@ class Port:
     def hand_over(self) -> socket.socket | None:
         """Return a listening socket for the node to take over, or None if it must bind itself."""
         if not CAN_HAND_OVER_SOCKETS:
-            self.release()
+            self.close()
             return None
         if CAN_RESERVE or self._reserved is None:
             listener = bound(*self.address)
@@ -54,7 +52,7 @@ class Port:
         listener.listen(BACKLOG)
         return listener
 
-    def release(self) -> None:
+    def close(self) -> None:
         """Release the port."""
         if self._reserved is not None:
             self._reserved.close()

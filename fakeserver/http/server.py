@@ -59,11 +59,11 @@ Cancel = Callable[[], object]
 class Endpoint(Protocol):
     """Answers the requests: a ``NodeDriver``, or what faults put in its place."""
 
-    def begin(self, call: ClientCall, respond: Respond) -> Cancel:
+    def begin(self, call: ClientCall, respond: Respond) -> Cancel | None:
         """Pass on a client's request. Call ``respond`` once, possibly before returning.
 
         Returns:
-            A function to call if the connection closes before the answer.
+            A function to call if the connection closes before the answer, if one is needed.
 
         Raises:
             Refused: the node has halted.

@@ -11,13 +11,12 @@ from typing import TYPE_CHECKING
 
 from fakeserver.model.config import FLEXNET
 from fakeserver.model.events import Checkout, NodeConfig
-from fakeserver.model.license_lines import EVER, LicensedLine
+from fakeserver.model.license_lines import EVERY_SEAT, LicensedLine, seats_of
 from fakeserver.model.problems import ProblemReply, problem
+from fakeserver.model.timing import HOUR_S, NEVER
 
 if TYPE_CHECKING:
     from fakeserver.licensing.option_rules import OptionRules
-
-HOUR_S = 3600.0
 
 DEFAULT_S = 168 * HOUR_S
 """FLEXnet's: a week, for ``BORROW`` without a number, and for pools without license lines."""
@@ -37,12 +36,9 @@ def borrowable_seats(
         refused = problem("not-borrowable", detail, feature=feature)
     if refused is not None:
         return refused
-    bits = first = 0
-    for line in lines:
-        bits |= ((1 << line.seats) - 1) << first if line.borrow_s else 0
-        first += line.seats
-    if bits or not lines:
-        return bits or -1
+    seats = seats_of(lines, lambda line: line.borrow_s > 0) if lines else EVERY_SEAT
+    if seats:
+        return seats
     detail = f"No license line of {feature!r} has the keyword BORROW."
     return problem("not-borrowable", detail, feature=feature)
 
@@ -54,11 +50,11 @@ def borrowed_until(
 
     The earliest counts of what was requested, BORROW, MAX_BORROW_HOURS and the end of the license.
     """
-    lines = [line for line in lines if line.borrow_s and line.from_s <= wall_s < line.until_s]
+    lines = [line for line in lines if line.borrow_s and line.is_valid_at(wall_s)]
     longest_s = min((line.borrow_s for line in lines), default=DEFAULT_S)
     if rules is not None:
         longest_s = min(longest_s, rules.max_borrow_s(request.feature))
-    end = min((line.until_s for line in lines), default=EVER)
+    end = min((line.until_s for line in lines), default=NEVER)
     return min(wall_s + min(request.for_s, longest_s), end)
 
 

@@ -14,10 +14,6 @@ if TYPE_CHECKING:
     from fakeserver.licensing.option_rules import OptionRules
 
 
-EVERY_SEAT = -1
-"""As bits: all seats of a pool without license lines."""
-
-
 def eligible_seats(
     request: Checkout, config: NodeConfig, rules: OptionRules | None, wall_s: float
 ) -> int | ProblemReply:
@@ -40,7 +36,7 @@ def eligible_seats(
     if request.count < 1:
         return problem("bad-request", f"count must be at least 1, got {request.count}.")
     refused = rules.refusal(feature, request.holder) if rules else None
-    seats = EVERY_SEAT
+    seats = license_lines.EVERY_SEAT
     lines = config.lines.get(feature)
     if refused is None and lines:
         refused = license_lines.refusal(feature, lines, request.version, wall_s)

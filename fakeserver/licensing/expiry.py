@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush, heapreplace
 
-NEVER = float("inf")
+from fakeserver.model.timing import NEVER
 
 LINGERS = "lingers:"
 """Prefix of a returned checkout's id while its seats linger (LINGER). No client can use it."""

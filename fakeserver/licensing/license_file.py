@@ -10,15 +10,23 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 
-from fakeserver.licensing.borrowing import DEFAULT_S, HOUR_S
-from fakeserver.model.license_lines import EVER, LicensedLine
+from fakeserver.licensing.borrowing import DEFAULT_S
+from fakeserver.model.config import DEFAULT_VENDOR
+from fakeserver.model.license_lines import LicensedLine
+from fakeserver.model.timing import HOUR_S, LONG_AGO, NEVER
+from palclient.errors import ConfigError
 from palclient.formats.lexical import comparable_host
-from palclient.formats.license.feature_lines import FeatureLine, PackageLine, is_served
+from palclient.formats.license.feature_lines import MONTHS, FeatureLine, PackageLine, is_served
 from palclient.formats.license.hostid import is_hostid_of
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.server_lines import ServerLine
-from palclient.formats.license.signing import read_sign, signed_text, written_sign
+from palclient.formats.license.signing import (
+    SigningKey,
+    new_key,
+    read_sign,
+    signed_text,
+)
 
 BAD_FILE, BAD_SIGNATURE, WRONG_HOST = -2, -8, -9
 """FLEXnet's error numbers."""
@@ -152,8 +160,6 @@ def _place(server: ServerLine) -> tuple[str, int]:
 
 # --- what is licensed -----------------------------------------------------------------------------
 
-_MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
-
 
 def licensed_lines(license_file: LicenseFile) -> dict[str, tuple[LicensedLine, ...]]:
     """The lines behind each pool: the first FEATURE line of a name, and all INCREMENT lines."""
@@ -197,8 +203,8 @@ def _licensed(feature: FeatureLine, license_file: LicenseFile) -> LicensedLine:
     return LicensedLine(
         version=feature.version,
         seats=feature.count or 0,
-        from_s=_midnight_s(_day(feature.attribute("START") or "")) or -EVER,
-        until_s=_midnight_s(feature.expiry and feature.expiry + timedelta(days=1)) or EVER,
+        from_s=_midnight_s(_day(feature.attribute("START") or "")) or LONG_AGO,
+        until_s=_midnight_s(feature.expiry and feature.expiry + timedelta(days=1)) or NEVER,
         borrow_s=_borrow_s(feature.attribute("BORROW")),
         source=f"{license_file.path or 'license file'}, line {feature.line}",
         vendor=_daemon(feature, license_file),
@@ -216,7 +222,7 @@ def _day(text: str) -> date | None:
     """Read ``1-jan-2026``; None for what is not a date, which ``palclient license`` reports."""
     parts = text.lower().split("-")
     try:
-        return date(int(parts[2]), _MONTHS.index(parts[1]) + 1, int(parts[0]))
+        return date(int(parts[2]), MONTHS.index(parts[1]) + 1, int(parts[0]))
     except (ValueError, IndexError):
         return None
 
@@ -228,40 +234,39 @@ def _midnight_s(day: date | None) -> float | None:
 
 # --- writing --------------------------------------------------------------------------------------
 
-VENDOR = "palisade"
-
-VERSION = "99.0"
-"""Ours: a pool that is configured as a number of seats covers every version."""
-
 
 def written_license(
     addresses: Sequence[tuple[str, int]], features: Mapping[str, int], *, primary_is_master: bool
 ) -> str:
-    """Write a license file for a triad at these addresses.
+    """Return a license file for a triad at these addresses, for all versions up to 99.
 
     With the extra ``signing`` it is signed with a new key, which is then discarded.
     """
     servers = [f"SERVER {host} ANY {port}" for host, port in addresses]
     servers[0] += " PRIMARY_IS_MASTER" if primary_is_master else ""
-    head = [*servers, f"VENDOR {VENDOR}"]
-    lines = [
-        f"FEATURE {feature} {VENDOR} {VERSION} permanent {seats}"
-        for feature, seats in features.items()
-    ]
-    signs = _signs(read_license_file("\n".join([*head, *lines, ""]).encode("utf-8")))
-    signed = [line + sign for line, sign in zip(lines, signs, strict=True)]
-    return "\n".join([*head, *signed, ""])
-
-
-def _signs(license_file: LicenseFile) -> list[str]:
-    """The ``SIGN=`` to append to each FEATURE line."""
     try:
-        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-    except ModuleNotFoundError:
-        return [""] * len(license_file.features)
-    key = Ed25519PrivateKey.generate()
-    public = key.public_key().public_bytes_raw()
-    return [
-        f" SIGN={written_sign(public, key.sign(signed_text(license_file, line)))}"
-        for line in license_file.features
-    ]
+        publisher = new_key()
+    except ConfigError:
+        publisher = None
+    text = format_license(servers, features, publisher, "99.0", "permanent")
+    if len(read_license_file(text.encode()).features) != len(features):
+        raise ValueError(f"A license file cannot have these feature names: {', '.join(features)}.")
+    return text
+
+
+def format_license(
+    servers: Sequence[str],
+    features: Mapping[str, int],
+    publisher: SigningKey | None,
+    version: str,
+    expiry: str,
+) -> str:
+    """Return a license file with these SERVER lines. Without a ``publisher`` it is unsigned."""
+    lines = [*servers, f"VENDOR {DEFAULT_VENDOR}"]
+    for name, seats in features.items():
+        lines.append(f"FEATURE {name} {DEFAULT_VENDOR} {version} {expiry} {seats}")
+    if publisher is not None:
+        unsigned = read_license_file("\n".join([*lines, ""]).encode())
+        for feature in unsigned.features:
+            lines[feature.line - 1] += f" SIGN={publisher.sign_for(unsigned, feature)}"
+    return "\n".join([*lines, ""])

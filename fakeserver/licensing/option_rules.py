@@ -11,6 +11,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from fakeserver.model.problems import ProblemReply, problem
+from fakeserver.model.timing import HOUR_S
 
 if TYPE_CHECKING:
     from palclient.formats.options_file import OptionRule, OptionsFile
@@ -72,7 +73,7 @@ class OptionRules:
     def max_borrow_s(self, feature: str) -> float:
         """How long seats may be borrowed (MAX_BORROW_HOURS), in seconds."""
         hours = [rule.count or 0 for rule in self._about(feature, "MAX_BORROW_HOURS")]
-        return min(hours, default=inf) * 3600.0
+        return min(hours, default=inf) * HOUR_S
 
     def borrow_lowwater(self, feature: str) -> int:
         """How many seats cannot be borrowed (BORROW_LOWWATER)."""

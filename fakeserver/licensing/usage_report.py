@@ -15,7 +15,7 @@ from fakeserver.licensing.queue import QUEUE_OF, WAITS, WaitQueue
 from fakeserver.model import license_lines, timing
 from fakeserver.model.events import Checkout, NodeConfig
 from fakeserver.model.problems import utc_text
-from fakeserver.model.seats import Grant, SeatRecord, Table
+from fakeserver.model.seats import Grant, Table
 
 if TYPE_CHECKING:
     from fakeserver.licensing.seat_counts import SeatCounts
@@ -113,7 +113,8 @@ class UsageReport:
         self, feature: str, index: int, now: float
     ) -> tuple[Part, Mapping[str, object] | None]:
         seat = self.table.seat(feature, index)
-        if seat is None or seat.grant is None or not _is_first(seat, self.table):
+        # A checkout is listed once, under its first seat.
+        if seat is None or seat.grant is None or self.table.holding(seat.grant.id) is not seat:
             return "holders", None
         grant = seat.grant
         if grant.borrowed_until:
@@ -172,9 +173,3 @@ def _entry(checkout_id: str, asked: Checkout | Grant, since_s: float) -> dict[st
 
 def _linger(left_s: float, total_s: float) -> dict[str, object]:
     return {"linger_s": round(max(left_s, 0.0), 3), "linger_total_s": round(total_s, 3)}
-
-
-def _is_first(seat: SeatRecord, table: Table) -> bool:
-    """Whether this is the seat under which its checkout is listed."""
-    first = table.holding(seat.grant.id) if seat.grant else None
-    return first is not None and (first.feature, first.index) == (seat.feature, seat.index)

@@ -5,12 +5,16 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
+from typing import Any
 
-from fakeserver.model.roles import Role
+from fakeserver.model.roles import ROLES
 from fakeserver.model.timing import DEFAULT_INTERVAL_S, failover_s
 
 DEFAULT_PORTS = range(27000, 27010)
 """Where a server listens whose SERVER line names no port (T13)."""
+
+DEFAULT_VENDOR = "palisade"
+"""The vendor daemon of a triad without a license file."""
 
 REPLICATED, FLEXNET = GRANTS = ("replicated", "flexnet")
 """What happens to grants when mastership moves.
@@ -83,7 +87,7 @@ class Settings:
     @property
     def address(self) -> tuple[str, int]:
         """Where this node listens."""
-        return self.triad[list(Role).index(Role(self.role))]
+        return self.triad[ROLES.index(self.role)]
 
     @property
     def failover_s(self) -> float:
@@ -95,14 +99,13 @@ class Settings:
         return asdict(self)
 
     @classmethod
-    def from_json(cls, fields: Mapping[str, object]) -> Settings:
+    def from_json(cls, fields: Mapping[str, Any]) -> Settings:
         """Read what `to_json` returned, after JSON turned its tuples into lists."""
-        triad = tuple((host, port) for host, port in fields["triad"])  # type: ignore[attr-defined]
-        hostids = tuple(str(hostid) for hostid in fields["hostids"])  # type: ignore[attr-defined]
-        names = tuple(str(name) for name in fields["names"])  # type: ignore[attr-defined]
-        credentials = Credentials(**fields["credentials"])  # type: ignore[arg-type]
+        triad = tuple((host, port) for host, port in fields["triad"])
+        hostids, names = tuple(fields["hostids"]), tuple(fields["names"])
+        credentials = Credentials(**fields["credentials"])
         read = {"triad": triad, "hostids": hostids, "names": names, "credentials": credentials}
-        return cls(**{**fields, **read})  # type: ignore[arg-type]
+        return cls(**{**fields, **read})
 
 
 def named(address: tuple[str, int]) -> str:
@@ -111,13 +114,17 @@ def named(address: tuple[str, int]) -> str:
     return f"{port or ''}@[{host}]" if ":" in host else f"{port or ''}@{host}"
 
 
+def is_loopback(host: str) -> bool:
+    """Whether a host is an IP address of the loopback interface."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
 def check_loopback(host: str) -> None:
     """Raise ValueError for a host that is not an address of the loopback interface."""
-    try:
-        is_loopback = ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        is_loopback = False
-    if not is_loopback:
+    if not is_loopback(host):
         raise ValueError(
             f"A fake server must listen on a loopback address such as 127.0.0.1, got {host!r};"
             " it trusts every client."

@@ -17,6 +17,7 @@ from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import Message
 from fakeserver.model.roles import Role
 from fakeserver.model.seats import Record, Version
+from fakeserver.model.timing import DEFAULT_INTERVAL_S
 from fakeserver.model.values import fast_dataclass
 
 if TYPE_CHECKING:
@@ -346,13 +347,13 @@ class NodeConfig:
     """
 
     role: Role
-    triad: tuple[str, str, str]
+    triad: tuple[str, ...]
     cluster: str
     features: Mapping[str, int]
     heartbeat_s: float
     ttl_s: float
     primary_is_master: bool = True
-    heartbeat_interval_s: float = 20.0
+    heartbeat_interval_s: float = DEFAULT_INTERVAL_S
     wall_epoch_s: float = 0.0
     software: str = "fakeserver"
     lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)

@@ -6,12 +6,15 @@ year, and its last two may be for an older version.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from math import inf
 
 from fakeserver.model.problems import ProblemReply, problem, utc_text
+from fakeserver.model.timing import LONG_AGO, NEVER
 
-EVER = float("inf")
+EVERY_SEAT = -1
+"""As bits: all seats of a pool without license lines."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,18 +32,27 @@ class LicensedLine:
 
     version: str
     seats: int
-    from_s: float = -EVER
-    until_s: float = EVER
+    from_s: float = LONG_AGO
+    until_s: float = NEVER
     borrow_s: float = 0.0
     source: str = ""
     vendor: str = ""
 
+    def is_valid_at(self, wall_s: float) -> bool:
+        """Whether the line has started and has not expired."""
+        return self.from_s <= wall_s < self.until_s
+
 
 def good_seats(lines: Sequence[LicensedLine], version: str, wall_s: float) -> int:
     """The seats of a pool that are licensed for this version now, as bits."""
+    return seats_of(lines, lambda line: _covers(line, version) and line.is_valid_at(wall_s))
+
+
+def seats_of(lines: Sequence[LicensedLine], is_wanted: Callable[[LicensedLine], bool]) -> int:
+    """The seats of a pool that the wanted lines provide, as bits."""
     bits = first = 0
     for line in lines:
-        if _covers(line, version) and line.from_s <= wall_s < line.until_s:
+        if is_wanted(line):
             bits |= ((1 << line.seats) - 1) << first
         first += line.seats
     return bits
@@ -48,13 +60,13 @@ def good_seats(lines: Sequence[LicensedLine], version: str, wall_s: float) -> in
 
 def summary(lines: Sequence[LicensedLine], wall_s: float) -> dict[str, object]:
     """What the usage report says of a pool: the seats that are valid now, and their license."""
-    valid = [line for line in lines if line.from_s <= wall_s < line.until_s]
+    valid = [line for line in lines if line.is_valid_at(wall_s)]
     until_s = max(line.until_s for line in valid or lines)
     return {
         "total": sum(line.seats for line in valid),
         "version": max((line.version for line in valid or lines), key=_version_key),
         "vendor": (valid or lines)[0].vendor,
-        "expires": "permanent" if until_s == EVER else utc_text(until_s - 1)[:10],
+        "expires": "permanent" if until_s == NEVER else utc_text(until_s - 1)[:10],
     }
 
 
@@ -93,5 +105,5 @@ def _version_key(version: str) -> tuple[float, ...]:
     """
     parts = version.split(".")
     if not all(part.isascii() and part.isdecimal() and len(part) <= 10 for part in parts):
-        return (EVER,)
+        return (inf,)
     return (float(version),) if len(parts) <= 2 else tuple(map(float, parts))

@@ -76,9 +76,10 @@ def problem(name: str, detail: str = "", **members: object) -> ProblemReply:
 def utc_text(wall_s: float) -> str:
     """Format seconds since 1970 as RFC 3339 in UTC, to the millisecond."""
     second, rest_us = divmod(round(wall_s * 1e6), 1_000_000)
-    return f"{_date_and_time(second)}.{rest_us // 1000:03}Z"
+    return f"{utc_second_text(second)}.{rest_us // 1000:03}Z"
 
 
 @lru_cache(maxsize=100)
-def _date_and_time(epoch_s: int) -> str:
+def utc_second_text(epoch_s: int) -> str:
+    """Format whole seconds since 1970 as date and time in UTC, without the zone."""
     return datetime.fromtimestamp(epoch_s, tz=UTC).strftime("%Y-%m-%dT%H:%M:%S")

@@ -16,13 +16,12 @@ class Role(Enum):
     __hash__ = object.__hash__
 
     @property
-    def others(self) -> tuple[Role, Role]:
+    def others(self) -> tuple[Role, ...]:
         """The two other roles, in order."""
         return _OTHERS[self]
 
 
-_OTHERS = {
-    Role.PRIMARY: (Role.SECONDARY, Role.TERTIARY),
-    Role.SECONDARY: (Role.PRIMARY, Role.TERTIARY),
-    Role.TERTIARY: (Role.PRIMARY, Role.SECONDARY),
-}
+ROLES = tuple(role.value for role in Role)
+"""The names of the roles, in order."""
+
+_OTHERS = {role: tuple(other for other in Role if other is not role) for role in Role}

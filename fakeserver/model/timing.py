@@ -4,6 +4,13 @@ from __future__ import annotations
 
 import math
 
+NEVER = math.inf
+LONG_AGO = -math.inf
+HOUR_S = 3600.0
+
+DEFAULT_HEARTBEAT_S = 0.1
+"""The real time between two heartbeats of a fake triad."""
+
 DEFAULT_INTERVAL_S = 20.0
 """HEARTBEAT_INTERVAL of a license file that does not set it (T10)."""
 

@@ -4,17 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from fakeserver.model.events import (
-    Answer,
-    ClientCall,
-    ClientCalls,
-    Effect,
-    Event,
-    Halt,
-    Status,
-    Stop,
-)
+from fakeserver.model import events
 from fakeserver.model.problems import problem
+from fakeserver.model.timing import NEVER
 
 
 class InactiveNode:
@@ -25,32 +17,27 @@ class InactiveNode:
     """
 
     def __init__(self, status: Mapping[str, object], why: str, *, retry_s: float) -> None:
-        self.wake_at = float("inf")
+        self.wake_at = NEVER
         inactive = {"state": "no_quorum", "quorum": False, "master": None}
         self._status = {**status, **inactive, "detail": why}
         self._refusal = problem("no-quorum", why, master=None, retry_after_s=retry_s)
         self._answers = status["seq"]
 
-    def handle(self, event: Event, now: float) -> tuple[Effect, ...]:
-        """As ``Node.handle``."""
+    def handle(self, event: events.Event, now: float) -> tuple[events.Effect, ...]:
+        """See ``Node.handle``."""
         match event:
-            case ClientCall(request=Status()):
+            case events.ClientCall(request=events.Status()):
                 assert isinstance(self._answers, int)
                 self._answers += 1
                 body = self._status | {"seq": self._answers}
-                return (Answer(token=event.token, status=200, body=body),)
-            case ClientCall():
-                return (
-                    Answer(
-                        token=event.token,
-                        status=self._refusal.status,
-                        body=node_info(self._status) | dict(self._refusal.body),
-                    ),
-                )
-            case ClientCalls():
+                return (events.Answer(token=event.token, status=200, body=body),)
+            case events.ClientCall():
+                body = node_info(self._status) | dict(self._refusal.body)
+                return (events.Answer(token=event.token, status=self._refusal.status, body=body),)
+            case events.ClientCalls():
                 return tuple([effect for call in event.calls for effect in self.handle(call, now)])
-            case Stop():
-                return (Halt(),)
+            case events.Stop():
+                return (events.Halt(),)
             case _:
                 return ()
 

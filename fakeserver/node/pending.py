@@ -16,11 +16,10 @@ from fakeserver.model.events import ClientCall
 from fakeserver.model.limits import PARK_LIMIT_S
 from fakeserver.model.problems import ProblemReply, problem
 from fakeserver.model.roles import Role
+from fakeserver.model.timing import NEVER
 
 CALLS_LIMIT = 10_000
 """Ours: parked requests, and unacknowledged replies. One master is built for 1,000 clients."""
-
-NEVER = float("inf")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

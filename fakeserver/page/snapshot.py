@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping
 from datetime import datetime
 from itertools import combinations
 from typing import Any
 
-from fakeserver.fake_node import FakeNode, is_serving
-from fakeserver.faults.behavior import Behavior
+from fakeserver.fake_node import FakeNode, newest_master
+from fakeserver.faults.behavior import peer_filter
 from fakeserver.faults.catalog import to_json
 from fakeserver.licensing.usage_report import POSITIONS
 from fakeserver.model.roles import Role
 from fakeserver.runtime.clock import wall_s
 from fakeserver.triad import FakeTriad
 
-Status = Mapping[str, Any]
-
 LOOK_LIMIT_S = 0.25  # own: a node may be frozen after it was asked, and the others wait for it
 
-HOLDERS_LIMIT = 50  # own: a page that can be looked through
+HOLDERS_PER_PAGE = 50  # own: a page that can be looked through
 POOL_MEMBERS = ("feature", "total", "in_use", "reserved", "queued")
 
 
-def node_state(node: FakeNode, status: Status | None, *, asked_s: float) -> dict[str, Any]:
+def node_state(
+    node: FakeNode, status: Mapping[str, Any] | None, *, asked_s: float
+) -> dict[str, Any]:
     """Return the state of a node.
 
     Args:
@@ -52,8 +52,7 @@ def look(triad: FakeTriad) -> tuple[dict[str, Any], FakeNode | None]:
         (node, node.looking_inside("/v1/status", timeout=LOOK_LIMIT_S)) for node in triad.nodes
     ]
     statuses = {node: find() for node, find in requests}
-    serving = [node for node, status in statuses.items() if is_serving(dict(status or {}))]
-    master = max(serving, key=lambda node: (statuses[node] or {})["term"], default=None)
+    master = newest_master(statuses)
     state = {
         "servername": triad.servername,
         "master": None if master is None else master.role,
@@ -74,7 +73,7 @@ def pools(master: FakeNode) -> list[dict[str, Any]] | None:
     return [{name: pool.get(name, 0) for name in POOL_MEMBERS} for pool in usage["features"]]
 
 
-def _clock_ahead_s(status: Status, asked_s: float) -> float | None:
+def _clock_ahead_s(status: Mapping[str, Any], asked_s: float) -> float | None:
     """Return by how much the node's clock is ahead, in tenths of a second."""
     if "server_time" not in status:
         return None
@@ -87,21 +86,14 @@ def _link_state(a: FakeNode, b: FakeNode) -> str:
     """Return whether messages pass between two nodes, as far as processes and faults decide it."""
     if any(node.is_frozen or not node.is_running for node in (a, b)):
         return "down"
-    ends = [(Role(node.role), [fault.behavior() for fault in node.faults]) for node in (a, b)]
-    lost = [_is_lost(*ends), _is_lost(*reversed(ends))]
+    of_a, of_b = (peer_filter([fault.behavior() for fault in node.faults]) for node in (a, b))
+    lost = (
+        Role(b.role) in of_a.lost_to or Role(a.role) in of_b.lost_from,
+        Role(a.role) in of_b.lost_to or Role(b.role) in of_a.lost_from,
+    )
     if any(lost):
         return "cut" if all(lost) else f"cut from {(a if lost[0] else b).role}"
-    is_late = any(each.peer_delay for _, behaviors in ends for each in behaviors)
-    return "slow" if is_late else "connected"
-
-
-def _is_lost(
-    sender: tuple[Role, Sequence[Behavior]], receiver: tuple[Role, Iterable[Behavior]]
-) -> bool:
-    """Whether the messages from one node to another are lost."""
-    return any(each.is_isolated or each.lost_to is receiver[0] for each in sender[1]) or any(
-        each.is_isolated or each.lost_from is sender[0] for each in receiver[1]
-    )
+    return "slow" if of_a.delay or of_b.delay else "connected"
 
 
 def holders(triad: FakeTriad, feature: str, after: str) -> dict[str, Any]:
@@ -121,17 +113,17 @@ def holders(triad: FakeTriad, feature: str, after: str) -> dict[str, Any]:
     pool = _pool(usage, feature)
     entries, first = [*pool["holders"], *pool["lingering"]], int(skipped)
     following = None
-    if first + HOLDERS_LIMIT < len(entries):
-        following = f"{position}.{first + HOLDERS_LIMIT}"
+    if first + HOLDERS_PER_PAGE < len(entries):
+        following = f"{position}.{first + HOLDERS_PER_PAGE}"
     elif usage.get("next", end) < end:
         following = f"{usage['next']}.0"
     # The queue comes after the last seat.
     queue = _pool(triad.usage_page(end - 1), feature)["queue"] if pool["queued"] else []
     return {
         "feature": feature,
-        "holders": entries[first : first + HOLDERS_LIMIT],
+        "holders": entries[first : first + HOLDERS_PER_PAGE],
         "next": following,
-        "queue": queue[:HOLDERS_LIMIT],
+        "queue": queue[:HOLDERS_PER_PAGE],
     }
 
 

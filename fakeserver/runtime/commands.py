@@ -17,7 +17,6 @@ from fakeserver.faults.injector import FaultInjector
 from fakeserver.http import codec
 from fakeserver.http.server import HttpServer
 from fakeserver.model.events import Usage
-from fakeserver.model.roles import Role
 from fakeserver.runtime.credentials import server_context, spoiled_guard
 
 if TYPE_CHECKING:
@@ -37,7 +36,6 @@ class NodeCommands:
         self.injector = FaultInjector(
             server,
             runtime.driver,
-            role=Role(runtime.settings.role),
             ttl_s=runtime.settings.ttl_s,
             set_disk_full=runtime.set_disk_full,
             set_credentials=self._set_credentials,
@@ -93,7 +91,7 @@ class NodeCommands:
                 case "suspend":  # first half of a reset
                     await self.injector.forget()
                     self._runtime.suspend("The triad is being reset.")
-                    return {"term": self._runtime.stored_term}
+                    return {"term": self._runtime.disk.term}
                 case "reset":  # second half: restart in a term above all earlier ones
                     self._runtime.restart(command["term"], vote_delay_s=command["vote_delay_s"])
                 case "settle":

@@ -19,9 +19,11 @@ from typing import Any, Protocol
 
 from fakeserver.consensus.durable_state import BARRIER_OP
 from fakeserver.faults.behavior import PeerFilter
+from fakeserver.faults.connections import draw_s
 from fakeserver.faults.failpoints import Finder
 from fakeserver.http import codec
 from fakeserver.http.peer_client import Link
+from fakeserver.http.server import Cancel, Respond
 from fakeserver.model import events, peer_messages
 from fakeserver.model.config import named
 from fakeserver.model.errors import EXIT_FAILED, EXIT_REFUSED
@@ -140,7 +142,7 @@ class NodeDriver:
         self._peer_tls = peer_tls
         self._links: dict[tuple[Role, str], Link] = {}
         self._tokens = count(1)
-        self._asked: dict[int, Callable[[events.Answer | codec.Refused], object]] = {}
+        self._asked: dict[int, Respond] = {}
         self._arrived: dict[int, events.ClientCall] = {}
         self._peer_answers: dict[int, peer_messages.Message] = {}
         self._sent: tuple[peer_messages.Message | None, bytes] = (None, b"")
@@ -257,9 +259,7 @@ class NodeDriver:
         self._last_info = self.node_info()
         self.handle(events.Stop())
 
-    def begin(
-        self, call: events.ClientCall, respond: Callable[[events.Answer | codec.Refused], object]
-    ) -> Callable[[], None]:
+    def begin(self, call: events.ClientCall, respond: Respond) -> Cancel:
         """See ``Endpoint.begin``."""
         self._refuse_when_halted()
         token = next(self._tokens)
@@ -426,10 +426,10 @@ class NodeDriver:
         if message is not effect.message:
             content = to_json(peer_messages.encode(effect.message)).encode("ascii")
             self._sent = effect.message, content
-        if self.filter.late_s is None:
+        if self.filter.delay is None:
             link.send(content)
         else:
-            asyncio.get_running_loop().call_later(self.filter.late_s(), link.send, content)
+            asyncio.get_running_loop().call_later(draw_s(self.filter.delay), link.send, content)
 
     def _link(self, to: Role, kind: str) -> Link:
         # Heartbeats are small and regular, so that they notice first that a connection is dead. The

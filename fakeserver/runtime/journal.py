@@ -9,19 +9,19 @@ import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from math import inf
 from pathlib import Path
 from typing import Any
 
+from fakeserver.model.config import DEFAULT_VENDOR
 from fakeserver.model.json_fields import to_json
+from fakeserver.model.problems import utc_second_text
+from fakeserver.model.timing import NEVER
 from fakeserver.runtime.clock import wall_s
 
 DEBUG_LOG = "debug.log"
 REPORT_LOG = "report.jsonl"
 JOURNAL = "journal.jsonl"
 
-# The vendor daemon of a triad without a license file.
-DAEMON = "palisade"
 # So long after a line, the log needs the date again.
 SILENCE_S = 3600
 
@@ -69,7 +69,7 @@ class Recorder:
     """
 
     def __init__(
-        self, folder: Path, *, wall_s: Callable[[], float] = wall_s, daemon: str = DAEMON
+        self, folder: Path, *, wall_s: Callable[[], float] = wall_s, daemon: str = DEFAULT_VENDOR
     ) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         # All three stay open until ``close``.
@@ -77,10 +77,9 @@ class Recorder:
         self._report = open(folder / REPORT_LOG, "ab", buffering=0)  # noqa: SIM115
         self._journal = open(folder / JOURNAL, "ab", buffering=0)  # noqa: SIM115
         self._wall_s, self._daemon = wall_s, daemon
-        self._second, self._date_text = 0, ""
         # Of the last line of the debug log.
         self._logged_s, self._day, self._time = 0, "", ""
-        self._date_due_s = inf
+        self._date_due_s = NEVER
         self._log_lines: list[str] = []
         self._report_lines: list[str] = []
 
@@ -99,7 +98,7 @@ class Recorder:
         """Whether the debug log needs the date before its next line. Returns True only once."""
         is_due = self._wall_s() >= self._date_due_s
         if is_due:
-            self._date_due_s = inf
+            self._date_due_s = NEVER
         return is_due
 
     def add_date(self) -> None:
@@ -145,21 +144,12 @@ class Recorder:
     def _date(self) -> str:
         now = self._wall_s()
         second = int(now)
-        if second != self._second:
-            text = datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S")
-            self._second, self._date_text = second, text
-        return f"{self._date_text}.{int((now - second) * 1e6):06d}Z"
+        return f"{utc_second_text(second)}.{int((now - second) * 1e6):06d}Z"
 
 
 def read_entries(folder: Path, *, node: str) -> list[Entry]:
     """Return the entries that the ``Recorder`` of ``folder`` has written so far."""
-    entries = []
-    for line in _whole_lines(folder / JOURNAL):
-        fields = json.loads(line)
-        entries.append(
-            Entry(at_s=fields["at_s"], node=node, name=fields["name"], facts=fields["facts"])
-        )
-    return entries
+    return [Entry(node=node, **json.loads(line)) for line in _whole_lines(folder / JOURNAL)]
 
 
 def read_log_lines(folder: Path) -> tuple[str, ...]:

@@ -9,9 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from fakeserver.model.config import Settings
+from fakeserver.model.config import DEFAULT_VENDOR, Settings
 from fakeserver.model.license_lines import LicensedLine
-from fakeserver.runtime.journal import DAEMON
 from palclient.errors import LicenseFileError
 
 if TYPE_CHECKING:
@@ -29,7 +28,7 @@ class LicenseSource:
     lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)
     facts: Mapping[str, object] = field(default_factory=dict)
     server_lines: str = ""
-    daemon: str = DAEMON
+    daemon: str = DEFAULT_VENDOR
 
 
 def read_license(settings: Settings) -> LicenseSource:
@@ -59,7 +58,7 @@ def read_license(settings: Settings) -> LicenseSource:
     server_lines = repr(
         (license_file.places(read), read.primary_is_master, read.heartbeat_interval_s)
     )
-    daemon = read.vendors[0].name if read.vendors else DAEMON
+    daemon = read.vendors[0].name if read.vendors else DEFAULT_VENDOR
     return LicenseSource(
         features=features, lines=lines, facts=facts, daemon=daemon, server_lines=server_lines
     )

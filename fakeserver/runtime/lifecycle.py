@@ -8,19 +8,15 @@ import signal
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from pathlib import Path
 
 from fakeserver.faults.behavior import Fault
-from fakeserver.faults.injector import FaultInjector
 from fakeserver.http.server import HttpServer
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import EXIT_REFUSED
 from fakeserver.model.events import Tick
-from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.commands import NodeCommands
 from fakeserver.runtime.credentials import guard_of, server_context
 from fakeserver.runtime.driver import End, NodeDriver
-from fakeserver.runtime.journal import Recorder
 from fakeserver.runtime.node_runtime import NodeRuntime
 from fakeserver.runtime.signals import on_termination
 from fakeserver.runtime.state_lines import StateRefused
@@ -54,25 +50,20 @@ async def run(
         disk.close()
         listener.close()
         return End(reason=str(refused), exit_code=EXIT_REFUSED)
-    recorder = Recorder(Path(settings.folder), daemon=runtime.daemon)
-    driver = runtime.begin(recorder)
+    driver = runtime.driver
     driver.die = die
-    injectors: list[FaultInjector] = []
+    server = HttpServer(driver, guard_of(settings), server_context(settings))
+    commands = NodeCommands(server, runtime)
 
-    async def opened(server: HttpServer) -> None:
-        commands = NodeCommands(server, runtime)
-        injectors.append(commands.injector)
+    async def opened() -> None:
         for fault in faults:
             await commands.injector.play(fault)
         when_open(commands)
 
-    recorder.happened("started", {"pid": os.getpid()}, now_s())
-    runtime.record_files(recorder)
-    server = HttpServer(driver, guard_of(settings), server_context(settings))
+    runtime.record_start()
     end = await serve(driver, listener, server=server, when_ready=when_ready, when_open=opened)
     runtime.close()
-    for injector in injectors:
-        await injector.close()
+    await commands.injector.close()
     return end
 
 
@@ -81,7 +72,7 @@ async def serve(
     listener: socket.socket,
     *,
     when_ready: Callable[[], None],
-    when_open: Callable[[HttpServer], Awaitable[None]] | None = None,
+    when_open: Callable[[], Awaitable[None]] | None = None,
     server: HttpServer | None = None,
 ) -> End:
     """Serve ``driver`` on ``listener`` until it halts. Call ``when_open`` before it starts."""
@@ -90,7 +81,7 @@ async def serve(
     # A node that is stopped hands over first (E6).
     with on_termination(partial(asyncio.get_running_loop().call_soon_threadsafe, driver.stop)):
         if when_open is not None:
-            await when_open(server)
+            await when_open()
         driver.handle(Tick())
         when_ready()
         end = await driver.wait_halted()

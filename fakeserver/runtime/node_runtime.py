@@ -7,6 +7,7 @@ import errno
 import os
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
 from fakeserver.http import codec
 from fakeserver.model import events
@@ -30,7 +31,7 @@ class NodeRuntime:
     """A node, its disk and its files, across resets in the same process."""
 
     def __init__(self, settings: Settings, disk: Storage) -> None:
-        """Load the state and the license of the node.
+        """Load the state and the license of the node, and create its driver.
 
         Raises:
             StateRefused: the stored state does not belong to this node.
@@ -43,40 +44,19 @@ class NodeRuntime:
         self.node = Node(self._config, disk.load(), now_s())
         self._is_full = self._is_known_full = False
         self._next_check: asyncio.TimerHandle | None = None
-        self._driver: NodeDriver | None = None
-
-    @property
-    def driver(self) -> NodeDriver:
-        """Return the driver of the node."""
-        assert self._driver is not None
-        return self._driver
-
-    def begin(self, recorder: Recorder) -> NodeDriver:
-        """Create the driver of the node."""
-        peers = dict(zip(Role, self.settings.triad, strict=True))
-        del peers[Role(self.settings.role)]
-        timeout_s = self.settings.failover_s
-        self._driver = NodeDriver(
+        self._recorder = Recorder(Path(settings.folder), daemon=self._license.daemon)
+        peers = dict(zip(Role, settings.triad, strict=True))
+        del peers[Role(settings.role)]
+        self.driver = NodeDriver(
             self.node,
-            disk=self.disk,
-            recorder=recorder,
+            disk=disk,
+            recorder=self._recorder,
             peers=peers,
-            peer_timeout_s=timeout_s,
-            peer_secret=self.settings.credentials.secret,
-            peer_tls=peer_context(self.settings),
+            peer_timeout_s=settings.failover_s,
+            peer_secret=settings.credentials.secret,
+            peer_tls=peer_context(settings),
         )
-        self._driver.when_full = self._wait_for_room
-        return self._driver
-
-    @property
-    def daemon(self) -> str:
-        """The vendor daemon of the license file."""
-        return self._license.daemon
-
-    @property
-    def stored_term(self) -> int:
-        """The term on the disk."""
-        return self.disk.ballot.term if self.disk.ballot else 0
+        self.driver.when_full = self._wait_for_room
 
     def close(self) -> None:
         """Stop checking the disk for room."""
@@ -87,7 +67,7 @@ class NodeRuntime:
         """Take no part in the triad any more, and answer every request with ``why``."""
         refused = codec.Refused(why, name="no-quorum")
         # Only the stored term counts.
-        status = self._last_status() | {"term": self.stored_term}
+        status = self._last_status() | {"term": self.disk.term}
         self.driver.replace(InactiveNode(status, why, retry_s=self.settings.heartbeat_s), refused)
 
     def restart(self, term: int, *, vote_delay_s: float) -> None:
@@ -96,10 +76,7 @@ class NodeRuntime:
         The node votes ``vote_delay_s`` seconds from now, not E after a start (E2). All three nodes
         are inactive at this point, so there is no master that it could have heard.
         """
-        cluster = self.settings.cluster
-        fresh = events.SaveBallot(cluster=cluster, term=term, voted_for=None, incarnation=0)
-        old = self.disk.ballot or fresh
-        ballot = replace(fresh, cluster=old.cluster, incarnation=old.incarnation)
+        ballot = self.disk.ballot_after_reset(term)
         self._is_full = self._is_known_full = False
         since_s = self.settings.failover_s - vote_delay_s
         self._continue_with(events.DiskImage(ballot=ballot, is_reset=True), since_s=since_s)
@@ -115,8 +92,9 @@ class NodeRuntime:
             self.driver.handle(events.ReloadOptions(options=options))
             self.note_options("reread")
 
-    def record_files(self, recorder: Recorder) -> None:
-        """Record the license and options files, and a doubtful order of SERVER lines (T11)."""
+    def record_start(self) -> None:
+        """Record the start, the files that were read, and a mismatch of SERVER lines (T11)."""
+        self.driver.note("started", {"pid": os.getpid()})
         if self._license.facts:
             self.driver.note("license", self._license.facts)
         self.note_options("options")
@@ -124,7 +102,7 @@ class NodeRuntime:
             from fakeserver.licensing.license_file import MISMATCH_LINES
 
             for text in MISMATCH_LINES:
-                recorder.debug(text)
+                self._recorder.debug(text)
 
     def note_options(self, name: str) -> None:
         """Record the options and their errors in the journal. Lines with errors are ignored."""
@@ -192,10 +170,9 @@ class NodeRuntime:
 
 
 def _config(settings: Settings, license_: LicenseSource) -> events.NodeConfig:
-    primary, secondary, tertiary = map(named, settings.triad)
     return events.NodeConfig(
         role=Role(settings.role),
-        triad=(primary, secondary, tertiary),
+        triad=tuple(map(named, settings.triad)),
         cluster=settings.cluster,
         features=license_.features,
         server_lines=license_.server_lines,

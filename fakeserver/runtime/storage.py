@@ -10,7 +10,7 @@ import os
 import sys
 from dataclasses import asdict
 from pathlib import Path
-from typing import BinaryIO, Literal
+from typing import BinaryIO
 
 from fakeserver.model.config import Settings
 from fakeserver.model.events import DiskImage, SaveBallot
@@ -63,7 +63,6 @@ class Storage:
         self._boot = boot
         self._cluster = cluster
         self._role = role
-        self._fsync = fsync
         self._lasting = lasting
         self._files: dict[str, BinaryIO] = {}  # open until ``close``
         header = {"format": FORMAT, "cluster": cluster, "boot": boot, "fsync": fsync}
@@ -71,6 +70,11 @@ class Storage:
         self.ballot: SaveBallot | None = None  # as it is on the disk
         self.is_full = False  # set by a fault (F): every write fails as on a full disk
         folder.mkdir(parents=True, exist_ok=True)
+
+    @property
+    def term(self) -> int:
+        """The term on the disk."""
+        return self.ballot.term if self.ballot else 0
 
     def load(self) -> DiskImage:
         """Load the state of the last run, and lock it for this object.
@@ -98,14 +102,21 @@ class Storage:
         """Replace the ballot. It is flushed to the disk on return (E7) if ``lasting``."""
         # It may say that the log is complete, which must then be true after a power cut (E2).
         self.flush()
+        self._need_room()
         voted_for = ballot.voted_for and ballot.voted_for.value
         fields = {"format": FORMAT, "role": self._role, **asdict(ballot), "voted_for": voted_for}
         content = encode_line(fields, width=BALLOT_BYTES)
         if self._lasting or self.ballot is None:
-            self._replace(BALLOT, content, flush=self._lasting)
+            self._replace_ballot(content)
         else:
             self._overwrite_ballot(content)
         self.ballot = ballot
+
+    def ballot_after_reset(self, term: int) -> SaveBallot:
+        """Return the ballot that a reset leaves: the same cluster, this term, no vote."""
+        old = self.ballot
+        cluster, incarnation = (old.cluster, old.incarnation) if old else (self._cluster, 0)
+        return SaveBallot(cluster=cluster, term=term, voted_for=None, incarnation=incarnation)
 
     def open_log(self, *, is_new: bool = False) -> None:
         """Continue the log of the seat table, or start a new one."""
@@ -124,17 +135,8 @@ class Storage:
     def close(self) -> None:
         """Close the files."""
         for name in tuple(self._files):
-            self._close_file(name)
-        self.table.close()
-
-    def _open(self, name: str, mode: Literal["ab", "r+b"]) -> BinaryIO:
-        if name not in self._files:
-            self._files[name] = open(self._folder / name, mode, buffering=0)  # noqa: SIM115
-        return self._files[name]
-
-    def _close_file(self, name: str) -> None:
-        if name in self._files:
             self._files.pop(name).close()
+        self.table.close()
 
     def _need_room(self) -> None:
         if self.is_full:
@@ -145,24 +147,24 @@ class Storage:
 
         Replacing the file by a rename is slow, because ext4 flushes the new file first.
         """
-        self._need_room()
-        file = self._open(BALLOT, "r+b")
+        if BALLOT not in self._files:
+            self._files[BALLOT] = open(self._folder / BALLOT, "r+b", buffering=0)  # noqa: SIM115
+        file = self._files[BALLOT]
         if os.fstat(file.fileno()).st_size != len(content):
-            self._close_file(BALLOT)
-            self._replace(BALLOT, content, flush=self._lasting)
+            self._files.pop(BALLOT).close()
+            self._replace_ballot(content)
             return
         file.seek(0)
         write_all(file, content)
 
-    def _replace(self, name: str, content: bytes, *, flush: bool) -> None:
-        self._need_room()
-        path, fresh = self._folder / name, self._folder / f"{name}.new"
+    def _replace_ballot(self, content: bytes) -> None:
+        path, fresh = self._folder / BALLOT, self._folder / f"{BALLOT}.new"
         with open(fresh, "wb", buffering=0) as file:
             write_all(file, content)
-            if flush:
+            if self._lasting:
                 os.fsync(file.fileno())
         fresh.replace(path)
-        if flush:
+        if self._lasting:
             flush_folder(self._folder)
 
     def _load_ballot(self) -> SaveBallot | None:

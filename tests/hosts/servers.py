@@ -17,9 +17,9 @@ from typing import Any, Self
 
 from fakeserver.licensing.license_file import written_license
 from fakeserver.model.errors import FakeTriadError
+from fakeserver.model.roles import ROLES
 from fakeserver.model.timing import default_ttl_s
 from fakeserver.runtime.journal import Journal, merged, read_entries
-from fakeserver.triad import ROLES
 from tests.children import clean_environment
 from tests.hosts.machines import Machine, Network
 

@@ -14,7 +14,7 @@ from fakeserver.consensus.durable_state import DurableState
 from fakeserver.consensus.failure_detector import detector_at_start
 from fakeserver.consensus.states import ReplicaState
 from fakeserver.consensus.vote_exchange import Voting
-from fakeserver.consensus.voting_rules import LONG_AGO, VoterState
+from fakeserver.consensus.voting_rules import VoterState
 from fakeserver.model.events import (
     Checkout,
     DiskImage,
@@ -35,7 +35,7 @@ from fakeserver.model.peer_messages import (
     VoteReply,
 )
 from fakeserver.model.roles import Role
-from fakeserver.model.timing import LEASE_SHARE, failover_s
+from fakeserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER, failover_s
 from tests.proof.simulation.virtual_triad import (
     FAILOVER_S,
     HOLDER,
@@ -128,7 +128,7 @@ def test_a_node_votes_once_in_a_term_and_never_in_a_lower_one() -> None:
 def test_the_tertiary_is_never_a_candidate() -> None:
     """T2."""
     assert not verdict(sender=TERTIARY).granted
-    assert may_ask_at(TERTIARY, heard=PRIMARY) == voting_rules.NEVER
+    assert may_ask_at(TERTIARY, heard=PRIMARY) == NEVER
 
 
 def test_the_secondary_lets_a_running_primary_go_first() -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from fakeserver.licensing.expiry import NEVER, STEPS_LIMIT, EndTimes
+from fakeserver.licensing.expiry import STEPS_LIMIT, EndTimes
+from fakeserver.model.timing import NEVER
 
 LEASES = st.sampled_from("abcde")
 TTL_S = 10.0

@@ -14,7 +14,7 @@ from fakeserver.model.events import SaveBallot, Tick
 from fakeserver.model.peer_messages import VoteAsk, VoteReply
 from fakeserver.model.roles import Role
 from fakeserver.runtime.driver import NodeDriver
-from fakeserver.runtime.journal import Recorder, read_entries
+from fakeserver.runtime.journal import read_entries
 from fakeserver.runtime.node_runtime import NodeRuntime
 from fakeserver.runtime.storage import Storage
 
@@ -39,7 +39,7 @@ def run_node(folder: Path, scenario: Callable[[NodeRuntime, NodeDriver], Awaitab
     async def main() -> None:
         disk = Storage(folder, cluster="c", boot="b", fsync=False)
         runtime = NodeRuntime(settings, disk)
-        driver = runtime.begin(Recorder(folder))
+        driver = runtime.driver
         driver.handle(Tick())
         try:
             await scenario(runtime, driver)

@@ -240,7 +240,7 @@ def test_without_a_fork_server_a_node_is_started_directly(tmp_path: Path) -> Non
         finally:
             node.kill()
             spawner.close()
-            port.release()
+            port.close()
 
 
 @contextmanager

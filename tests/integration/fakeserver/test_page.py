@@ -23,7 +23,7 @@ from fakeserver import Control, FakeTriad
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.catalog import FAULTS
 from fakeserver.faults.settings import Seconds
-from fakeserver.page.snapshot import HOLDERS_LIMIT
+from fakeserver.page.snapshot import HOLDERS_PER_PAGE
 from fakeserver.page.updates import QUEUE_LIMIT, STREAMS_LIMIT, Stream
 from fakeserver.runtime.clock import now_s
 from palclient import Client
@@ -34,7 +34,7 @@ from tests.integration.probing import ask_control as ask
 
 pytestmark = pytest.mark.real
 
-FEATURES = {"FIRST": 3, "a/b <i>&": 2 * HOLDERS_LIMIT + 10}
+FEATURES = {"FIRST": 3, "a/b <i>&": 2 * HOLDERS_PER_PAGE + 10}
 HOSTILE = '<img src=x onerror="alert(1)">'
 
 
@@ -311,7 +311,7 @@ def test_holders_come_in_pages(triad: FakeTriad, control: Control) -> None:
     """Each holder once, and those of one feature only."""
     _, feature = FEATURES
     with Client(triad.servername) as client, client.checkout("FIRST"):
-        leases = [client.checkout(feature) for _ in range(2 * HOLDERS_LIMIT + 1)]
+        leases = [client.checkout(feature) for _ in range(2 * HOLDERS_PER_PAGE + 1)]
         pages = []
         after: str | None = ""
         while after is not None:
@@ -319,7 +319,7 @@ def test_holders_come_in_pages(triad: FakeTriad, control: Control) -> None:
             pages.append(ask(control, "GET", f"/control/holders?{query}")[1])
             after = pages[-1]["next"]
         held = sorted(lease.id for lease in leases)
-    assert [len(page["holders"]) for page in pages] == [HOLDERS_LIMIT, HOLDERS_LIMIT, 1]
+    assert [len(page["holders"]) for page in pages] == [HOLDERS_PER_PAGE, HOLDERS_PER_PAGE, 1]
     assert sorted(holder["id"] for page in pages for holder in page["holders"]) == held
 
 

@@ -17,8 +17,8 @@ from typing import Any, Generic, Protocol, Self, TypeVar
 
 from fakeserver import FakeNode, FakeTriad
 from fakeserver.model.errors import FakeTriadError
+from fakeserver.model.roles import ROLES
 from fakeserver.runtime.journal import Journal
-from fakeserver.triad import ROLES
 from palclient.transport import monotonic
 from tests.proof.chaos.members import Member, Stuck
 

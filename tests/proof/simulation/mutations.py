@@ -19,7 +19,7 @@ from fakeserver.consensus.replica import Replica
 from fakeserver.consensus.replication import Replication
 from fakeserver.consensus.states import ReplicaState
 from fakeserver.consensus.table_transfer import TableFetch
-from fakeserver.consensus.voting_rules import LONG_AGO, NEVER, VoterState
+from fakeserver.consensus.voting_rules import VoterState
 from fakeserver.http import guard
 from fakeserver.licensing import service
 from fakeserver.licensing.queue import WaitQueue
@@ -29,6 +29,7 @@ from fakeserver.model.config import REPLICATED
 from fakeserver.model.events import AppendRecords, DiskImage
 from fakeserver.model.peer_messages import Append, AppendReply, HeartbeatReply, TableReply
 from fakeserver.model.seats import DeadId, Grant, Record, Table
+from fakeserver.model.timing import LONG_AGO, NEVER
 from fakeserver.node import node
 from fakeserver.node.pending import ParkedRequests, UnackedReplies
 from fakeserver.runtime import driver
