@@ -8,7 +8,6 @@ import time
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -17,7 +16,6 @@ from fakeserver.backends.subprocess_node import COMMAND_LIMIT_S, SubprocessNode
 from fakeserver.faults import catalog
 from fakeserver.faults.behavior import Fault
 from fakeserver.faults.catalog import FaultMethods, read_fault, to_json
-from fakeserver.faults.fill import Fill
 from fakeserver.model.config import named
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.clock import now_s
@@ -25,6 +23,7 @@ from fakeserver.runtime.credentials import peer_context
 from fakeserver.runtime.journal import Entry, read_entries, read_log_lines, read_report
 
 if TYPE_CHECKING:
+    from fakeserver.backends.credentials import TriadCredentials
     from fakeserver.backends.in_process_node import InProcessNode
 
 ASK_LIMIT_S = 2.0  # a node that is not frozen answers within a millisecond
@@ -43,10 +42,14 @@ class FakeNode(FaultMethods):
     """
 
     def __init__(
-        self, process: SubprocessNode | InProcessNode, note: Callable[[Entry], object]
+        self,
+        process: SubprocessNode | InProcessNode,
+        note: Callable[[Entry], object],
+        credentials: TriadCredentials,
     ) -> None:
         self._process = process
         self._note = note
+        self._credentials = credentials
         self._faults: tuple[Fault, ...] = ()
         self._is_stopping = False
         self.role = process.settings.role
@@ -256,10 +259,9 @@ class FakeNode(FaultMethods):
 
     def add(self, new: Fault) -> None:
         """Play a fault. It replaces an active fault of the same kind."""
-        if isinstance(new, Fill) and not new.id:
-            new = replace(new, id=str(uuid.uuid4()))
-        # validates a fault that was not created by ``read_fault``
-        new = catalog.from_json(to_json(new))
+        # The round trip validates a fault that ``read_fault`` did not create.
+        new = catalog.from_json(to_json(catalog.with_id(new, str(uuid.uuid4()))))
+        self._credentials.issue(self._process.settings, new.behavior())
         before, self._faults = self._faults, catalog.added(self._faults, new)
         try:
             if self._process.is_running and not self._process.is_paused:

@@ -7,7 +7,6 @@ import time
 import uuid
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal, Self
@@ -16,8 +15,7 @@ from fakeserver.backends.credentials import new_credentials
 from fakeserver.backends.launcher import TriadLauncher
 from fakeserver.backends.triad_config import LicenseFiles, TriadOptions, plan_triad
 from fakeserver.fake_node import POLL_S, SETTLE_S, FakeNode, is_serving, newest_master
-from fakeserver.faults.catalog import read_fault
-from fakeserver.faults.fill import Fill
+from fakeserver.faults.catalog import read_fault, with_id
 from fakeserver.faults.partition import Partition
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.roles import ROLES
@@ -131,7 +129,10 @@ class FakeTriad:
             new_credentials=self._new_credentials,
         )
         self._close = weakref.finalize(self, launcher.close)  # also called when the program exits
-        self._nodes = tuple(FakeNode(each, self._entries.append) for each in launcher.processes)
+        self._nodes = tuple(
+            FakeNode(each, self._entries.append, launcher.credentials)
+            for each in launcher.processes
+        )
         try:
             launcher.start(self._start)
         except BaseException:
@@ -292,9 +293,7 @@ class FakeTriad:
 
     def play(self, name: str, **settings: object) -> None:
         """Play the fault of this name at all three nodes, so that it lasts through a failover."""
-        fault = read_fault(name, settings)
-        if isinstance(fault, Fill) and not fault.id:
-            fault = replace(fault, id=str(uuid.uuid4()))
+        fault = with_id(read_fault(name, settings), str(uuid.uuid4()))
         for node in self.nodes:
             node.add(fault)
 

@@ -4,24 +4,26 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from fakeserver.model.config import Credentials
+from fakeserver.model.config import Credentials, Settings
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.roles import Role
+from fakeserver.runtime.credentials import issued_file
 from palclient.errors import ConfigError
 
 if TYPE_CHECKING:
-    from palclient.formats.license.signing import SigningKey
+    import trustme
+
+    from fakeserver.faults.behavior import Behavior
 
 VARIABLE = "FAKESERVER_SECRET"
 LEAST_CHARACTERS = 16
-LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,11 +34,26 @@ class TriadCredentials:
         nodes: in role order.
         publisher_keys: the public key of the test publisher; none without signatures.
         ca_file: the certificate of the test authority; None without TLS.
+        authority: the test authority; None without TLS.
+        license_until: returns the signed license for an expiry date; None without signatures.
     """
 
     nodes: tuple[Credentials, ...]
     publisher_keys: tuple[str, ...] = ()
     ca_file: Path | None = None
+    authority: trustme.CA | None = None
+    license_until: Callable[[str], str] | None = None
+
+    def issue(self, settings: Settings, behavior: Behavior) -> None:
+        """Write the license or certificate that a fault needs. A node cannot sign them itself."""
+        signing, tls = behavior.signing, behavior.tls
+        if self.license_until and signing and signing.license_expiry:
+            text = self.license_until(signing.license_expiry)
+            issued_file(settings, signing).write_text(text, "utf-8")
+        if self.authority and tls and tls.is_enabled:
+            issuer = self.authority if tls.is_trusted else _new_authority()
+            issued = issuer.issue_cert(tls.host or settings.address[0], not_after=tls.not_after)
+            _write_certificate(issued, issued_file(settings, tls))
 
 
 def new_credentials(
@@ -50,21 +67,22 @@ def new_credentials(
     """Create the secret of a triad, and keys and certificates as far as they are wanted."""
     secret = secrets.token_hex(16)
     keys: tuple[str, ...] = ("", "", "")
-    licenses = ("", "")
+    license_until = None
     publisher_keys: tuple[str, ...] = ()
     if is_signed:
-        keys, licenses, publisher_keys = _signing_keys(features)
+        keys, license_until, publisher_keys = _signing_keys(features)
+    license_text = license_until("permanent") if license_until else ""
     certificates: tuple[str, ...] = ("", "", "")
-    ca_file = None
+    authority = ca_file = None
     if has_tls:
-        ca_file, certificates = _certificates(folder, hosts)
+        authority = _new_authority()
+        ca_file, certificates = _certificates(authority, folder, hosts)
     return TriadCredentials(
         nodes=tuple(
             Credentials(
                 secret=secret,
                 signing_key=key,
-                license_text=licenses[0],
-                expired_license=licenses[1],
+                license_text=license_text,
                 certificate=certificate,
                 ca_file=str(ca_file or ""),
             )
@@ -72,6 +90,8 @@ def new_credentials(
         ),
         publisher_keys=publisher_keys,
         ca_file=ca_file,
+        authority=authority,
+        license_until=license_until,
     )
 
 
@@ -164,54 +184,46 @@ def _created(path: Path) -> str:
 
 def _signing_keys(
     features: Mapping[str, int],
-) -> tuple[tuple[str, ...], tuple[str, str], tuple[str, ...]]:
-    """Return the private keys of the nodes, a valid and an expired license, the publisher's key."""
+) -> tuple[tuple[str, ...], Callable[[str], str], tuple[str, ...]]:
+    """Return the private keys of the nodes, ``license_until``, and the publisher's public key."""
+    from fakeserver.licensing.license_file import format_license
     from palclient.formats.license.signing import new_key
 
     publisher, servers = new_key(), [new_key() for _ in Role]
-    licenses = (
-        _license(features, servers, publisher, "permanent"),
-        _license(features, servers, publisher, "1-jan-2020"),
-    )
-    private = tuple(key.private.private_bytes_raw().hex() for key in servers)
-    return private, licenses, (publisher.public.hex(),)
-
-
-def _license(
-    features: Mapping[str, int], servers: Sequence[SigningKey], publisher: SigningKey, expiry: str
-) -> str:
-    from fakeserver.licensing.license_file import format_license
-
     lines = [
         f"SERVER {role} ID={number} KEY={key.public.hex()}"
         for number, (role, key) in enumerate(zip(Role, servers, strict=True), start=1)
     ]
-    return format_license(lines, features, publisher, "999.0", expiry)
+    private = tuple(key.private.private_bytes_raw().hex() for key in servers)
+    license_until = partial(format_license, lines, features, publisher, "999.0")
+    return private, license_until, (publisher.public.hex(),)
 
 
-def _certificates(folder: Path, hosts: Sequence[str]) -> tuple[Path, tuple[str, ...]]:
-    """Write a test authority and a certificate for each node; return the paths."""
+def _new_authority() -> trustme.CA:
     try:
         import trustme
     except ImportError as error:
         raise FakeTriadError(
             "FakeTriad(tls=True) needs the package trustme. Run: pip install trustme"
         ) from error
-    authority, ca_file = trustme.CA(), folder / "ca.pem"
+    return trustme.CA()
+
+
+def _certificates(
+    authority: trustme.CA, folder: Path, hosts: Sequence[str]
+) -> tuple[Path, tuple[str, ...]]:
+    """Write the certificates of the authority and of each node; return the paths."""
+    ca_file = folder / "ca.pem"
     authority.cert_pem.write_to_path(ca_file)
     paths = []
     for role, host in zip(Role, hosts, strict=True):
         path = folder / f"{role}.pem"
-        certificates = {
-            "": authority.issue_cert(host, "localhost"),
-            # For faults.
-            "expired": authority.issue_cert(host, not_after=LONG_AGO),
-            "other_name": authority.issue_cert("other.example"),
-            "untrusted": trustme.CA().issue_cert(host),
-        }
-        for kind, certificate in certificates.items():
-            # Created here, since others must not read a private key.
-            Path(f"{path}{kind}").touch(mode=0o600)
-            certificate.private_key_and_cert_chain_pem.write_to_path(f"{path}{kind}")
+        _write_certificate(authority.issue_cert(host, "localhost"), path)
         paths.append(str(path))
     return ca_file, tuple(paths)
+
+
+def _write_certificate(certificate: trustme.LeafCert, path: Path) -> None:
+    # Create the file first, so that other users can never read the private key.
+    path.touch(mode=0o600)
+    certificate.private_key_and_cert_chain_pem.write_to_path(path)

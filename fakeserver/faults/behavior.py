@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import Field, dataclass
+from datetime import datetime
 from enum import Enum
 from typing import Any, ClassVar, Protocol
 
@@ -59,6 +60,40 @@ class Delivery:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Signing:
+    """How a node signs its replies. The defaults are correct signatures.
+
+    Attributes:
+        is_enabled: False omits the signature.
+        key: a private key to use instead of the node's own, as 64 hexadecimal digits.
+        subject: what to sign instead of the digest of the request.
+        license_expiry: the expiry date of a license to use instead of the node's own.
+    """
+
+    is_enabled: bool = True
+    key: str = ""
+    subject: bytes = b""
+    license_expiry: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Tls:
+    """How a node encrypts new connections. The defaults are a valid certificate.
+
+    Attributes:
+        is_enabled: False serves plain HTTP.
+        host: the host that the certificate is for; empty for the node's own.
+        not_after: when the certificate expires; None for the distant future.
+        is_trusted: whether the triad's own authority issues it.
+    """
+
+    is_enabled: bool = True
+    host: str = ""
+    not_after: datetime | None = None
+    is_trusted: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Behavior:
     """What one fault changes. The defaults change nothing.
 
@@ -80,8 +115,8 @@ class Behavior:
         expired: the feature whose license has expired.
         filled: the feature whose free seats are taken, and the id of the checkout that takes them.
         failpoint: the name of the place at which the process kills itself, and what finds it.
-        bad_signature: how replies are signed wrongly; see ``runtime/credentials.py``.
-        bad_certificate: how TLS is wrong, for new connections; see there, too.
+        signing: how replies are signed, in a triad with ``signed=True``.
+        tls: how new connections are encrypted, in a triad with ``tls=True``.
         is_spent: the fault ends with the process; a restarted node does not get it again.
     """
 
@@ -101,8 +136,8 @@ class Behavior:
     expired: str = ""
     filled: tuple[str, str] | None = None
     failpoint: tuple[str, Finder] | None = None
-    bad_signature: str = ""
-    bad_certificate: str = ""
+    signing: Signing | None = None
+    tls: Tls | None = None
     is_spent: bool = False
 
 
@@ -141,4 +176,4 @@ class Fault(Protocol):
         """The name by which the fault was played."""
 
     def behavior(self) -> Behavior:
-        """Return what the fault changes. Called once each time the fault is played."""
+        """Return what the fault changes. The node calls this once each time it gets the fault."""

@@ -133,6 +133,11 @@ def key(fault: Fault) -> tuple[type[Fault], str]:
     return type(fault), "".join(targets)
 
 
+def with_id(fault: Fault, new_id: str) -> Fault:
+    """Fill in the setting ``id``, if the fault has one and it is empty."""
+    return replace(fault, id=new_id) if getattr(fault, "id", None) == "" else fault
+
+
 def added(faults: Iterable[Fault], new: Fault) -> tuple[Fault, ...]:
     """Return the faults with one more."""
     return (*(each for each in faults if key(each) != key(new)), new)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import UTC, datetime
 
-from fakeserver.faults.behavior import Behavior
+from fakeserver.faults.behavior import Behavior, Tls
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,4 +19,4 @@ class ExpiredCertificate:
 
     def behavior(self) -> Behavior:
         """Replace the certificate."""
-        return Behavior(bad_certificate="expired")
+        return Behavior(tls=Tls(not_after=datetime(2020, 1, 1, tzinfo=UTC)))

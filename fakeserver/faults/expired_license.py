@@ -1,15 +1,15 @@
-"""``expired_license``: grant seats by a license that has expired."""
+"""``expired_license``: grant seats under a license that has expired."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from fakeserver.faults.behavior import Behavior
+from fakeserver.faults.behavior import Behavior, Signing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExpiredLicense:
-    """Grant seats by a license that has expired.
+    """Grant seats under a license that has expired.
 
     For a triad with ``signed=True``.
     """
@@ -18,4 +18,4 @@ class ExpiredLicense:
 
     def behavior(self) -> Behavior:
         """Replace the license."""
-        return Behavior(bad_signature="expired_license")
+        return Behavior(signing=Signing(license_expiry="1-jan-2020"))

@@ -17,6 +17,8 @@ from fakeserver.faults.behavior import (
     Fault,
     PeerFilter,
     Port,
+    Signing,
+    Tls,
     peer_filter,
 )
 from fakeserver.faults.connections import FaultyPort, FaultyTransport
@@ -129,7 +131,7 @@ class FaultInjector:
         node: the driver of the node.
         ttl_s: the lease time of the node in seconds.
         set_disk_full: makes writes fail, or succeed again.
-        set_credentials: signs replies and encrypts connections wrongly, or right again.
+        set_credentials: changes signatures and TLS; None restores the node's own.
     """
 
     def __init__(
@@ -139,7 +141,7 @@ class FaultInjector:
         *,
         ttl_s: float,
         set_disk_full: Callable[[bool], object],
-        set_credentials: Callable[[str, str], object],
+        set_credentials: Callable[[Signing | None, Tls | None], object],
     ) -> None:
         self._server = server
         self._node = node
@@ -210,8 +212,8 @@ class FaultInjector:
         self._node.filter = peer_filter(behaviors)
         self._apply_to_http(behaviors)
         self._set_credentials(
-            next((each.bad_signature for each in behaviors if each.bad_signature), ""),
-            next((each.bad_certificate for each in behaviors if each.bad_certificate), ""),
+            next((each.signing for each in behaviors if each.signing), None),
+            next((each.tls for each in behaviors if each.tls), None),
         )
         self._node.failpoint = next((each.failpoint for each in behaviors if each.failpoint), None)
         rates = [each.clock_rate for each in behaviors if each.clock_rate != 1.0]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from fakeserver.faults.behavior import Behavior
+from fakeserver.faults.behavior import Behavior, Tls
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,4 +18,4 @@ class StallHandshake:
 
     def behavior(self) -> Behavior:
         """Omit TLS, and lose all replies to clients."""
-        return Behavior(bad_certificate="plain", is_silent=True)
+        return Behavior(tls=Tls(is_enabled=False), is_silent=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from fakeserver.faults.behavior import Behavior
+from fakeserver.faults.behavior import Behavior, Signing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,4 +18,4 @@ class StripSignature:
 
     def behavior(self) -> Behavior:
         """Omit the header."""
-        return Behavior(bad_signature="strip_signature")
+        return Behavior(signing=Signing(is_enabled=False))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from fakeserver.faults.behavior import Behavior
+from fakeserver.faults.behavior import Behavior, Tls
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,4 +18,4 @@ class Untrusted:
 
     def behavior(self) -> Behavior:
         """Replace the certificate."""
-        return Behavior(bad_certificate="untrusted")
+        return Behavior(tls=Tls(is_trusted=False))

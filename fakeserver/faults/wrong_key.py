@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from fakeserver.faults.behavior import Behavior
+from fakeserver.faults.behavior import Behavior, Signing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,5 +17,5 @@ class WrongKey:
     name: str = "wrong_key"
 
     def behavior(self) -> Behavior:
-        """Replace the key."""
-        return Behavior(bad_signature="wrong_key")
+        """Use a fixed key; those in licenses are random."""
+        return Behavior(signing=Signing(key="5a" * 32))

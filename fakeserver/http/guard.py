@@ -103,12 +103,12 @@ def _is_for(name: str, host: str) -> bool:
 class Signer:
     """Signs replies with the key of the server (docs/reference/signatures.md).
 
-    ``nonce`` is signed in place of the request, as a replayed reply is for another one.
+    A fault can set ``subject``, which is then signed instead of the digest of the request.
     """
 
     key: Ed25519PrivateKey
     license_text: str
-    nonce: bytes = b""
+    subject: bytes = b""
 
     def sign(self, asked: tuple[str, str, bytes], headers: Headers, reply: Reply) -> Reply:
         """Return the reply with its signature, and with the license if the client lacks it.
@@ -128,7 +128,7 @@ class Signer:
         body = reply.body
         if digest not in fields.get(b"known-license", b""):
             body = to_json({**read_object(body), "license": self.license_text}).encode("ascii")
-        return _signed(self.key, self.nonce or subject, digest, replace(reply, body=body))
+        return _signed(self.key, self.subject or subject, digest, replace(reply, body=body))
 
 
 def _signed(key: Ed25519PrivateKey, subject: bytes, digest: bytes, reply: Reply) -> Reply:

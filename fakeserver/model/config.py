@@ -31,7 +31,6 @@ class Credentials:
         secret: Shared by the nodes of the triad.
         signing_key: The private key for replies, 64 hexadecimal digits.
         license_text: The license that has the public half.
-        expired_license: The same license, expired; for a fault.
         certificate: Path of a PEM file with the certificate for TLS, and the private key.
         key_file: Path of the private key, if that is in another file.
         ca_file: Path of the certificate by which the nodes know each other.
@@ -40,7 +39,6 @@ class Credentials:
     secret: str = field(default="", repr=False)
     signing_key: str = field(default="", repr=False)
     license_text: str = ""
-    expired_license: str = ""
     certificate: str = ""
     key_file: str = ""
     ca_file: str = ""

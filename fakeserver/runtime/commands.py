@@ -12,12 +12,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from fakeserver.faults.behavior import Signing, Tls
 from fakeserver.faults.catalog import from_json
 from fakeserver.faults.injector import FaultInjector
 from fakeserver.http import codec
 from fakeserver.http.server import HttpServer
 from fakeserver.model.events import Usage
-from fakeserver.runtime.credentials import server_context, spoiled_guard
+from fakeserver.runtime.credentials import guard_of, server_context
 
 if TYPE_CHECKING:
     from fakeserver.runtime.node_runtime import NodeRuntime
@@ -31,7 +32,7 @@ class NodeCommands:
     def __init__(self, server: HttpServer, runtime: NodeRuntime) -> None:
         self._runtime = runtime
         self._server = server
-        self._wrong_credentials = ("", "")
+        self._faulty_credentials: tuple[Signing | None, Tls | None] = (None, None)
         self.driver = runtime.driver
         self.injector = FaultInjector(
             server,
@@ -43,14 +44,14 @@ class NodeCommands:
         self._lock = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def _set_credentials(self, signature: str, certificate: str) -> None:
-        """Sign replies and encrypt connections wrongly, or right again (F)."""
-        if (signature, certificate) == self._wrong_credentials:
+    def _set_credentials(self, signing: Signing | None, tls: Tls | None) -> None:
+        """Change signatures and TLS as the active faults require (F)."""
+        if (signing, tls) == self._faulty_credentials:
             return
-        self._wrong_credentials = (signature, certificate)
+        self._faulty_credentials = (signing, tls)
         settings = self._runtime.settings
-        self._server.guard = spoiled_guard(settings, signature)
-        self._server.tls = server_context(settings, certificate)
+        self._server.guard = guard_of(settings, signing)
+        self._server.tls = server_context(settings, tls)
         self._server.close_idle()
 
     def take(self, line: str, send: Callable[[str], object]) -> None:

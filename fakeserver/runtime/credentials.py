@@ -1,13 +1,15 @@
-"""Load what a node proves its identity with: the secret of the triad, keys and certificates."""
+"""Authenticate a running node: build its guard and its TLS contexts from its credentials."""
 
 from __future__ import annotations
 
-import secrets
 import ssl
 from contextlib import suppress
 from dataclasses import replace
+from hashlib import sha256
+from pathlib import Path
 
-from fakeserver.http.guard import Guard, new_signer
+from fakeserver.faults.behavior import Signing, Tls
+from fakeserver.http.guard import Guard, Signer, new_signer
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
 from palclient.formats.lexical import comparable_host
@@ -17,41 +19,38 @@ NO_PASSWORD = ""
 HANDSHAKE_TURNS = 3
 
 
-def guard_of(settings: Settings) -> Guard:
-    """Return what the node's HTTP server checks and signs."""
-    own = settings.credentials
-    signer = new_signer(own.signing_key, own.license_text) if own.signing_key else None
+def issued_file(settings: Settings, change: Signing | Tls) -> Path:
+    """Return where the owner of the triad puts the license or certificate that a fault needs."""
+    return Path(f"{settings.folder}-{sha256(repr(change).encode()).hexdigest()[:16]}")
+
+
+def guard_of(settings: Settings, signing: Signing | None = None) -> Guard:
+    """Return what the node's HTTP server checks and signs. A fault can pass ``signing``."""
+    own, signer = settings.credentials, _signer(settings, signing or Signing())
     hosts = frozenset([comparable_host(host) for host, _ in settings.triad])
     peers = hosts if own.ca_file and not own.secret else ()
     names = hosts.union(comparable_host(name) for name in settings.names)
     return Guard(secret=own.secret, peers=peers, names=names, signer=signer)
 
 
-def spoiled_guard(settings: Settings, kind: str) -> Guard:
-    """Return a guard that signs wrongly; ``kind`` is that of a fault, or empty."""
-    guard, own = guard_of(settings), settings.credentials
-    signer = guard.signer
-    if signer is None or kind == "strip_signature":
-        return replace(guard, signer=None)
-    if kind == "wrong_key":
-        signer = new_signer(secrets.token_hex(32), signer.license_text)
-    elif kind == "replay":
-        signer = replace(signer, nonce=secrets.token_hex(16).encode("ascii"))
-    elif kind == "expired_license":
-        signer = replace(signer, license_text=own.expired_license)
-    return replace(guard, signer=signer)
-
-
-def server_context(settings: Settings, kind: str = "") -> ssl.SSLContext | None:
-    """Return the TLS context for clients and peers; None for a node without a certificate.
-
-    ``kind`` selects a certificate for a fault.
-    """
+def _signer(settings: Settings, signing: Signing) -> Signer | None:
     own = settings.credentials
-    if not own.certificate or kind == "plain":
+    if not own.signing_key or not signing.is_enabled:
+        return None
+    text = own.license_text
+    if signing.license_expiry:
+        text = issued_file(settings, signing).read_text("utf-8")
+    return replace(new_signer(signing.key or own.signing_key, text), subject=signing.subject)
+
+
+def server_context(settings: Settings, tls: Tls | None = None) -> ssl.SSLContext | None:
+    """Return the server's TLS context, or None for plain HTTP. A fault can pass ``tls``."""
+    own = settings.credentials
+    if not own.certificate or (tls and not tls.is_enabled):
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(f"{own.certificate}{kind}", own.key_file or None, NO_PASSWORD)
+    certificate = issued_file(settings, tls) if tls else own.certificate
+    context.load_cert_chain(certificate, own.key_file or None, NO_PASSWORD)
     if own.ca_file and not own.secret:
         # Clients need none; the other nodes prove by theirs who they are.
         context.verify_mode = ssl.CERT_OPTIONAL

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -10,8 +11,10 @@ import trustme
 
 from fakeserver import FakeTriadError
 from fakeserver.__main__ import _parser, _plan, _settings, main
-from fakeserver.backends.credentials import LONG_AGO, given_credentials, shared_secret
+from fakeserver.backends.credentials import given_credentials, shared_secret
 from fakeserver.model.config import Settings
+
+LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 
 
 @pytest.fixture(autouse=True)

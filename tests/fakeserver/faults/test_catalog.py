@@ -12,12 +12,13 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeTriad
-from fakeserver.faults.behavior import Behavior, Delivery
+from fakeserver.faults.behavior import Behavior, Delivery, Tls
 from fakeserver.faults.catalog import FAULTS, added, from_json, read_fault, to_json, without
 from fakeserver.faults.overloaded import Overloaded
 from fakeserver.faults.settings import Text
 from fakeserver.http.codec import Refused
 from fakeserver.model.events import Request
+from palclient import Client, TriadUnavailable
 from tests.fakeserver.faults.outside import answers
 from tests.integration.probing import LIMIT_S, ask_node
 
@@ -86,11 +87,12 @@ def test_a_fault_with_two_names_is_one_fault(old: str, new: str) -> None:
 
 @pytest.mark.parametrize("name", sorted(FAULTS))
 def test_a_fault_has_its_own_file_and_is_documented(name: str) -> None:
-    """Issue 'A house that a stranger can read': file and class have the name of the fault."""
+    """Issue 'A house that a stranger can read': file and test have the name of the fault."""
     shape = FAULTS[name]
     own_name = str(next(each.default for each in fields(shape) if each.name == "name"))
     assert shape.__module__ == f"fakeserver.faults.{own_name}"
     assert FAULTS[own_name] is shape
+    assert Path(__file__).with_name(f"test_{own_name}.py").exists()
     assert name == "partition" or re.search(rf"^\| `{own_name}`.*\|$", PAGE, flags=re.MULTILINE)
 
 
@@ -139,3 +141,29 @@ def test_a_fault_that_a_test_defines_is_played(monkeypatch: pytest.MonkeyPatch) 
         assert (status, problem["detail"]) == (421, "primary has MOVED to 27000@new.")
         triad.primary.heal("moved")
         assert ask_node(triad.primary, "GET", "/v1/usage")[0] == 200
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Renamed:
+    """Show a certificate for ``host``."""
+
+    host: Text
+    name: str = "renamed"
+
+    def behavior(self) -> Behavior:
+        """Replace the certificate."""
+        return Behavior(tls=Tls(host=self.host))
+
+
+def test_a_new_fault_can_describe_its_own_certificate(monkeypatch: pytest.MonkeyPatch) -> None:
+    """docs/howto/add-a-fault.md: no other module knows it. A node that is down gets it later."""
+    monkeypatch.setitem(FAULTS, "renamed", Renamed)
+    with FakeTriad(features={"X": 1}, in_process=True, tls=True, start=()) as triad:
+        triad.primary.play("renamed", host="new.example")
+        triad.primary.restart()
+        assert triad.ca_file
+        with (
+            Client(triad.servername, tls=triad.ca_file) as client,
+            pytest.raises(TriadUnavailable, match=r"for new\.example, not 127\.0\.0\.1"),
+        ):
+            client.checkout("X", timeout=0)
