@@ -108,7 +108,7 @@ def _plan(options: argparse.Namespace) -> TriadConfig:
 def _settings(options: argparse.Namespace, config: TriadConfig, role: str) -> Settings:
     """Return the settings of one node."""
     from fakeserver.backends.credentials import given_credentials, with_server_key
-    from fakeserver.runtime.credentials import check_certificate
+    from fakeserver.runtime.authentication import check_certificate
 
     folder = options.state_dir
     triad = tuple((host, port or 0) for host, port in config.addresses)

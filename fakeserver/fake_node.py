@@ -18,8 +18,8 @@ from fakeserver.faults.behavior import Fault
 from fakeserver.faults.catalog import FaultMethods, read_fault, to_json
 from fakeserver.model.config import named
 from fakeserver.model.errors import FakeTriadError
+from fakeserver.runtime.authentication import peer_context
 from fakeserver.runtime.clock import now_s
-from fakeserver.runtime.credentials import peer_context
 from fakeserver.runtime.journal import Entry, read_entries, read_log_lines, read_report
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from fakeserver.model.config import Credentials, Settings
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.roles import Role
-from fakeserver.runtime.credentials import issued_file
+from fakeserver.runtime.authentication import issued_file
 from palclient.errors import ConfigError
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from typing import Any, NoReturn
 from fakeserver.backends.parent_death import has_changed
 
 # Import what a node needs before the first fork.
-from fakeserver.runtime import lifecycle  # noqa: F401
+from fakeserver.runtime import serve  # noqa: F401
 from fakeserver.runtime.main import STDIN, run_child
 from fakeserver.runtime.parent_link import load_prctl
 

@@ -217,7 +217,7 @@ class InProcessRun:
 
     async def _run(self) -> None:
         """Run until the node halts or is killed."""
-        from fakeserver.runtime.lifecycle import run
+        from fakeserver.runtime.serve import run
 
         running = run(
             self._settings,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from fakeserver.model.configuration import PARTS, differing_parts
+from fakeserver.model.digests import PARTS, differing_parts
 from fakeserver.model.events import DebugLine, Happened, NodeConfig
 from fakeserver.model.roles import Role
 

@@ -18,7 +18,7 @@ from fakeserver.consensus.table_transfer import TableFetch, TableSource
 from fakeserver.consensus.vote_exchange import Voting
 from fakeserver.consensus.voting_rules import Verdict
 from fakeserver.model.config import FLEXNET
-from fakeserver.model.configuration import digest_configuration
+from fakeserver.model.digests import digest_configuration
 from fakeserver.model.events import DiskImage, Halt, Happened, NodeConfig, PeerSend, SaveBallot
 from fakeserver.model.lineage import Lineage, position
 from fakeserver.model.peer_messages import (

@@ -28,7 +28,7 @@ class Heartbeat:
         leading: The sender is master of ``term``, or is elected and in its recovery barrier.
         master: The serving master that the sender knows of, if any, in ``master_term``.
         hears: The nodes that recently answered the sender.
-        configuration: The sender's digests, see `configuration`.
+        configuration: The sender's digests, see `digests`.
     """
 
     kind: ClassVar[Kind] = "heartbeat"

@@ -15,7 +15,7 @@ from fakeserver.consensus.states import LEADING, ReplicaState
 from fakeserver.licensing.service import LicenseService
 from fakeserver.licensing.usage_log import UsageEvent
 from fakeserver.model import events, timing
-from fakeserver.model.configuration import digest_configuration, digests_by_part
+from fakeserver.model.digests import digest_configuration, digests_by_part
 from fakeserver.model.peer_messages import Reply as PeerReplyMessage
 from fakeserver.model.problems import ProblemReply, problem, utc_text
 from fakeserver.model.roles import Role

@@ -18,7 +18,7 @@ from fakeserver.faults.injector import FaultInjector
 from fakeserver.http import codec
 from fakeserver.http.server import HttpServer
 from fakeserver.model.events import Usage
-from fakeserver.runtime.credentials import guard_of, server_context
+from fakeserver.runtime.authentication import guard_of, server_context
 
 if TYPE_CHECKING:
     from fakeserver.runtime.node_runtime import NodeRuntime

@@ -71,7 +71,7 @@ def run_node(
 
     from fakeserver.http.listener import raise_descriptor_limit
     from fakeserver.http.ports import bound
-    from fakeserver.runtime.lifecycle import run
+    from fakeserver.runtime.serve import run
 
     raise_descriptor_limit()
 

@@ -16,8 +16,8 @@ from fakeserver.model.errors import EXIT_REFUSED
 from fakeserver.model.roles import Role
 from fakeserver.node.inactive import InactiveNode
 from fakeserver.node.node import Node
+from fakeserver.runtime.authentication import peer_context
 from fakeserver.runtime.clock import now_s, wall_epoch_s
-from fakeserver.runtime.credentials import peer_context
 from fakeserver.runtime.driver import NodeDriver
 from fakeserver.runtime.journal import Recorder
 from fakeserver.runtime.license_source import LicenseSource, read_license, read_options

@@ -50,7 +50,7 @@ from fakeserver.model.seats import SeatRecord, Version
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.driver import End, NodeDriver
 from fakeserver.runtime.journal import Recorder, read_log_lines
-from fakeserver.runtime.lifecycle import serve
+from fakeserver.runtime.serve import serve
 from fakeserver.runtime.storage import Storage
 from fakeserver.runtime.table_file import COPIED_AT_ONCE
 from tests.hostile import LINGER

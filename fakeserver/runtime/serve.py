@@ -1,4 +1,4 @@
-"""Run one node in its process, from opening its disk to its end."""
+"""Serve one node on an event loop: open its disk and its port, and close them when it halts."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from fakeserver.http.server import HttpServer
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import EXIT_REFUSED
 from fakeserver.model.events import Tick
+from fakeserver.runtime.authentication import guard_of, server_context
 from fakeserver.runtime.commands import NodeCommands
-from fakeserver.runtime.credentials import guard_of, server_context
 from fakeserver.runtime.driver import End, NodeDriver
 from fakeserver.runtime.node_runtime import NodeRuntime
 from fakeserver.runtime.signals import on_termination
