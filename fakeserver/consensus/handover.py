@@ -1,4 +1,4 @@
-"""Hand the mastership over to the other candidate (T5, E6).
+"""Decide when a master hands over to the other candidate, and carry out the handover (T5, E6).
 
 The master drains: it finishes what it took on and waits until the successor has its whole table.
 Then it stops serving, votes for the successor in a new term, and sends a `Transfer` until that is
@@ -10,8 +10,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from fakeserver.consensus.durable_state import DurableState
-from fakeserver.consensus.failure_detector import FailureDetector
+from fakeserver.consensus.failure_detector import FailureDetector, KnownMaster
 from fakeserver.consensus.replication import Replication
+from fakeserver.consensus.states import Transition
 from fakeserver.consensus.voting_rules import CANDIDATES
 from fakeserver.model.events import Happened, NodeConfig, PeerSend
 from fakeserver.model.lineage import position
@@ -35,7 +36,6 @@ class Handover:
 
     Attributes:
         pending: The transfer that is not answered yet.
-        offer_at: From when a master may offer the mastership back to the primary.
         drain_until: When draining is given up.
     """
 
@@ -43,30 +43,52 @@ class Handover:
         self._config = config
         self._durable = durable
         self._failover_s = failover_s
-        self._successor = Role.PRIMARY
+        self._successor = Role.SECONDARY if config.role is Role.PRIMARY else Role.PRIMARY
+        self._prefers_primary = config.role is Role.SECONDARY and config.primary_is_master
         self.pending: PendingTransfer | None = None
-        self.offer_at = LONG_AGO
+        self._retry_at = LONG_AGO
         self.drain_until = NEVER
 
     # --- draining ---------------------------------------------------------------------------------
 
-    def is_ready(
-        self, candidate: Role, replication: Replication, detector: FailureDetector, now: float
+    def start_if_due(
+        self, replication: Replication, detector: FailureDetector, now: float, *, is_stopping: bool
     ) -> bool:
-        """Whether a node could lead at once: it is in step, and both hear each other."""
-        return (
-            replication.followers[candidate].acked is not None
-            and detector.heard_recently(candidate, now)
-            and self._config.role in detector.peers[candidate].hears
+        """Decide whether this serving master starts to drain, for half of E at most.
+
+        It hands over when it is stopped (E6), and to a primary that has returned (T5). The
+        successor must be able to lead at once: it is in step, and both nodes hear each other.
+        """
+        is_due = (
+            (is_stopping or (self._prefers_primary and now >= self._retry_at))
+            and replication.followers[self._successor].acked is not None
+            and detector.heard_recently(self._successor, now)
+            and self._config.role in detector.peers[self._successor].hears
         )
+        if is_due:
+            self.drain_until = now + self._failover_s / 2
+        return is_due
 
-    def start_draining(self, successor: Role, now: float) -> None:
-        """Wait for this successor, for half of E at most."""
-        self._successor, self.drain_until = successor, now + self._failover_s / 2
+    def end_draining(
+        self, replication: Replication, now: float, *, unanswered: int
+    ) -> Transition | None:
+        """Decide how draining ends; None while it continues.
 
-    def is_caught_up(self, replication: Replication) -> bool:
-        """Whether the successor has the whole table."""
-        return replication.followers[self._successor].acked == replication.op
+        The master hands over once every request is answered and the successor has the whole table.
+        """
+        if not unanswered and replication.followers[self._successor].acked == replication.op:
+            return Transition.HANDED_OVER
+        if now < self.drain_until:
+            return None
+        self._retry_at = now + self._failover_s
+        return Transition.KEPT
+
+    def note_master(self, before: KnownMaster | None, after: KnownMaster | None) -> None:
+        """End the back-off when the primary starts to serve: it has shown that it can lead."""
+        if after is None or after.master is not Role.PRIMARY:
+            return
+        if before is None or (before.master, before.term) != (after.master, after.term):
+            self._retry_at = LONG_AGO
 
     # --- the transfer -----------------------------------------------------------------------------
 
@@ -86,8 +108,8 @@ class Handover:
         self.pending = PendingTransfer(
             to=self._successor, message=message, send_at=now, until=now + self._failover_s
         )
-        # If the successor does not manage to lead, it is not tried again at once.
-        self.offer_at = now + 4 * self._failover_s
+        # Back off, in case the successor fails to lead.
+        self._retry_at = now + 4 * self._failover_s
         facts = {"term": term, "to": self._successor.value}
         durable.out.append(Happened(name="handed_over", facts=facts))
 

@@ -1,7 +1,7 @@
 """A node among its peers: votes, terms, following, leading (E1 to E6).
 
-The rules are functions of `voting_rules`. This module keeps the order that makes them safe: a
-promise is on disk before any message relies on it. Clients are served elsewhere.
+`voting_rules` and `handover` make the decisions. This module keeps the order that makes them safe:
+a promise is on disk before any message relies on it. Clients are served elsewhere.
 """
 
 from __future__ import annotations
@@ -75,8 +75,6 @@ class Replica:
         self._source = TableSource(self.durable, piece_records=config.piece_records)
         self._fetch: TableFetch | None = None
         self._fetch_number = self.ballot.incarnation * TRANSFERS_LIMIT
-        # T5: such a node gives the mastership back as soon as the primary has caught up.
-        self._prefers_primary = config.role is Role.SECONDARY and config.primary_is_master
         self._heartbeat_at = self._elected_at = self._links_change_at = now
         self._last_master_heard_at = LONG_AGO
         self._barrier_until = self._election_at = NEVER
@@ -240,7 +238,9 @@ class Replica:
         if ask.leading and ask.term >= self.ballot.term:
             self._follow(ask, now)
         if ask.master is None or ask.master_term >= self.ballot.term:
-            self._see_master(ask, now)
+            before = self.detector.known_master(now)
+            self.detector = self.detector.saw_master(ask, now)
+            self._handover.note_master(before, self.detector.known_master(now))
         if self.state is ReplicaState.SERVING:
             self.out += self._link_log.compare(self.detector, self.configuration)
         is_in_step = ask.term == self.ballot.term == self.durable.in_step.term
@@ -286,16 +286,6 @@ class Replica:
             self.detector = self.detector.without_master_before(ask.asked_term)
             self._fetch = None
         return reply
-
-    def _see_master(self, ask: Heartbeat, now: float) -> None:
-        before = self.detector.known_master(now)
-        self.detector = self.detector.saw_master(ask, now)
-        after = self.detector.known_master(now)
-        if after is None or after.master is not Role.PRIMARY:
-            return
-        if before is None or (before.master, before.term) != (after.master, after.term):
-            # The primary manages to lead, so the next handover to it need not wait.
-            self._handover.offer_at = LONG_AGO
 
     # --- fetching what this node lacks (E2, E3) ---------------------------------------------------
 
@@ -424,38 +414,31 @@ class Replica:
     def stop(self, now: float) -> None:
         """Stop in good order: a master first hands over, if the other candidate is ready."""
         self.is_stopping = True
-        successor = Role.SECONDARY if self.role is Role.PRIMARY else Role.PRIMARY
-        is_draining = self._drain_if_ready(successor, now)
-        if not is_draining and self.state in {ReplicaState.SERVING, ReplicaState.BARRIER}:
+        self._drain_if_due(now)
+        if self.state in {ReplicaState.SERVING, ReplicaState.BARRIER}:
             self._step_down("stopped", now)
 
-    def _drain_if_ready(self, successor: Role, now: float) -> bool:
-        if self.state is not ReplicaState.SERVING or self.replication is None:
-            return False
-        if not self._handover.is_ready(successor, self.replication, self.detector, now):
-            return False
-        self._handover.start_draining(successor, now)
-        self._change_state(Transition.DRAIN)
-        return True
+    def _drain_if_due(self, now: float) -> None:
+        replication = self.replication
+        if self.state is not ReplicaState.SERVING or replication is None:
+            return
+        if self._handover.start_if_due(
+            replication, self.detector, now, is_stopping=self.is_stopping
+        ):
+            self._change_state(Transition.DRAIN)
 
     def finish_drain(self, now: float, *, unanswered: int) -> bool:
-        """Hand over once every request is answered and the successor has caught up.
-
-        Returns:
-            Whether draining has ended, with or without a handover.
-        """
+        """End draining if it is time, with or without a handover. Return whether it has ended."""
         if self.state is not ReplicaState.DRAINING or self.replication is None:
             return False
-        if not unanswered and self._handover.is_caught_up(self.replication):
+        outcome = self._handover.end_draining(self.replication, now, unanswered=unanswered)
+        if outcome is Transition.HANDED_OVER:
             self._hand_over(now)
-            return True
-        if now < self._handover.drain_until:
-            return False
-        self._handover.offer_at = now + self.failover_s
-        self._change_state(Transition.KEPT)
-        if self.is_stopping:
-            self._step_down("stopped", now)
-        return True
+        elif outcome is Transition.KEPT:
+            self._change_state(outcome)
+            if self.is_stopping:
+                self._step_down("stopped", now)
+        return outcome is not None
 
     def _hand_over(self, now: float) -> None:
         # Stop serving before the successor hears anything: from then on it may lead at any moment.
@@ -492,8 +475,7 @@ class Replica:
                 self._halt("")
             else:
                 self._election_at = self._voting.start_election_if_due(self.detector, now)
-        if self._prefers_primary and now >= self._handover.offer_at:
-            self._drain_if_ready(Role.PRIMARY, now)
+        self._drain_if_due(now)
 
     @property
     def wake_at(self) -> float:
