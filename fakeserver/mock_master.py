@@ -37,7 +37,8 @@ from palclient.formats.servername import parse_servername
 if TYPE_CHECKING:
     import httpx
 
-    from fakeserver.http.server import Request, Respond
+    from fakeserver.http.messages import Request
+    from fakeserver.http.server import Respond
 
 SERVERS = "27000@lic1,27000@lic2,27000@lic3"
 EPOCH_S = 1767225600.0  # 2026-01-01, so that replies do not depend on the day
@@ -165,7 +166,7 @@ class _Endpoint:
 
 
 def _decoded(request: httpx.Request) -> Request:
-    from fakeserver.http.server import Request
+    from fakeserver.http.messages import Request
 
     headers = [(name.lower(), value) for name, value in request.headers.raw]
     return Request(

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from fakeserver.faults.behavior import Delay, Delivery, Ending, Port
 from fakeserver.http.ports import bound
-from fakeserver.http.server import HttpConnection, HttpServer
+from fakeserver.http.server import PEER_PATH, HttpConnection, HttpServer
 
 
 class FaultyTransport:
@@ -28,7 +28,8 @@ class FaultyTransport:
     def send(self, connection: HttpConnection, data: bytes) -> None:
         """Send the reply to the connection's request."""
         request = connection.request
-        delivery = self._plan(data, to_peer=request is not None and request.is_from_peer)
+        to_peer = request is not None and request.path.startswith(PEER_PATH)
+        delivery = self._plan(data, to_peer=to_peer)
         if delivery is not None:
             SlowReply(connection, delivery, self._pending).start()
 

@@ -14,6 +14,7 @@ import ssl
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 
 from fakeserver.http.ports import BACKLOG
 
@@ -65,7 +66,8 @@ class Listener:
         self._reserve: int | None = None
 
     async def open(self) -> None:
-        """Start to accept."""
+        """Start accepting."""
+        _keep_read_buffers()
         self._socket.setblocking(False)
         self._socket.listen(BACKLOG)
         try:
@@ -162,3 +164,14 @@ def _is_scarce(connection: socket.socket) -> bool:
     if limit == resource.RLIM_INFINITY:
         return False
     return connection.fileno() >= limit - min(SPARE_DESCRIPTORS, limit // 4)
+
+
+@cache
+def _keep_read_buffers() -> None:
+    """Make glibc reuse the memory of asyncio's read buffers, once for each process.
+
+    asyncio reads into blocks of 256 KiB. glibc maps and unmaps every block above 128 KiB, until a
+    larger block has been freed once. Otherwise each read takes three more system calls and page
+    faults, a tenth of the CPU time of a node.
+    """
+    bytes(1024 * 1024)

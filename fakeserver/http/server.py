@@ -1,8 +1,8 @@
 """The HTTP/1.1 server of a node: an ``asyncio.Protocol`` on h11, with a fast path.
 
 A *plain* request arrived complete, alone and in the form that clients and nodes send. It is parsed
-without h11, which takes a third of the time (docs/decisions/0012-http-server-on-h11.md). h11 parses
-all other requests from the first byte. The fast path accepts less than the RFC on purpose.
+without h11, which takes a third of the time (docs/decisions/0012-http-server-on-h11.md). The fast
+path accepts less than the RFC on purpose; `messages` parses all other requests with h11.
 """
 
 from __future__ import annotations
@@ -10,25 +10,19 @@ from __future__ import annotations
 import asyncio
 import re
 import socket
-import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from email.utils import formatdate
-from functools import cache, lru_cache, partial
-from http import HTTPStatus
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Protocol
-from urllib.parse import unquote
-
-import h11
 
 from fakeserver.http import codec
 from fakeserver.http.guard import Guard, Signer
 from fakeserver.http.listener import Listener
+from fakeserver.http.messages import H11Exchange, Request, encode_plain
 from fakeserver.model import peer_messages
 from fakeserver.model.events import Answer, ClientCall
 from fakeserver.model.problems import problem
-from fakeserver.model.values import fast_dataclass
 
 if TYPE_CHECKING:
     import ssl
@@ -45,9 +39,6 @@ READ_IN_A_TURN_BYTES = 8 * 1024
 
 # Much longer than any renewal interval, so that renewals do not need new connections.
 KEEP_ALIVE_S = 3600.0
-
-# Own: a body over its limit is read and dropped up to this size, so that the connection stays open.
-DISCARD_LIMIT_BYTES = 16 * 1024 * 1024
 
 # The names in a certificate that are hosts, as ``ssl`` calls them. Others may not even be texts.
 HOST_NAMES = frozenset({"DNS", "IP Address"})
@@ -74,21 +65,6 @@ class Endpoint(Protocol):
 
     def node_info(self) -> dict[str, object]:
         """Return the members that every reply contains."""
-
-
-@fast_dataclass
-class Request:
-    """A complete request: header names in lower case, path and query without escapes."""
-
-    method: str
-    path: str
-    headers: tuple[tuple[bytes, bytes], ...]
-    body: bytes
-
-    @property
-    def is_from_peer(self) -> bool:
-        """Whether it is a message of another node."""
-        return self.path.startswith(PEER_PATH)
 
 
 # --- the fast path --------------------------------------------------------------------------------
@@ -137,139 +113,7 @@ def _read_fields(block: bytes) -> tuple[tuple[tuple[bytes, bytes], ...], int | N
     return headers, int(length) if is_plain else None
 
 
-def encode_plain(reply: codec.Reply, *, is_last: bool = False) -> bytes:
-    """Encode the reply to a plain request. ``is_last`` adds ``connection: close``."""
-    closing = ((b"connection", b"close"),) if is_last else ()
-    return _encode_head(reply.status, reply.headers + closing, int(time.time())) + reply.body
-
-
-@lru_cache(maxsize=64)
-def _encode_head(status: int, headers: tuple[tuple[bytes, bytes], ...], epoch_s: int) -> bytes:
-    lines = [b"HTTP/1.1 %d %b" % (status, _PHRASES.get(status, b""))]
-    lines += [b"%b: %b" % field for field in (_date(epoch_s), *headers)]
-    return b"\r\n".join(lines) + b"\r\n\r\n"
-
-
-_PHRASES = {status.value: status.phrase.encode("ascii") for status in HTTPStatus}
-
-
-@lru_cache(maxsize=1)
-def _date(epoch_s: int) -> tuple[bytes, bytes]:
-    """Return the Date header field for this second (RFC 9110, 6.6.1)."""
-    return b"date", formatdate(epoch_s, usegmt=True).encode("ascii")
-
-
-# --- every other request --------------------------------------------------------------------------
-
-
-class H11Exchange:
-    """A request that is not plain, and its reply, parsed and encoded by h11.
-
-    ``limit_bytes`` returns how large the body of a request may be. It is called with the path and
-    the headers, before the body is read.
-    """
-
-    def __init__(self, limit_bytes: Callable[[str, codec.Headers], int]) -> None:
-        self._limit_of = limit_bytes
-        self._limit_bytes = 0
-        self._h11 = h11.Connection(h11.SERVER)
-        self._head: h11.Request | None = None
-        self._path = ""
-        self._body = bytearray()
-        self._size = 0
-
-    def feed(self, data: bytes) -> Request | None:
-        """Parse more data. Return the request when it is complete.
-
-        Raises:
-            Refused: not HTTP/1.1, or the body is far too large. The connection must end.
-        """
-        self._h11.receive_data(data)
-        try:
-            while (event := self._h11.next_event()) is not h11.NEED_DATA:
-                if isinstance(event, h11.Request):
-                    self._head = event
-                    self._path = unquote(event.target.decode("ascii"))
-                    self._limit_bytes = self._limit_of(self._path, tuple(event.headers))
-                elif isinstance(event, h11.Data):
-                    self._take(event.data)
-                elif self._head is not None:
-                    return Request(
-                        method=self._head.method.decode("ascii"),
-                        path=self._path,
-                        headers=tuple(self._head.headers),
-                        body=bytes(self._body),
-                    )
-        except h11.RemoteProtocolError as error:
-            raise codec.Refused(f"Not valid HTTP/1.1: {error}.") from error
-        return None
-
-    def interim(self) -> bytes:
-        """Return ``100 Continue`` if the client waits for it (RFC 9110, 10.1.1), else nothing.
-
-        Raises:
-            Refused: the announced body is too large.
-        """
-        if self._head is None or not self._h11.they_are_waiting_for_100_continue:
-            return b""
-        if int(dict(self._head.headers).get(b"content-length", b"0")) > self._limit_bytes:
-            raise codec.too_large(self._limit_bytes)
-        return self._h11.send(h11.InformationalResponse(status_code=100, headers=[]))
-
-    def encode(self, reply: codec.Reply, *, is_last: bool) -> bytes:
-        """Encode the reply. ``is_last`` adds ``connection: close``."""
-        closing = [(b"connection", b"close")] if is_last else []
-        is_head = self._head is not None and self._head.method == b"HEAD"
-        events = (
-            h11.Response(
-                status_code=reply.status,
-                reason=_PHRASES.get(reply.status, b""),
-                headers=[_date(int(time.time())), *reply.headers, *closing],
-            ),
-            h11.Data(data=b"" if is_head else reply.body),
-            h11.EndOfMessage(),
-        )
-        return b"".join([self._h11.send(event) for event in events])
-
-    @property
-    def unread(self) -> bytes:
-        """The data after the request."""
-        return self._h11.trailing_data[0]
-
-    @property
-    def is_last(self) -> bool:
-        """Whether the connection must close after the reply."""
-        return h11.MUST_CLOSE in (self._h11.their_state, self._h11.our_state)
-
-    def _take(self, data: bytes) -> None:
-        """Add data to the body. What is over the limit is counted and dropped."""
-        self._size += len(data)
-        if self._size > self._limit_bytes + DISCARD_LIMIT_BYTES:
-            raise codec.too_large(self._limit_bytes)
-        if len(self._body) <= self._limit_bytes:
-            self._body += data
-
-
-def _signed(
-    respond: Callable[[codec.Reply], object], signer: Signer, request: Request
-) -> Callable[[codec.Reply], object]:
-    """Return a function that signs a reply before it is sent."""
-    asked = request.method, request.path, request.body
-    return lambda reply: respond(signer.sign(asked, request.headers, reply))
-
-
 # --- connections ----------------------------------------------------------------------------------
-
-
-@cache
-def _keep_read_buffers() -> None:
-    """Make glibc reuse the memory of asyncio's read buffers, once for each process.
-
-    asyncio reads into blocks of 256 KiB. glibc maps and unmaps every block above 128 KiB, until a
-    larger block has been freed once. Otherwise each read takes three more system calls and page
-    faults, a tenth of the CPU time of a node.
-    """
-    bytes(1024 * 1024)
 
 
 class HttpConnection(asyncio.Protocol):
@@ -421,7 +265,8 @@ class HttpConnection(asyncio.Protocol):
         self.expected_until = 0.0
         self._is_busy = True
         guard = self._server.guard
-        self._is_peers = request.is_from_peer and guard.is_peer(request.headers, self._certified)
+        is_from_peer = request.path.startswith(PEER_PATH)
+        self._is_peers = is_from_peer and guard.is_peer(request.headers, self._certified)
         self._server.note_use(self)
         if self._is_refused and not self._is_peers:
             self._is_last = True
@@ -463,7 +308,6 @@ class HttpServer:
 
     async def open(self, listener: socket.socket) -> None:
         """Accept connections on ``listener``, a bound socket that the server will close."""
-        _keep_read_buffers()
         self.address = listener.getsockname()[:2]
         self._listener = Listener(
             listener,
@@ -562,7 +406,7 @@ class HttpServer:
         if signer is not None:
             respond = _signed(respond, signer, request)
         try:
-            is_from_peer = request.is_from_peer
+            is_from_peer = request.path.startswith(PEER_PATH)
             self.guard.check(request.headers, is_from_peer=is_from_peer, certified=certified)
             limit_bytes = codec.PEER_LIMIT_BYTES if is_from_peer else codec.REQUEST_LIMIT_BYTES
             if len(request.body) > limit_bytes:
@@ -636,3 +480,11 @@ class HttpServer:
         for connection in tuple(self.connections):
             connection.close_if_unused()
         self._sweep = asyncio.get_running_loop().call_later(KEEP_ALIVE_S, self._close_unused)
+
+
+def _signed(
+    respond: Callable[[codec.Reply], object], signer: Signer, request: Request
+) -> Callable[[codec.Reply], object]:
+    """Return a function that signs a reply before it is sent."""
+    asked = request.method, request.path, request.body
+    return lambda reply: respond(signer.sign(asked, request.headers, reply))

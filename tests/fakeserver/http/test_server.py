@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fakeserver.http import codec, server
+from fakeserver.http import codec, messages, server
 from fakeserver.http.guard import Guard
 from fakeserver.http.ports import bound
 from fakeserver.http.server import HttpConnection, HttpServer, Respond
@@ -136,7 +136,7 @@ def test_a_body_that_would_be_too_large_is_refused_before_it_is_sent() -> None:
 
 def test_an_endless_body_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     """Limits: data above the limit is read and dropped, up to a second limit."""
-    monkeypatch.setattr(server, "DISCARD_LIMIT_BYTES", 100_000)
+    monkeypatch.setattr(messages, "DISCARD_LIMIT_BYTES", 100_000)
     chunk = b"10000\r\n" + b" " * 0x10000 + b"\r\n"
 
     async def main() -> None:
@@ -334,7 +334,7 @@ def test_only_peers_may_send_whole_tables() -> None:
     peers = ((b"triad-secret", b"of the triad"),)
     assert own.body_limit_bytes(path, peers) == codec.PEER_LIMIT_BYTES
     assert own.body_limit_bytes("/v1/returns", peers) == codec.REQUEST_LIMIT_BYTES
-    exchange = server.H11Exchange(own.body_limit_bytes)
+    exchange = messages.H11Exchange(own.body_limit_bytes)
     exchange.feed(b"POST /v1/peer/append HTTP/1.1\r\nHost: a\r\nContent-Length: 9000000\r\n\r\n")
     for _ in range(80):
         exchange.feed(b"x" * 100_000)

@@ -17,9 +17,10 @@ from pathlib import Path
 import pytest
 
 from fakeserver.http import codec, server
+from fakeserver.http.messages import Request
 from fakeserver.http.peer_client import Link
 from fakeserver.http.ports import bound
-from fakeserver.http.server import HttpConnection, HttpServer, Request
+from fakeserver.http.server import HttpConnection, HttpServer
 from fakeserver.model.events import (
     Answer,
     AppendRecords,

@@ -14,7 +14,8 @@ from typing import Any
 
 from fakeserver.http.codec import Reply, write_reply
 from fakeserver.http.guard import Signer, new_signer
-from fakeserver.http.server import Request, _signed
+from fakeserver.http.messages import Request
+from fakeserver.http.server import _signed
 from palclient import values
 from palclient.cli.license.new import signed_license
 from palclient.core.flow import Answered, Call, Failed

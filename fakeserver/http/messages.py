@@ -1,0 +1,137 @@
+"""HTTP/1.1 messages: parse requests with h11, and encode replies."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from email.utils import formatdate
+from functools import lru_cache
+from http import HTTPStatus
+from urllib.parse import unquote
+
+import h11
+
+from fakeserver.http import codec
+from fakeserver.model.values import fast_dataclass
+
+# Own: a body over its limit is read and dropped up to this size, so that the connection stays open.
+DISCARD_LIMIT_BYTES = 16 * 1024 * 1024
+
+_PHRASES = {status.value: status.phrase.encode("ascii") for status in HTTPStatus}
+
+
+@fast_dataclass
+class Request:
+    """A complete request: header names in lower case, path and query without escapes."""
+
+    method: str
+    path: str
+    headers: tuple[tuple[bytes, bytes], ...]
+    body: bytes
+
+
+def encode_plain(reply: codec.Reply, *, is_last: bool = False) -> bytes:
+    """Encode the reply to a request of the fast path. ``is_last`` adds ``connection: close``."""
+    closing = ((b"connection", b"close"),) if is_last else ()
+    return _encode_head(reply.status, reply.headers + closing, int(time.time())) + reply.body
+
+
+@lru_cache(maxsize=64)
+def _encode_head(status: int, headers: tuple[tuple[bytes, bytes], ...], epoch_s: int) -> bytes:
+    lines = [b"HTTP/1.1 %d %b" % (status, _PHRASES.get(status, b""))]
+    lines += [b"%b: %b" % field for field in (_date(epoch_s), *headers)]
+    return b"\r\n".join(lines) + b"\r\n\r\n"
+
+
+@lru_cache(maxsize=1)
+def _date(epoch_s: int) -> tuple[bytes, bytes]:
+    """Return the Date header field for this second (RFC 9110, 6.6.1)."""
+    return b"date", formatdate(epoch_s, usegmt=True).encode("ascii")
+
+
+class H11Exchange:
+    """A request outside the fast path, and its reply, parsed and encoded by h11.
+
+    ``limit_bytes`` returns how large the body of a request may be. It is called with the path and
+    the headers, before the body is read.
+    """
+
+    def __init__(self, limit_bytes: Callable[[str, codec.Headers], int]) -> None:
+        self._limit_of = limit_bytes
+        self._limit_bytes = 0
+        self._h11 = h11.Connection(h11.SERVER)
+        self._head: h11.Request | None = None
+        self._path = ""
+        self._body = bytearray()
+        self._size = 0
+
+    def feed(self, data: bytes) -> Request | None:
+        """Parse more data. Return the request when it is complete.
+
+        Raises:
+            Refused: not HTTP/1.1, or the body is far too large. The connection must end.
+        """
+        self._h11.receive_data(data)
+        try:
+            while (event := self._h11.next_event()) is not h11.NEED_DATA:
+                if isinstance(event, h11.Request):
+                    self._head = event
+                    self._path = unquote(event.target.decode("ascii"))
+                    self._limit_bytes = self._limit_of(self._path, tuple(event.headers))
+                elif isinstance(event, h11.Data):
+                    self._take(event.data)
+                elif self._head is not None:
+                    return Request(
+                        method=self._head.method.decode("ascii"),
+                        path=self._path,
+                        headers=tuple(self._head.headers),
+                        body=bytes(self._body),
+                    )
+        except h11.RemoteProtocolError as error:
+            raise codec.Refused(f"Not valid HTTP/1.1: {error}.") from error
+        return None
+
+    def interim(self) -> bytes:
+        """Return ``100 Continue`` if the client waits for it (RFC 9110, 10.1.1), else nothing.
+
+        Raises:
+            Refused: the announced body is too large.
+        """
+        if self._head is None or not self._h11.they_are_waiting_for_100_continue:
+            return b""
+        if int(dict(self._head.headers).get(b"content-length", b"0")) > self._limit_bytes:
+            raise codec.too_large(self._limit_bytes)
+        return self._h11.send(h11.InformationalResponse(status_code=100, headers=[]))
+
+    def encode(self, reply: codec.Reply, *, is_last: bool) -> bytes:
+        """Encode the reply. ``is_last`` adds ``connection: close``."""
+        closing = [(b"connection", b"close")] if is_last else []
+        is_head = self._head is not None and self._head.method == b"HEAD"
+        events = (
+            h11.Response(
+                status_code=reply.status,
+                reason=_PHRASES.get(reply.status, b""),
+                headers=[_date(int(time.time())), *reply.headers, *closing],
+            ),
+            h11.Data(data=b"" if is_head else reply.body),
+            h11.EndOfMessage(),
+        )
+        return b"".join([self._h11.send(event) for event in events])
+
+    @property
+    def unread(self) -> bytes:
+        """The data after the request."""
+        return self._h11.trailing_data[0]
+
+    @property
+    def is_last(self) -> bool:
+        """Whether the connection must close after the reply."""
+        return h11.MUST_CLOSE in (self._h11.their_state, self._h11.our_state)
+
+    def _take(self, data: bytes) -> None:
+        """Add data to the body. What is over the limit is counted and dropped."""
+        self._size += len(data)
+        if self._size > self._limit_bytes + DISCARD_LIMIT_BYTES:
+            raise codec.too_large(self._limit_bytes)
+        if len(self._body) <= self._limit_bytes:
+            self._body += data
