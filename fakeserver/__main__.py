@@ -30,9 +30,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     options = parser.parse_args(arguments)
     try:
+        _print_notes(options)
         if options.listen:
             return _run_here(options)
-        _tell_stand_ins(options.license)
         return _run_one(options) if options.node else _run_triad(options)
     except (FakeTriadError, LicenseFileError) as error:
         print(error, file=sys.stderr)
@@ -42,14 +42,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(re.sub(r"\b(ttl|heartbeat)_s[= ]", r"--\1 ", str(error)))
 
 
-def _tell_stand_ins(license_file: str | None) -> None:
-    """Say on which loopback addresses the hosts of a license file are played."""
-    if license_file:
-        from fakeserver.backends.triad_config import stand_ins
+def _print_notes(options: argparse.Namespace) -> None:
+    """Print the hosts that loopback addresses replace, and the problems of the options file."""
+    if options.license or options.options:
+        from fakeserver.backends.triad_config import options_problems, stand_ins
 
-        note = stand_ins(license_file)
-        if note:
+        if options.license and not options.listen and (note := stand_ins(options.license)):
             print(note, file=sys.stderr)
+        for problem in options_problems(options.options, options.license):
+            print(problem, file=sys.stderr)
 
 
 def _run_here(options: argparse.Namespace) -> int:

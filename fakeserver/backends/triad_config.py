@@ -21,6 +21,8 @@ from fakeserver.model.timing import (
     check_ttl,
     default_ttl_s,
 )
+from fakeserver.runtime.license_source import read_options
+from palclient.errors import LicenseFileError
 
 if TYPE_CHECKING:
     from palclient.formats.license.model import LicenseFile
@@ -268,6 +270,18 @@ def stand_ins(license_file: str) -> str:
         f"Playing {moved}, for this machine only. To serve on the network, run `python -m"
         " fakeserver --license FILE --listen` on each host."
     )
+
+
+def options_problems(options_file: str | None, license_file: str | None) -> list[str]:
+    """Return the errors and warnings of the options file that the nodes will read."""
+    try:
+        if options_file is None and license_file:
+            options_file = _vendor_options_path(read_triad(license_file))
+        options = read_options(options_file)
+    except (FakeTriadError, LicenseFileError):
+        # The nodes refuse a file that cannot be read, and give the reason.
+        return []
+    return [f"{options_file}, {problem}" for problem in options.problems] if options else []
 
 
 def _loopback_hosts(servers: Sequence[ServerLine]) -> list[str]:

@@ -103,6 +103,7 @@ def run(options: argparse.Namespace) -> int:
         return ExitCode.USAGE
     if options.license and (note := stand_ins(options.license)):
         print_message(note)
+    _print_options_problems(options)
     ended = SimpleQueue[None]()
     with (
         on_termination(lambda: ended.put(None)),
@@ -115,10 +116,20 @@ def run(options: argparse.Namespace) -> int:
         if page:
             open_browser(page)
         Thread(
-            target=_read_commands, args=(control.acts, ended), name="typed commands", daemon=True
+            target=_read_commands,
+            args=(control.acts, options, ended),
+            name="typed commands",
+            daemon=True,
         ).start()
         wait_for(ended)
     return ExitCode.OK
+
+
+def _print_options_problems(options: argparse.Namespace) -> None:
+    from fakeserver.backends.triad_config import options_problems
+
+    for problem in options_problems(options.options, options.license):
+        print_message(problem)
 
 
 def _print_addresses(servername: str, address: str, page: str, *, as_json: bool) -> None:
@@ -134,7 +145,7 @@ def _print_addresses(servername: str, address: str, page: str, *, as_json: bool)
         print_message("Type help for the commands.")
 
 
-def _read_commands(acts: Acts, ended: SimpleQueue[None]) -> None:
+def _read_commands(acts: Acts, options: argparse.Namespace, ended: SimpleQueue[None]) -> None:
     """Run the commands on stdin, one a line."""
     for line in sys.stdin:
         if line.strip() in {"quit", "exit"}:
@@ -142,6 +153,8 @@ def _read_commands(acts: Acts, ended: SimpleQueue[None]) -> None:
             return
         if line.strip():
             _run_command(acts, line.split())
+        if line.strip() == "reread":
+            _print_options_problems(options)
     if sys.stdin.isatty():
         ended.put(None)
 

@@ -109,6 +109,18 @@ def test_without_a_common_secret_nothing_listens(
     assert not secret or secret not in error
 
 
+def test_a_node_prints_the_problems_of_its_options_file(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """G7: before anything starts; this node does not start, as it has another host ID."""
+    file = license_file(tmp_path, *(f"127.0.0.{number} 1" for number in (1, 2, 3)))
+    options = tmp_path / "options"
+    options.write_text("MAX many X USER bob\n", encoding="ascii")
+    given = ["--license", str(file), "--node", "primary", "--hostid", "9"]
+    assert main([*given, "--options", str(options), "--state-dir", str(tmp_path / "state")]) == 2
+    assert f"{options}, line 1, column 5: error: " in capsys.readouterr().err
+
+
 def test_without_listen_it_says_what_it_plays(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -300,6 +300,16 @@ def test_palclient_triad_opens_its_page_where_there_is_a_browser(
         assert opened.read_text("ascii") == f"{addresses['page']}\n"
 
 
+def test_palclient_triad_prints_the_problems_of_its_options_file(tmp_path: Path) -> None:
+    """G7: once at the start and once after ``reread``. The triad runs without the faulty line."""
+    options = tmp_path / "options"
+    options.write_text("EXCLUDE X USER ann\nMAX many X USER bob\n", encoding="ascii")
+    with run_palclient_triad("--feature", "X=1", "--options", str(options)) as process:
+        _, err = process.communicate("reread\nquit\n", timeout=LIMIT_S)
+    assert process.returncode == 0
+    assert err.count(f"{options}, line 2, column 5: error: ") == 2
+
+
 def test_palclient_triad_reloads_its_options_file(tmp_path: Path) -> None:
     """G7, by a typed command: an unreadable file is reported, and the triad keeps running."""
     options = tmp_path / "options"
