@@ -11,6 +11,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
 from fakeserver.arguments import add_triad_arguments, triad_options
+from fakeserver.backends.interpreter import require_packages
 from fakeserver.model.config import Settings, named
 from fakeserver.model.errors import EXIT_REFUSED, FakeTriadError
 from fakeserver.model.roles import ROLES
@@ -31,6 +32,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     try:
         _print_notes(options)
+        require_packages()
         if options.listen:
             return _run_here(options)
         return _run_one(options) if options.node else _run_triad(options)
@@ -45,9 +47,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _print_notes(options: argparse.Namespace) -> None:
     """Print the hosts that loopback addresses replace, and the problems of the options file."""
     if options.license or options.options:
-        from fakeserver.backends.triad_config import options_problems, stand_ins
+        from fakeserver.backends.triad_config import loopback_note, options_problems
 
-        if options.license and not options.listen and (note := stand_ins(options.license)):
+        if options.license and not options.listen and (note := loopback_note(options.license)):
             print(note, file=sys.stderr)
         for problem in options_problems(options.options, options.license):
             print(problem, file=sys.stderr)
@@ -56,9 +58,7 @@ def _print_notes(options: argparse.Namespace) -> None:
 def _run_here(options: argparse.Namespace) -> int:
     """Run the node of this machine's SERVER line, for the network."""
     from fakeserver.backends import network
-    from fakeserver.backends.subprocess_node import require_packages
 
-    require_packages()
     if not options.license:
         raise ValueError("--listen needs --license.")
     if not options.tls_ca:
@@ -73,10 +73,8 @@ def _run_here(options: argparse.Namespace) -> int:
 
 def _run_one(options: argparse.Namespace) -> int:
     """Run one node. The other two are started elsewhere with the same arguments."""
-    from fakeserver.backends.subprocess_node import require_packages
     from fakeserver.http.ports import bound, first_free
 
-    require_packages()
     settings = _settings(options, _plan(options), options.node)
     if options.hostid:
         settings = replace(settings, hostids=tuple(options.hostid))
@@ -85,12 +83,12 @@ def _run_one(options: argparse.Namespace) -> int:
 
 
 def _run(settings: Settings, listener: socket.socket) -> int:
-    """Run a node on a bound socket, whose port may be chosen only now (T13)."""
+    """Run a node on a bound socket, whose port may have been chosen only at bind time (T13)."""
     here = (settings.address[0], listener.getsockname()[1])
     triad = tuple(here if each == settings.address else each for each in settings.triad)
     settings = replace(settings, triad=triad)
     ready = f"{settings.role} {named(settings.address)}"
-    return run_node(settings, listener, is_child=False, when_ready=lambda: print(ready, flush=True))
+    return run_node(settings, listener, is_child=False, ready_line=ready)
 
 
 def _plan(options: argparse.Namespace) -> TriadConfig:
@@ -181,7 +179,7 @@ def _parser() -> argparse.ArgumentParser:
         " real ones",
     )
     node.add_argument(
-        "--cluster", metavar="ID", help="the cluster's id; by default it follows from --triad"
+        "--cluster", metavar="ID", help="the cluster's id; by default derived from --triad"
     )
     node.add_argument(
         "--server-key",
@@ -190,14 +188,14 @@ def _parser() -> argparse.ArgumentParser:
     )
     tls = parser.add_argument_group(
         "TLS for one node",
-        "The servers then know each other by their certificates, and need no FAKESERVER_SECRET.",
+        "The servers then authenticate each other by certificate, and need no FAKESERVER_SECRET.",
     )
     tls.add_argument("--tls-cert", default="", metavar="FILE", help="certificate of its host, PEM")
     tls.add_argument(
         "--tls-key", default="", metavar="FILE", help="private key, if it is in another file"
     )
     tls.add_argument(
-        "--tls-ca", default="", metavar="FILE", help="certificate of the authority of all three"
+        "--tls-ca", default="", metavar="FILE", help="CA certificate of all three servers"
     )
     return parser
 

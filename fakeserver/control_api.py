@@ -1,8 +1,8 @@
 """The control port: control a fake triad over HTTP, from any language.
 
 See docs/reference/control.md. The port listens on the loopback interface and is separate from those
-of the nodes. At ``/`` it has a page for people. A browser could be made to send requests by other
-pages, also by those of this machine: they are refused.
+of the nodes. It serves a web page at ``/``. Requests that other web pages trigger in a browser are
+refused, even if those pages are local.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from fakeserver.page.updates import Updates
 from fakeserver.runtime.clock import wall_s
 from fakeserver.triad import FakeTriad
 
-BODY_LIMIT_BYTES = 64 * 1024  # own: a fault takes about fifty
-IDLE_LIMIT_S = 60.0  # own: idle time after which a connection is closed
-SEND_LIMIT_S = 5.0  # own: time after which a page that does not read is dropped
+BODY_LIMIT_BYTES = 64 * 1024  # a fault takes about fifty
+IDLE_LIMIT_S = 60.0  # idle time after which a connection is closed
+SEND_LIMIT_S = 5.0  # time after which a page that does not read is dropped
 OWN_NAMES = frozenset({"127.0.0.1", "localhost", "[::1]"})
 PROCESS_VERBS = ("kill", "stop", "restart", "pause", "resume")
 
@@ -44,14 +44,14 @@ class ControlRefused(Exception):
 
 
 class Control:
-    """The control port of ``triad``, for the time of a ``with`` block.
+    """The control port of ``triad``, for the duration of a ``with`` block.
 
     ``port=0`` means any free port. ``acts`` executes the same requests without HTTP. Raises
     FakeTriadError if the port cannot be bound.
     """
 
     def __init__(self, triad: FakeTriad, *, port: int = 0) -> None:
-        self.acts = Acts(triad)
+        self.acts = ControlActions(triad)
         self._updates = Updates(triad)
         try:
             handler = partial(ControlRequestHandler, self.acts, self._updates)
@@ -79,11 +79,11 @@ class Control:
 
     @property
     def page(self) -> str:
-        """The URL of the page for people."""
+        """The URL of the web page."""
         return f"http://127.0.0.1:{self.port}/"
 
     def wait_for_page(self, timeout: float) -> bool:
-        """Wait until a browser has opened the page. Return whether it has, after ``timeout`` s."""
+        """Return whether a browser opens the page within ``timeout`` seconds."""
         return self._updates.was_opened.wait(timeout)
 
     def __enter__(self) -> Self:
@@ -98,12 +98,12 @@ class Control:
         self._server.server_close()
 
 
-class Acts:
+class ControlActions:
     """Executes control requests, given by method and path, one at a time."""
 
     def __init__(self, triad: FakeTriad) -> None:
         self._triad = triad
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
 
     def answer(self, method: str, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
         """Execute a request, and return the body of the reply. Raises ControlRefused."""
@@ -111,7 +111,7 @@ class Acts:
         if parts[0] != "control":
             detail = f"There is nothing at {path!r:.200}; everything is below /control."
             raise ControlRefused(404, detail)
-        with self._turn:
+        with self._lock:
             try:
                 return self._act(method, *parts[1:], body=body)
             except (ValueError, TypeError) as error:
@@ -215,7 +215,7 @@ class ControlRequestHandler(BaseHTTPRequestHandler):
     timeout = IDLE_LIMIT_S
     protocol_version = "HTTP/1.1"
 
-    def __init__(self, acts: Acts, updates: Updates, *arguments: Any) -> None:
+    def __init__(self, acts: ControlActions, updates: Updates, *arguments: Any) -> None:
         self._acts = acts
         self._updates = updates
         super().__init__(*arguments)
@@ -287,7 +287,7 @@ def _check_source(headers: Message, *, is_page: bool) -> None:
     """Raise ControlRefused for the requests of web pages other than our own.
 
     A browser names the page in ``Origin``, except when it only loads something. Then it says in
-    ``Sec-Fetch-Site`` whose page it is; a link to our page may be on any.
+    ``Sec-Fetch-Site`` whose page it is; any site may link to our page.
     """
     host = headers.get("Host", "")
     name = host.rpartition(":")[0] or host

@@ -58,7 +58,7 @@ class FakeNode(FaultMethods):
     def __repr__(self) -> str:
         return f"<FakeNode {self.role} {self.endpoint}>"
 
-    # --- how it is --------------------------------------------------------------------------------
+    # --- state ------------------------------------------------------------------------------------
 
     @property
     def endpoint(self) -> str:
@@ -77,7 +77,7 @@ class FakeNode(FaultMethods):
 
     @property
     def state(self) -> str:
-        """The true state of the node, also if faults hide it from clients.
+        """The true state of the node, even if faults hide it from clients.
 
         ``down`` (no process), ``frozen`` (a process that does not answer), or a state of the
         protocol: ``starting``, ``no_quorum``, ``electing``, ``standby``, ``master``.
@@ -178,7 +178,7 @@ class FakeNode(FaultMethods):
 
     @property
     def last_words(self) -> str:
-        """Why the node ended by itself, in its own words; empty otherwise."""
+        """The node's error message if it ended by itself; empty otherwise."""
         return self._process.last_words
 
     def entries(self) -> list[Entry]:
@@ -193,7 +193,7 @@ class FakeNode(FaultMethods):
         self._record("killed")
 
     def stop(self) -> None:
-        """Stop the node in good order. A master hands over first (E6)."""
+        """Stop the node gracefully. A master hands over first (E6)."""
         self._is_stopping = True
         try:
             self._process.stop()
@@ -213,7 +213,7 @@ class FakeNode(FaultMethods):
             self.kill()
         elif self._process.is_running:
             self.stop()
-        self._faults = tuple(each for each in self._faults if not each.behavior().is_spent)
+        self._faults = tuple(each for each in self._faults if not each.behavior().ends_with_process)
         self._process.launch(self._faults)
         self._process.wait_ready()
 

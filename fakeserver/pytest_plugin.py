@@ -16,7 +16,7 @@ import pytest
 if TYPE_CHECKING:
     from fakeserver.triad import FakeTriad
 
-# Own limit: triads that a session keeps for later tests, one for each choice of settings. Each one
+# Triads that a session keeps for later tests, one for each choice of settings. Each one
 # is three processes.
 CACHE_LIMIT = 3
 

@@ -11,7 +11,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Literal, Self
 
-from fakeserver.backends.credentials import new_credentials
 from fakeserver.backends.launcher import TriadLauncher
 from fakeserver.backends.triad_config import LicenseFiles, TriadOptions, plan_triad
 from fakeserver.fake_node import POLL_S, SETTLE_S, FakeNode, is_serving, newest_master
@@ -29,7 +28,7 @@ class NotServing(FakeTriadError, TimeoutError):
 
 
 class FakeTriad:
-    """Three license servers on the loopback interface, for the time of a ``with`` block.
+    """Three license servers on the loopback interface, for the duration of a ``with`` block.
 
     Args:
         features: the number of seats for each feature.
@@ -106,12 +105,10 @@ class FakeTriad:
                 grants=grants,
             )
         )
-        self._new_credentials = partial(
-            new_credentials, features=self._plan.features, is_signed=signed, has_tls=tls
+        self._launch = partial(
+            TriadLauncher, state_dir=state_dir, in_process=in_process, signed=signed, tls=tls
         )
         self._start = _check_start(start)
-        self._state_dir = state_dir
-        self._inside = in_process
         self._nodes: tuple[FakeNode, ...] = ()
         self._entries: list[Entry] = []
         self._since_s = LONG_AGO
@@ -121,13 +118,7 @@ class FakeTriad:
     def __enter__(self) -> Self:
         if self._nodes:
             raise FakeTriadError("This triad was already started; create another.")
-        self._launcher = launcher = TriadLauncher(
-            self._plan.addresses,
-            self._state_dir,
-            self._plan.settings,
-            inside=self._inside,
-            new_credentials=self._new_credentials,
-        )
+        self._launcher = launcher = self._launch(self._plan)
         self._close = weakref.finalize(self, launcher.close)  # also called when the program exits
         self._nodes = tuple(
             FakeNode(each, self._entries.append, launcher.credentials)
@@ -212,7 +203,7 @@ class FakeTriad:
         return merged([entry for entry in part if entry.at_s >= self._since_s] for part in parts)
 
     def follow(self) -> LogFollower:
-        """Return a reader of the journal and the debug logs, from their latest entries on."""
+        """Return a reader of the journal and the report logs, starting at their latest entries."""
         folders = {node.role: node.folder for node in self.nodes}
         return LogFollower(folders, self._entries, lambda: self._since_s)
 
@@ -235,8 +226,7 @@ class FakeTriad:
     def usage(self) -> dict[str, Any]:
         """Return the master's answers to ``GET /v1/usage``, all pages as one.
 
-        They have the ids of checkouts, which clients do not see. Raises NotServing without a
-        master.
+        They include checkout ids, which clients do not see. Raises NotServing without a master.
         """
         usage = page = self.usage_page(0)
         while "next" in page:
@@ -315,7 +305,7 @@ class FakeTriad:
         self._entries.clear()
 
     def reread(self) -> None:
-        """Let all running nodes read the options file again. A frozen node does so when it resumes.
+        """Make all running nodes reload the options file. A frozen node does so when it resumes.
 
         Raises ValueError if the file cannot be read. The previous options stay in force.
         """
@@ -352,7 +342,7 @@ class FakeTriad:
         From then on the triad survives the loss of a node. Raises NotServing if this did not happen
         within ``timeout`` seconds.
         """
-        failure = "No node serves with all that run behind it"
+        failure = "No node serves with all running nodes following it"
         return self._wait(self._followed_master, timeout, failure, settled=True)
 
     def _wait(

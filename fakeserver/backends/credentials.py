@@ -64,7 +64,7 @@ def new_credentials(
     is_signed: bool,
     has_tls: bool,
 ) -> TriadCredentials:
-    """Create the secret of a triad, and keys and certificates as far as they are wanted."""
+    """Create the secret of a triad, and keys and certificates if requested."""
     secret = secrets.token_hex(16)
     keys: tuple[str, ...] = ("", "", "")
     license_until = None
@@ -110,7 +110,7 @@ def shared_secret() -> str:
 
         path = user_state_path("fakeserver", appauthor=False) / "secret"
         try:
-            given = _created(path).strip()
+            given = _read_or_create(path).strip()
         except OSError as error:
             raise FakeTriadError(
                 f"The secret of the nodes cannot be kept in {path}: {error.strerror}. Set"
@@ -130,7 +130,7 @@ def shared_secret() -> str:
 def given_credentials(certificate: str, key_file: str, ca_file: str) -> Credentials:
     """Return the credentials of a node that is started alone.
 
-    With certificates the nodes need no secret; one that is set counts all the same.
+    With certificates the nodes need no secret, but one that is set is still used.
 
     Raises:
         ValueError: Certificate and authority are not given together.
@@ -168,7 +168,7 @@ def with_server_key(own: Credentials, key_file: str, license_file: str | None) -
     return replace(own, signing_key=key.private.private_bytes_raw().hex(), license_text=read.text)
 
 
-def _created(path: Path) -> str:
+def _read_or_create(path: Path) -> str:
     """Return the content of the file, which only its owner can read; create it if missing."""
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)

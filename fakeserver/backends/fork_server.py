@@ -21,7 +21,7 @@ from functools import cache
 from typing import Any, BinaryIO
 
 from fakeserver.backends.interpreter import interpreter, node_environment
-from fakeserver.backends.parent_death import where_modules_are
+from fakeserver.backends.parent_death import module_search_path
 
 BOOT = (
     "import sys; sys.path[:] = {path!r}; from fakeserver.backends.fork_server_main import main;"
@@ -41,10 +41,10 @@ class ForkServer:
     def __init__(self) -> None:
         """Start the fork server. Raises OSError if that fails."""
         python = interpreter()
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         self._control, theirs = socket.socketpair()
         self._control.settimeout(ANSWER_LIMIT_S)
-        command = [python, "-c", BOOT.format(path=where_modules_are(), owner=os.getpid())]
+        command = [python, "-c", BOOT.format(path=module_search_path(), owner=os.getpid())]
         nothing = subprocess.DEVNULL
         try:
             self._process = subprocess.Popen(
@@ -91,7 +91,7 @@ class ForkServer:
 
     def ask(self, request: dict[str, object], descriptors: Sequence[int] = ()) -> dict[str, Any]:
         """Send a request and return the reply. Raises ForkServerGone."""
-        with self._turn:
+        with self._lock:
             try:
                 answer = self._exchange(json.dumps(request).encode() + b"\n", descriptors)
             except BaseException as error:  # includes KeyboardInterrupt
@@ -129,14 +129,14 @@ class Forked:
         self.stdout = stdout
         self.returncode: int | None = None
         self._server = server
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         if sys.platform == "linux":
             self._pidfd = os.pidfd_open(pid)  # not reaped yet, so the process id is still valid
         weakref.finalize(self, os.close, self._pidfd)
 
     def poll(self) -> int | None:
         """Return the exit code, or None while the process runs."""
-        with self._turn:
+        with self._lock:
             if self.returncode is None and self._has_ended(0):
                 try:
                     self.returncode = int(self._server.ask({"do": "reap", "pid": self.pid})["code"])
@@ -145,7 +145,7 @@ class Forked:
             return self.returncode
 
     def wait(self, timeout: float) -> int:
-        """Wait up to ``timeout`` seconds for the end. Raises subprocess.TimeoutExpired."""
+        """Wait up to ``timeout`` seconds for the exit. Raises subprocess.TimeoutExpired."""
         if self.returncode is None:
             self._has_ended(timeout)
         code = self.poll()
@@ -168,7 +168,7 @@ class Forked:
                 signal.pidfd_send_signal(self._pidfd, number)
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Send SIGKILL."""
         self.send_signal(-KILLED)
 
     def has_changed(self, flag: int) -> bool:
@@ -184,7 +184,7 @@ class Forked:
 def shared_fork_server() -> ForkServer | None:
     """Return the fork server of this process, or None if it cannot have one."""
     if sys.platform == "linux" and _has_pidfd():
-        with _turn(os.getpid()), suppress(OSError):
+        with _lock(os.getpid()), suppress(OSError):
             if not _start_fork_server(os.geteuid()).is_alive:
                 _start_fork_server.cache_clear()
             return _start_fork_server(os.geteuid())
@@ -198,7 +198,7 @@ def _start_fork_server(_user: int) -> ForkServer:
 
 
 @cache
-def _turn(_pid: int) -> threading.Lock:
+def _lock(_pid: int) -> threading.Lock:
     return threading.Lock()
 
 

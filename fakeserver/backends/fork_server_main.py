@@ -89,7 +89,7 @@ if sys.platform == "linux":
             return {"pid": pid}
         code = 1
         try:
-            code = _live(descriptors, own)
+            code = _run_in_child(descriptors, own)
         except BaseException:  # noqa: BLE001
             # Not swallowed: the client reads the node's stderr.
             traceback.print_exc()
@@ -98,7 +98,7 @@ if sys.platform == "linux":
             sys.stderr.flush()
             os._exit(code)
 
-    def _live(descriptors: list[int], own: list[int]) -> int:
+    def _run_in_child(descriptors: list[int], own: list[int]) -> int:
         """In the child: set up session and standard streams, run the node, return its exit code."""
         os.setsid()
         for standard, descriptor in enumerate(descriptors[:3]):

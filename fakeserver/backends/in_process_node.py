@@ -130,7 +130,7 @@ class InProcessNode:
         self._run = None
 
     def stop(self) -> None:
-        """Stop the node in good order. On a timeout, kill it and raise FakeTriadError."""
+        """Stop the node gracefully. On a timeout, kill it and raise FakeTriadError."""
         if self._run is not None and self.is_running:
             limit_s = STOP_LIMIT_S + self.settings.failover_s
             if self._run.commands is not None:
@@ -233,7 +233,7 @@ class InProcessRun:
             self._cut_off()  # includes connections that were being accepted
             await asyncio.sleep(0)
         if self.commands is not None:
-            self.commands.injector.close_port()
+            self.commands.injector.port.close()
         if self._killed.done():
             node.cancel()
             await asyncio.gather(node, return_exceptions=True)

@@ -10,12 +10,13 @@ import os
 import re
 import sys
 from collections.abc import Mapping
+from importlib.util import find_spec
 
 from fakeserver.model.errors import FakeTriadError
 
 NODE_MARK = "FAKESERVER_NODE_PROCESS"
-"""Set in the environment of every process that is started for a node. Whoever finds it set starts
-none: it stops a program that is called ``python`` and runs itself."""
+"""Set in the environment of every process that is started for a node. Such a process starts no
+nodes. This prevents endless recursion in a program whose executable is named ``python``."""
 
 # Also pythonw.exe and python3.14t, but not another word: an application may be called Pythonista.
 _PYTHON = re.compile(r"(python|pypy|graalpy)[a-z]?(?![a-z])", re.IGNORECASE).match
@@ -40,6 +41,13 @@ def interpreter() -> str:
     else:
         return sys.executable
     raise FakeTriadError(f"Cannot start node processes: {why}.", advice=ADVICE)
+
+
+def require_packages() -> None:
+    """Raise FakeTriadError if a package that every node needs is not installed."""
+    if find_spec("h11") is None:
+        message = f"The fake triad needs h11, not installed for {sys.executable}."
+        raise FakeTriadError(message, advice="pip install palclient")
 
 
 def node_environment() -> Mapping[str, str]:

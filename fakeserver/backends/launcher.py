@@ -1,6 +1,6 @@
 """Set up what three nodes need: a folder, ports and a way to start them.
 
-Everything is released in reverse order, also after an error.
+Everything is released in reverse order, even after an error.
 """
 
 from __future__ import annotations
@@ -15,15 +15,16 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from fakeserver.backends.credentials import TriadCredentials
+from fakeserver.backends.credentials import new_credentials
 from fakeserver.backends.fork_server import shared_fork_server
-from fakeserver.backends.interpreter import interpreter
+from fakeserver.backends.interpreter import interpreter, require_packages
 from fakeserver.backends.parent_death import NEEDS_REAPER, Reaper, SpawnerThread
-from fakeserver.backends.subprocess_node import SubprocessNode, require_packages
+from fakeserver.backends.subprocess_node import SubprocessNode
+from fakeserver.backends.triad_config import TriadConfig
 from fakeserver.http.ports import Port
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.roles import Role
+from fakeserver.model.roles import ROLES
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.storage import cluster_of, open_storage
 
@@ -33,53 +34,46 @@ if TYPE_CHECKING:
     AnyNode = SubprocessNode | InProcessNode
 
 QUORUM = 2
-# below the limit of a command; a failover at the default heartbeat takes 0.4 s
+# Below the timeout of a command. A failover at the default heartbeat takes 0.4 s.
 SETTLE_LIMIT_S = 8.0
 
 
 class TriadLauncher:
     """Three nodes, not started yet. ``close`` kills all that run, even frozen ones.
 
-    ``settings`` returns the settings of one node for ``role``, ``triad`` (the three addresses),
-    ``cluster``, ``folder``, ``credentials`` and ``lasting``. ``new_credentials`` creates the latter
-    in a folder, for the hosts. With ``inside``, the nodes run on one thread of this
-    process.
+    The keyword arguments are those of ``FakeTriad``.
     """
 
     def __init__(
         self,
-        addresses: Sequence[tuple[str, int | None]],
-        state_dir: str | os.PathLike[str] | None,
-        settings: Callable[..., Settings],
+        config: TriadConfig,
         *,
-        inside: bool = False,
-        new_credentials: Callable[[Path, Sequence[str]], TriadCredentials],
+        state_dir: str | os.PathLike[str] | None,
+        in_process: bool,
+        signed: bool,
+        tls: bool,
     ) -> None:
         require_packages()
         self._owner_pid = os.getpid()
         with ExitStack() as stack:
             self.folder = _folder(state_dir, stack)
-            ports = [stack.enter_context(closing(Port(*address))) for address in addresses]
-            make = (_in_process_factory if inside else _subprocess_factory)(stack)
-            found = (cluster_of(self.folder / role.value) for role in Role)
+            ports = [stack.enter_context(closing(Port(*address))) for address in config.addresses]
+            make = (_in_process_factory if in_process else _subprocess_factory)(stack)
+            found = (cluster_of(self.folder / role) for role in ROLES)
             common = {
                 "triad": tuple(port.address for port in ports),
                 "cluster": next((each for each in found if each), None) or uuid.uuid4().hex,
-                "lasting": state_dir is not None,
+                "is_persistent": state_dir is not None,
             }
-            self.credentials = new_credentials(self.folder, [port.address[0] for port in ports])
-            self.processes = tuple(
-                make(
-                    settings(
-                        role=role.value,
-                        folder=str(self.folder / role.value),
-                        credentials=credentials,
-                        **common,
-                    ),
-                    port,
-                )
-                for role, port, credentials in zip(Role, ports, self.credentials.nodes, strict=True)
+            hosts = [port.address[0] for port in ports]
+            self.credentials = new_credentials(
+                self.folder, hosts, features=config.features, is_signed=signed, has_tls=tls
             )
+            self.processes: list[AnyNode] = []
+            for role, port, own in zip(ROLES, ports, self.credentials.nodes, strict=True):
+                folder = str(self.folder / role)
+                settings = config.settings(role=role, folder=folder, credentials=own, **common)
+                self.processes.append(make(settings, port))
             stack.callback(self._kill_all)
             self._stack = stack.pop_all()
 
@@ -105,6 +99,7 @@ class TriadLauncher:
         self.start([role for role in stopped if role in roles])
         up = [process for process in self.processes if process.is_running]
         down = [process for process in self.processes if process not in up]
+        # Suspend all nodes before resetting any, or an old master could restore the old table.
         terms = [each["term"] for each in _send_all([(process, "suspend", {}) for process in up])]
         between_s = now_s()
         term = max([0, *terms, *map(_term_on_disk, down)]) + 1
@@ -123,7 +118,7 @@ class TriadLauncher:
             _send_all(resets[1:])
             del resets[1:]
         settle = [(process, "settle", {"limit_s": SETTLE_LIMIT_S}) for process in up]
-        # in parallel: each node executes its commands in order
+        # These can be sent together, because each node executes its commands in order.
         answers = _send_all([*resets, *(settle if len(up) >= QUORUM else ())])
         if not all(answer.get("settled", True) for answer in answers):
             raise FakeTriadError(f"No master was elected within {SETTLE_LIMIT_S:g} s of a reset.")

@@ -20,11 +20,13 @@ from typing import Any
 
 from fakeserver.model.timing import NEVER
 
-Waiting: type[selectors.BaseSelector] = getattr(selectors, "PollSelector", selectors.SelectSelector)
+WaitSelector: type[selectors.BaseSelector] = getattr(
+    selectors, "PollSelector", selectors.SelectSelector
+)
 """Windows has no poll(). On other systems, select() fails for descriptors above 1023."""
 
 # Epoll and kqueue objects can be polled themselves.
-NESTS = hasattr(selectors.DefaultSelector, "fileno")
+CAN_NEST_SELECTORS = hasattr(selectors.DefaultSelector, "fileno")
 CLOSE_LIMIT_S = 5.0  # usually takes a millisecond
 RESOLUTION_S = time.get_clock_info("monotonic").resolution
 
@@ -69,7 +71,7 @@ class StepSelector(selectors.DefaultSelector):
 
     def watched(self) -> list[tuple[int, int]]:
         """Return the descriptors and event masks that the scheduler must wait for."""
-        if NESTS:
+        if CAN_NEST_SELECTORS:
             return [(self.fileno(), selectors.EVENT_READ)]
         return [(key.fd, key.events) for key in self.get_map().values()]
 
@@ -170,9 +172,7 @@ class LoopScheduler:
         self._wake_reader, self._wake_writer = socket.socketpair()
         self._wake_reader.setblocking(False)
         self._wake_writer.setblocking(False)
-        self._waiting = Waiting()
-        self._waiting.register(self._wake_reader, selectors.EVENT_READ)
-        self._watched: list[tuple[int, int, ScheduledLoop]] = []
+        self._watch([])
         self._thread = threading.Thread(target=self._run, name="fakeserver nodes", daemon=True)
 
     def start(self) -> None:
@@ -260,6 +260,7 @@ class LoopScheduler:
             for descriptor, events in scheduled.loop.step_selector.watched()
         ]
         if watched != self._watched:
+            self._waiting.close()
             self._watch(watched)
         ready = {key.data for key, _ in self._waiting.select(limit_s)}
         if None in ready:
@@ -270,8 +271,7 @@ class LoopScheduler:
 
     def _watch(self, watched: list[tuple[int, int, ScheduledLoop]]) -> None:
         self._watched = watched
-        self._waiting.close()
-        self._waiting = Waiting()
+        self._waiting = WaitSelector()
         self._waiting.register(self._wake_reader, selectors.EVENT_READ)
         for descriptor, events, scheduled in watched:
             self._waiting.register(descriptor, events, scheduled)

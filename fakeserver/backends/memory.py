@@ -6,11 +6,11 @@ import os
 import sys
 
 SEAT_BYTES = 3 * 1024
-"""What a held seat takes in three nodes (``make bench``)."""
+"""The memory that one held seat uses on all three nodes (``make bench``)."""
 
 
 def describe_shortage(seats: int) -> str:
-    """Say that so many held seats do not fit into the memory; empty if they do."""
+    """Return a message if this many held seats do not fit in memory, else an empty string."""
     most = memory_bytes() // SEAT_BYTES
     if seats <= most:
         return ""

@@ -25,7 +25,7 @@ class Host:
     """The host of a SERVER line, as this machine sees it.
 
     Attributes:
-        hostids: Those of the SERVER line.
+        hostids: The host IDs of the SERVER line.
         addresses: What the name resolves to; none for an unknown name.
         own: The first of them that this machine has, or empty.
         names: Other names by which clients may know it.
@@ -43,7 +43,7 @@ class Host:
         return f"{self.name} ({', '.join(self.addresses) or 'unknown host'})"
 
     def owned(self, hostids: Sequence[str]) -> tuple[str, ...]:
-        """Return the host IDs of this machine, with that of its address here."""
+        """Return the host IDs of this machine, including one for its IP address."""
         return (*hostids, f"INTERNET={self.own}")
 
     def bind(self) -> socket.socket:
@@ -52,7 +52,7 @@ class Host:
 
 
 def check_secret() -> None:
-    """Raise FakeTriadError if no secret was given. Each machine would create another one."""
+    """Raise FakeTriadError if no secret was given. Each machine would create its own."""
     if not os.environ.get(VARIABLE):
         raise FakeTriadError(
             f"--listen needs a secret that the three servers share. Set {VARIABLE} to the same text"
@@ -112,7 +112,7 @@ def _look_up(role: Role, name: str, port: int | None, hostids: tuple[str, ...]) 
     except (OSError, UnicodeError):
         found = []
     addresses = tuple(dict.fromkeys(str(address[0]) for *_, address in found))
-    # Loopback last: Debian's hosts file gives the own name 127.0.1.1, beside DNS.
+    # Loopback last: Debian's hosts file maps the machine's name to 127.0.1.1.
     own = next(filter(_is_own, sorted(addresses, key=is_loopback)), "")
     if own and own != name and is_loopback(own):
         raise FakeTriadError(
@@ -133,8 +133,8 @@ def _look_up(role: Role, name: str, port: int | None, hostids: tuple[str, ...]) 
 def _is_own(address: str) -> bool:
     """Return whether this machine has an address.
 
-    What it sends to itself comes from that address. Binding would prove less: some systems are set
-    up to bind addresses of other machines. Nothing is sent here.
+    A connection to a local address has that address as its source. Binding is not a reliable test,
+    because some systems allow binding non-local addresses. No packet is sent.
     """
     if is_loopback(address):
         return True

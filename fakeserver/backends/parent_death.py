@@ -51,7 +51,7 @@ def has_changed(pid: int, flag: int) -> bool:
     return True
 
 
-def where_modules_are() -> list[str]:
+def module_search_path() -> list[str]:
     """Return ``sys.path`` for a process that starts in another folder.
 
     Entries that imports ignore are left out: those that are not strings, and relative paths if the
@@ -81,7 +81,7 @@ class SpawnerThread:
         """Run ``start`` on the thread. Return its result or raise its exception. Blocks."""
         with self._start_lock:
             if self._thread.ident is None:
-                # on first use, because a fork server makes this thread unnecessary
+                # Started on first use, because a fork server makes this thread unnecessary.
                 self._thread.start()
         future: Future[T] = Future()
         self._calls.put(lambda: _settle(future, start))

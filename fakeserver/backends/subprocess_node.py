@@ -14,13 +14,12 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from fakeserver.backends.fork_server import Forked, ForkServer, ForkServerGone
 from fakeserver.backends.interpreter import interpreter, node_environment
-from fakeserver.backends.parent_death import Reaper, SpawnerThread, has_changed, where_modules_are
+from fakeserver.backends.parent_death import Reaper, SpawnerThread, has_changed, module_search_path
 from fakeserver.http.ports import Port
 from fakeserver.model.config import Settings, named
 from fakeserver.model.errors import FakeTriadError
@@ -45,17 +44,8 @@ BOOT = (
 """The child searches modules in the same folders as this process."""
 
 
-def require_packages() -> None:
-    """Raise FakeTriadError if a package that every node needs is not installed."""
-    if find_spec("h11") is None:
-        raise FakeTriadError(
-            f"The fake triad needs h11, not installed for {sys.executable}.",
-            advice="pip install palclient",
-        )
-
-
 def failure(settings: Settings, what: str) -> FakeTriadError:
-    """Return the error that a node ``what``, such as "is down."."""
+    """Return an error about a node. ``what`` completes the sentence, for example "is down."."""
     return FakeTriadError(f"The {settings.role} {what}".rstrip())
 
 
@@ -92,7 +82,7 @@ class SubprocessNode:
         self._received = b""
         self._sent_count = self._sent_to_earlier = 0
         self._replies: dict[int, dict[str, Any]] = {}
-        # a thread that waits for a reply also stores the replies to others
+        # A thread that waits for its reply also stores the replies for other threads.
         self._lock = threading.RLock()
 
     @property
@@ -158,12 +148,12 @@ class SubprocessNode:
             return self._spawner.call(lambda: self._spawn(stderr, listener)), os.getpid()
         finally:
             if listener is not None:
-                # otherwise the port would accept connections after the node has ended
+                # Otherwise the port would accept connections after the node has ended.
                 listener.close()
 
     def _spawn(self, stderr: int, listener: socket.socket | None) -> subprocess.Popen[bytes]:
         descriptor = None if listener is None else listener.fileno()
-        program = BOOT.format(path=where_modules_are(), listener=descriptor)
+        program = BOOT.format(path=module_search_path(), listener=descriptor)
         return subprocess.Popen(
             [interpreter(), "-c", program, self.settings.role],
             stdin=subprocess.PIPE,
@@ -230,7 +220,7 @@ class SubprocessNode:
                 self._replies[reply["number"]] = reply
             reply = self._replies.pop(number)
         if "error" in reply:
-            raise (NotImplementedError if reply["is_not_played"] else ValueError)(reply["error"])
+            raise (NotImplementedError if reply["is_unsupported"] else ValueError)(reply["error"])
         return dict(reply)
 
     def _read_line(self, deadline: float) -> bytes:
@@ -263,7 +253,7 @@ class SubprocessNode:
         self._release()
 
     def stop(self) -> None:
-        """Stop the node in good order. On a timeout, kill it and raise FakeTriadError."""
+        """Stop the node gracefully. On a timeout, kill it and raise FakeTriadError."""
         if self._process is None or not self.is_running:
             self._release()
             return

@@ -113,6 +113,7 @@ def plan_triad(options: TriadOptions) -> TriadConfig:
     heartbeat_s *= interval_s / DEFAULT_INTERVAL_S
     if ttl_s is not None:
         check_ttl(ttl_s, heartbeat_s, interval_s)
+    options_file = config.options_file if options.options_file is None else options.options_file
     common = {
         "features": config.features,
         "heartbeat_s": heartbeat_s,
@@ -122,17 +123,13 @@ def plan_triad(options: TriadOptions) -> TriadConfig:
         "fsync": options.fsync,
         "grants": options.grants,
         "software": _software(),
-        "options_file": (
-            config.options_file
-            if options.options_file is None
-            else str(Path(options.options_file).absolute())
-        ),
+        "options_file": None if options_file is None else str(Path(options_file).absolute()),
     }
     return replace(config, common=common)
 
 
 def _as_float(number: Any) -> float:
-    """Return a number of any type; NaN for anything else, and for what is infinite or too large."""
+    """Convert a finite number of any type to float. Return NaN for anything else."""
     try:
         value = math.nan if isinstance(number, bool | str | bytes) else float(number)
     except (TypeError, ValueError, OverflowError):
@@ -146,7 +143,7 @@ def _as_float(number: Any) -> float:
 def _by_arguments(options: TriadOptions) -> TriadConfig:
     features = checked_features(options.features)
     if options.hostids is not None:
-        raise ValueError("hostids are for a license_file, which names those that it is for.")
+        raise ValueError("hostids are for a license_file; pass one, or omit hostids.")
     hosts = ("127.0.0.1",) * 3 if options.hosts is None else tuple(options.hosts)
     ports = (0, 0, 0) if options.ports is None else tuple(options.ports)
     _check_three(hosts, ports)
@@ -158,7 +155,7 @@ def _by_arguments(options: TriadOptions) -> TriadConfig:
 
 
 def checked_features(features: Mapping[str, int] | None) -> dict[str, int]:
-    """Return the seats of each pool. Raises ValueError for what is no number of seats."""
+    """Return the seats of each pool. Raises ValueError for an invalid number of seats."""
     # May have any type in untyped programs.
     given: Any = features or {}
     if not isinstance(given, Mapping):
@@ -219,7 +216,7 @@ def _by_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfi
                 "license_file": paths[index % len(paths)],
                 "hostids": tuple(hostids[index].split()),
                 "names": (machines[index].host,),
-                "in_doubt": not agree,
+                "has_order_mismatch": not agree,
             }
             for role, index in zip(Role, at, strict=True)
         },
@@ -242,11 +239,11 @@ def read_triad(path: str) -> LicenseFile:
         FakeTriadError: the SERVER lines do not define a triad (T12).
         LicenseFileError: the file cannot be read.
     """
-    from fakeserver.licensing.license_file import no_triad
+    from fakeserver.licensing.license_file import triad_objection
     from palclient.formats.license.reader import read_license_file
 
     read = read_license_file(path)
-    reason = no_triad(read)
+    reason = triad_objection(read)
     if reason is not None:
         raise FakeTriadError(str(reason))
     return read
@@ -261,8 +258,8 @@ def _addresses(machines: Sequence[ServerLine], options: TriadOptions) -> list[Ad
     return list(zip(hosts, ports, strict=True))
 
 
-def stand_ins(license_file: str) -> str:
-    """Return a line that says which hosts are played on loopback addresses; empty for none."""
+def loopback_note(license_file: str) -> str:
+    """Return a line that lists the hosts replaced by loopback addresses; empty for none."""
     servers = read_triad(license_file).servers
     played = dict(zip([server.host for server in servers], _loopback_hosts(servers), strict=True))
     moved = ", ".join(f"{host} on {at}" for host, at in played.items() if host != at)

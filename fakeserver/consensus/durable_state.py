@@ -20,7 +20,7 @@ BARRIER_OP = 1
 """The first operation of each term. It writes no record (E3)."""
 
 COMPACT_AFTER = 20_000
-"""Records that the log may have beside twice those of the table: some 5 MB."""
+"""The log is compacted when it exceeds twice the table by this many records (about 5 MB)."""
 
 
 class DurableState:
@@ -57,7 +57,7 @@ class DurableState:
         self._complete_from = self._first_complete_term(old.term)
 
     def _first_complete_term(self, stored_term: int) -> float:
-        """From which term on a master's message shows that nothing is missing here (E2).
+        """The first term in which a master's message proves that no record is missing here (E2).
 
         An older message may have been sent before this node lost what it had acknowledged. A node
         without a ballot does not even know the terms in which it did so.
@@ -72,7 +72,7 @@ class DurableState:
         return position(self.lineage)
 
     def has_history(self, candidate: Role) -> bool:
-        """Whether a node other than ``candidate`` may have granted seats, as far as known here."""
+        """Whether this node knows that a node other than ``candidate`` may have granted seats."""
         return voting_rules.has_history(self.ballot, self.in_step.term, candidate)
 
     def header(self) -> dict[str, Any]:
@@ -83,12 +83,12 @@ class DurableState:
     # --- the ballot -------------------------------------------------------------------------------
 
     def join(self, cluster: str) -> None:
-        """Take over the cluster id that a fresh node finds. The first vote saves it."""
+        """On a fresh node, adopt the cluster id of a peer. The first vote saves it."""
         if self.ballot.term == 0:
             self.ballot = replace(self.ballot, cluster=cluster)
 
     def vote(self, term: int, role: Role) -> None:
-        """Spend the vote of a term. It is on disk before any message relies on it (E1)."""
+        """Cast the only vote of a term. It is on disk before any message relies on it (E1)."""
         if (self.ballot.term, self.ballot.voted_for) != (term, role):
             self.ballot = replace(self.ballot, term=term, voted_for=role)
             self.out.append(self.ballot)
@@ -106,7 +106,7 @@ class DurableState:
         Args:
             term: The master's term.
             base_op: An operation of that term; 0 is the table with which it began.
-            lineage: That of the master's table, if ``base_op`` is 0.
+            lineage: The lineage of the master's table, if ``base_op`` is 0.
         """
         if term < self._complete_from:
             return False
@@ -126,7 +126,7 @@ class DurableState:
             self.out.append(whole)
 
     def add_piece(self, records: tuple[Record, ...], *, since: Version | None) -> None:
-        """Store a piece of another node's table beside the own one."""
+        """Store a piece of another node's table without changing the local one."""
         self._logged += len(records)
         self.out.append(events.AppendPiece(records=records, since=since))
 
@@ -135,7 +135,7 @@ class DurableState:
         self.table, self.lineage = table, lineage
         self.out.append(events.AdoptPieces(lineage=lineage))
 
-    def is_complete(self) -> None:
+    def mark_complete(self) -> None:
         """Note that a live master's messages have filled every gap (E2)."""
         self._complete_from = LONG_AGO
         if self.voter.lost or self.voter.fresh:
@@ -146,11 +146,11 @@ class DurableState:
             self.out.append(self.ballot)
 
     def begin_term(self, term: int, now: float) -> None:
-        """Lead a term with the table as it is (E3). Grant numbers go on above all earlier ones."""
+        """Lead a term with the table as it is (E3). Grant numbers continue above earlier ones."""
         self.voter = self.voter.elected()
         self.table.number_from(first_number(term))
         self.add((), now, up_to=Version(term, BARRIER_OP))
-        self.is_complete()
+        self.mark_complete()
 
     def clear(self, now: float) -> None:
         """Drop all leases and dead ids, as FLEXnet's servers do (G5, E9)."""

@@ -11,7 +11,7 @@ from fakeserver.model.timing import LONG_AGO, NEVER
 from fakeserver.model.values import fast_dataclass
 
 RECENT_INTERVALS = 2.2
-"""A message counts as recent for two heartbeat intervals, and 10 % for the way."""
+"""A message counts as recent for two heartbeat intervals, plus 10 % for transit."""
 
 
 @fast_dataclass
@@ -116,7 +116,7 @@ class FailureDetector:
     def master_to_report(self, now: float) -> KnownMaster | None:
         """The master to name in heartbeats.
 
-        Only one that this node recently heard itself, so that old news does not go in circles.
+        Only one that this node recently heard itself, so that stale reports do not circulate.
         """
         known = self.last_master
         if known is None or not known.direct or now >= known.at + self._recent_s:

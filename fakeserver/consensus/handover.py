@@ -14,7 +14,7 @@ from fakeserver.consensus.failure_detector import FailureDetector, KnownMaster
 from fakeserver.consensus.replication import Replication
 from fakeserver.consensus.states import Transition
 from fakeserver.consensus.voting_rules import CANDIDATES
-from fakeserver.model.events import Happened, NodeConfig, PeerSend
+from fakeserver.model.events import JournalLine, NodeConfig, PeerSend
 from fakeserver.model.lineage import position
 from fakeserver.model.peer_messages import Transfer
 from fakeserver.model.roles import Role
@@ -99,19 +99,14 @@ class Handover:
         # The vote is on disk before the successor is notified. Should this node crash in between,
         # it can neither serve nor vote for another node in that term.
         durable.vote(term, self._successor)
-        message = Transfer(
-            sender=self._config.role,
-            cluster=durable.ballot.cluster,
-            term=term,
-            lineage=durable.lineage,
-        )
+        message = Transfer(**durable.header() | {"term": term}, lineage=durable.lineage)
         self.pending = PendingTransfer(
             to=self._successor, message=message, send_at=now, until=now + self._failover_s
         )
         # Back off, in case the successor fails to lead.
         self._retry_at = now + 4 * self._failover_s
         facts = {"term": term, "to": self._successor.value}
-        durable.out.append(Happened(name="handed_over", facts=facts))
+        durable.out.append(JournalLine(name="handed_over", facts=facts))
 
     def send_if_due(self, now: float) -> None:
         """Send the pending transfer again, or give it up."""

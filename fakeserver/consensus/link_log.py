@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from fakeserver.model.digests import PARTS, differing_parts
-from fakeserver.model.events import DebugLine, Happened, NodeConfig
+from fakeserver.model.events import DebugLine, JournalLine, NodeConfig
 from fakeserver.model.roles import Role
 
 if TYPE_CHECKING:
@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
 
 class LinkLog:
-    """All connections when the node starts to serve, then each change.
+    """Logs all connections when the node starts serving, then each change.
 
-    Likewise the nodes whose license or options files differ from those here.
+    Also logs the nodes whose license or options files differ from the local ones.
     """
 
     def __init__(self, config: NodeConfig) -> None:
@@ -36,9 +36,11 @@ class LinkLog:
         line = DebugLine(text=f"CONNECTED, master is {self._hosts[self._role]}")
         return [*self.update(detector.alive(now)), line]
 
-    def compare(self, detector: FailureDetector, configuration: str) -> list[DebugLine | Happened]:
+    def compare(
+        self, detector: FailureDetector, configuration: str
+    ) -> list[DebugLine | JournalLine]:
         """Log each node whose files differ from those here, and when they no longer do."""
-        lines: list[DebugLine | Happened] = []
+        lines: list[DebugLine | JournalLine] = []
         for other, peer in detector.peers.items():
             parts = differing_parts(configuration, peer.configuration)
             if peer.configuration and parts != self._differing.get(other, ()):
@@ -48,7 +50,7 @@ class LinkLog:
                 here, there = self._names[self._role], self._names[other]
                 lines.append(DebugLine(text=f"{there} {text} {here}"))
                 facts = {"node": other.value, "differing": ",".join(parts)}
-                lines.append(Happened(name="compared", facts=facts))
+                lines.append(JournalLine(name="compared", facts=facts))
         return lines
 
     def update(self, alive: Iterable[Role]) -> list[DebugLine]:

@@ -19,7 +19,7 @@ from fakeserver.consensus.vote_exchange import Voting
 from fakeserver.consensus.voting_rules import Verdict
 from fakeserver.model.config import FLEXNET
 from fakeserver.model.digests import digest_configuration
-from fakeserver.model.events import DiskImage, Halt, Happened, NodeConfig, PeerSend, SaveBallot
+from fakeserver.model.events import DiskImage, Halt, JournalLine, NodeConfig, PeerSend, SaveBallot
 from fakeserver.model.lineage import Lineage, position
 from fakeserver.model.peer_messages import (
     Append,
@@ -41,10 +41,10 @@ from fakeserver.model.seats import Record, Version
 from fakeserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER, failover_s
 
 RESEND_INTERVALS = 2.0
-"""An append or a request for records that is unanswered so long is sent again."""
+"""An append or a request for records that is unanswered for this many heartbeats is resent."""
 
 TRANSFERS_LIMIT = 10**6
-"""The transfers that one run of a node can number apart from those of the next run."""
+"""The range of transfer numbers for one run of a node, so that runs do not share numbers."""
 
 TERM_LEAP_LIMIT = 10**6
 """How far a term may be above all that this node has seen: an election a second for eleven days."""
@@ -79,7 +79,7 @@ class Replica:
         self._last_master_heard_at = LONG_AGO
         self._barrier_until = self._election_at = NEVER
         self._alive: tuple[Role, ...] = ()
-        # The other clusters that nodes were last heard of.
+        # The cluster id of each peer whose last request came from another cluster.
         self._foreign: dict[Role, str] = {}
         self._link_log = LinkLog(config)
 
@@ -149,7 +149,7 @@ class Replica:
                 return self._on_transfer(ask, now)
 
     def answered(self, reply: Reply, now: float) -> None:
-        """Take in another node's reply, which may be late or repeated."""
+        """Handle another node's reply, which may be late or repeated."""
         if self._is_foreign(reply) or self._is_term_impossible(reply):
             return
         self._note_sender(reply, now, is_reply=True)
@@ -204,7 +204,7 @@ class Replica:
     def _is_term_impossible(self, message: Message) -> bool:
         """Whether a message names a term that no election can have reached since the last one.
 
-        Once written, the highest term of all would end every later election.
+        If the highest possible term were stored, no later election could succeed.
         """
         named = message.term
         if isinstance(message, VoteAsk | VoteReply):
@@ -261,11 +261,11 @@ class Replica:
             new = tuple([record for record in ask.records if record.version > has])
             durable.add(new, now, up_to=offered)
             self._fetch = None
-        durable.is_complete()
+        durable.mark_complete()
         return self._respond(ask, accepted=True)
 
     def _follow(self, ask: Heartbeat | Append, now: float) -> None:
-        """Respect a live master (E1)."""
+        """Follow a live master (E1)."""
         # Spend the vote of a newer term on its master, so that this node cannot help to elect a
         # second one in it.
         if ask.term > self.ballot.term:
@@ -312,7 +312,7 @@ class Replica:
         return self._source.reply(ask, now)
 
     def _extend_barrier(self, now: float) -> None:
-        """Wait for a transfer that advances (E3). Another election would begin it again."""
+        """Wait for a transfer that makes progress (E3). Another election would restart it."""
         self._barrier_until = now + self.failover_s
 
     def _on_piece(self, fetch: TableFetch, reply: TableReply, now: float) -> None:
@@ -334,7 +334,7 @@ class Replica:
             if is_elected:
                 self._begin_term(now)
             else:
-                self.durable.is_complete()
+                self.durable.mark_complete()
 
     def _ask_for_records(self, fetch: TableFetch, now: float) -> None:
         if self.state is ReplicaState.FOLLOWING and now >= fetch.heard_at + self.failover_s:
@@ -359,7 +359,7 @@ class Replica:
         self._handover.end(term)
         self._elected_at, self._barrier_until = now, now + self.failover_s
         self._change_state(Transition.ELECTED)
-        self.out.append(Happened(name="elected", facts={"term": term, "how": how}))
+        self.out.append(JournalLine(name="elected", facts={"term": term, "how": how}))
         # Every answered grant is on two nodes. So it is in the furthest of these tables.
         furthest = max(votes, key=lambda vote: position(vote.lineage))
         if self._config.grants == FLEXNET:
@@ -398,7 +398,7 @@ class Replica:
             "barrier_s": now - self._elected_at,
         }
         self.out += self._link_log.begin(self.detector, now)
-        self.out.append(Happened(name="serving", facts=facts))
+        self.out.append(JournalLine(name="serving", facts=facts))
 
     def _step_down(self, reason: str, now: float) -> None:
         # Without replication nothing more is confirmed: the node refuses the requests that wait for
@@ -407,12 +407,12 @@ class Replica:
         self._change_state(Transition.DEPOSED)
         self._voting.postpone_until(now)
         facts = {"term": self.ballot.term, "reason": reason}
-        self.out.append(Happened(name="deposed", facts=facts))
+        self.out.append(JournalLine(name="deposed", facts=facts))
 
     # --- handing over (E6) ------------------------------------------------------------------------
 
     def stop(self, now: float) -> None:
-        """Stop in good order: a master first hands over, if the other candidate is ready."""
+        """Stop gracefully: a master first hands over, if the other candidate is ready."""
         self.is_stopping = True
         self._drain_if_due(now)
         if self.state in {ReplicaState.SERVING, ReplicaState.BARRIER}:

@@ -21,7 +21,7 @@ RECENT_LIMIT = 2_000
 """Operations kept to fill a gap: a second of full load."""
 
 APPEND_PIECES = 32
-"""The most that one append contains, in pieces of a table. More is fetched in pieces."""
+"""The maximum size of an append, in table pieces. A larger gap needs a table transfer."""
 
 HOLDERS_LIMIT = 2_000_000
 """Characters of all holders in one append. A node refuses a message of more than 16 MB."""
@@ -48,7 +48,7 @@ class Replication:
     Args:
         role: The master's role.
         cluster: The triad's id.
-        lineage: That of the master's table, which has just begun the term.
+        lineage: The lineage of the master's table, which has just begun the term.
         resend_s: Seconds after which an unanswered message is sent again.
         piece_records: The records in one piece of a table.
 
@@ -86,7 +86,7 @@ class Replication:
         return sum([len(records) for _, records in unconfirmed])
 
     def due(self, now: float) -> list[tuple[Role, Append]]:
-        """Return what to send now, and to whom. Nodes that lack the same get the same message."""
+        """Return what to send now, and to whom. Nodes at the same position share a message."""
         due: list[tuple[Role, Append]] = []
         messages: dict[int | None, Append] = {}
         for role, follower in self.followers.items():
@@ -103,7 +103,7 @@ class Replication:
         return due
 
     def heartbeat_answered(self, reply: HeartbeatReply) -> None:
-        """Take in a reply of this term."""
+        """Handle a reply of this term."""
         follower = self.followers[reply.sender]
         if reply.accepted:
             self._acknowledge(follower, reply)
@@ -111,7 +111,7 @@ class Replication:
             follower.acked, follower.wants_message = None, True
 
     def append_answered(self, reply: AppendReply) -> None:
-        """Take in a reply of this term."""
+        """Handle a reply of this term."""
         follower = self.followers[reply.sender]
         follower.in_flight_since = None
         if reply.accepted:
@@ -137,7 +137,7 @@ class Replication:
         self.committed = max(self.committed, follower.acked)
 
     def _message_after(self, acked: int | None, now: float) -> Append:
-        """The operations after this one, or the lineage of the table if it does not help."""
+        """Return the operations after ``acked``, or the lineage if the follower must fetch."""
         is_kept = acked == self.op or (self._recent and self._recent[0][0] <= (acked or 0) + 1)
         if acked is not None and is_kept:
             # From the end, since a follower rarely lacks more than a few of the recent operations.

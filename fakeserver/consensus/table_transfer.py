@@ -1,7 +1,7 @@
 """Send a seat table to another node in pieces, outside the vote (E2, E3).
 
 The node that lacks records asks for one piece after another. It builds the new table beside its
-own, which stays in force until the last piece is there. So a transfer that is cut leaves no trace,
+own, which stays in force until the last piece is there. So a transfer that fails leaves no trace,
 and a piece that comes late or twice changes nothing.
 """
 
@@ -17,7 +17,7 @@ from fakeserver.model.roles import Role
 from fakeserver.model.seats import FRESH, Record, Table
 
 NEWER_LIMIT = 1_000
-"""Own records that one message may name. A node that has more to drop fetches the whole table."""
+"""The most local records in one request. A node with more to drop fetches the whole table."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,7 +97,7 @@ class TableFetch:
     Args:
         durable: This node's state, which the last piece changes.
         source: The other node.
-        lineage: That of its table, as far as known.
+        lineage: The last known lineage of its table.
         number: Above the numbers of all earlier transfers of this node.
 
     Attributes:

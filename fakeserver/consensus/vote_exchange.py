@@ -8,7 +8,7 @@ from fakeserver.consensus import voting_rules
 from fakeserver.consensus.durable_state import DurableState
 from fakeserver.consensus.failure_detector import FailureDetector
 from fakeserver.consensus.voting_rules import Candidacy, Verdict
-from fakeserver.model.events import Happened, PeerSend
+from fakeserver.model.events import JournalLine, PeerSend
 from fakeserver.model.peer_messages import VoteAsk, VoteReply
 from fakeserver.model.roles import Role
 from fakeserver.model.timing import LONG_AGO, NEVER
@@ -55,11 +55,11 @@ class Voting:
             durable.join(ask.cluster)
             durable.give_vote(ask.asked_term, ask.sender)
             facts = {"term": ask.asked_term, "for": ask.sender.value, "early": verdict.early}
-            durable.out.append(Happened(name="voted", facts=facts))
+            durable.out.append(JournalLine(name="voted", facts=facts))
         return self.reply(ask, verdict, history=history)
 
     def _goes_first(self, ask: VoteAsk, now: float) -> bool:
-        """Whether this is the primary, and candidate itself: it does not vote for the secondary."""
+        """Whether this node is the primary and a candidate, and so refuses the secondary."""
         mine = self._candidacy
         return (
             self._role is Role.PRIMARY
@@ -91,7 +91,7 @@ class Voting:
         self._candidacy = None
 
     def next_election_at(self, detector: FailureDetector, now: float) -> float:
-        """From when this node may ask for votes, as far as known now."""
+        """The earliest time at which this node may ask for votes, given what it knows now."""
         if self._role not in voting_rules.CANDIDATES or not detector.has_quorum(now):
             return NEVER
         is_fresh = self._durable.ballot.term == 0 and detector.is_fresh_triad()
@@ -102,7 +102,7 @@ class Voting:
             voting_rules.election_from(self._durable.voter, failover=self._failover_s),
             detector.quorum_since,
         )
-        # Only once it may start does it matter whether the primary is alive, which goes first (E1).
+        # The secondary waits one more heartbeat if the primary is alive, which goes first (E1).
         if now >= start and self._role is Role.SECONDARY and detector.is_primary_alive(now):
             start += self._heartbeat_s
         return max(start, self._retry_at)
@@ -134,10 +134,10 @@ class Voting:
             has_history=self._durable.has_history(self._role),
         )
         self._durable.out += [PeerSend(to=other, message=ask) for other in self._role.others]
-        self._durable.out.append(Happened(name="stood", facts={"term": asked_term}))
+        self._durable.out.append(JournalLine(name="stood", facts={"term": asked_term}))
 
     def count(self, vote: VoteReply, now: float) -> tuple[VoteReply, ...] | None:
-        """Take in a reply. Return the votes that elect this node, or None if they do not."""
+        """Handle a reply. Return the votes that elect this node, or None if they do not."""
         mine = self._candidacy
         if mine is None or vote.asked_term != mine.asked_term:
             return None

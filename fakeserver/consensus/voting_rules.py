@@ -27,7 +27,7 @@ class VoterState:
         lacks_until: One ttl, with margin, after the start. By then every lease that the node may
             have forgotten has expired.
         lost: The node lost records.
-        fresh: The disk was empty at the start. Tells nothing by itself: if the triad has granted
+        fresh: The disk was empty at the start. Harmless by itself: if the triad has granted
             seats before, the disk was wiped.
         master: The master heard last, at ``heard_at``.
     """
@@ -89,7 +89,7 @@ def voter_state_at_start(
 
 
 def has_history(ballot: SaveBallot, table_term: int, candidate: Role) -> bool:
-    """Whether a node other than ``candidate`` may have granted seats, as far as known here."""
+    """Whether a node other than ``candidate`` may have granted seats, as far as this node knows."""
     return table_term > 0 or ballot.voted_for not in (None, candidate)
 
 
@@ -190,7 +190,7 @@ def is_elected(votes: Iterable[VoteReply], *, own_vote_early: bool) -> bool:
 
 
 def election_from(voter: VoterState, *, failover: float) -> float:
-    """From when a candidate may ask for votes: it obeys the rules of every voter (E1, E2)."""
+    """When a candidate may ask for votes: it obeys the rules of every voter (E1, E2)."""
     return max(voter.waits_until, voter.sticky_until(failover), voter.lacking_until(history=False))
 
 

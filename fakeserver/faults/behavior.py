@@ -18,7 +18,7 @@ from fakeserver.model.events import Answer, Checkout, Request
 from fakeserver.model.roles import Role
 
 
-class Port(Enum):
+class PortState(Enum):
     """What happens to new connections."""
 
     OPEN = "accepted"
@@ -36,9 +36,9 @@ class Ending(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Delay:
-    """``least_s`` seconds plus a random time up to ``jitter_s`` seconds."""
+    """``minimum_s`` seconds plus a random time up to ``jitter_s`` seconds."""
 
-    least_s: float
+    minimum_s: float
     jitter_s: float = 0.0
 
 
@@ -100,7 +100,7 @@ class Behavior:
     Attributes:
         port: what happens to new connections.
         is_silent: requests of clients are read, but not executed or answered.
-        answer: returns an answer to a client in the place of the node's, given the request and the
+        answer: returns an answer to a client instead of the node's, given the request and the
             true status of the node, or None to let the node answer.
         deliver: changes how a reply is sent to a client.
         loses_reply: whether the reply to this request is lost, after the node has executed it.
@@ -117,10 +117,10 @@ class Behavior:
         failpoint: the name of the place at which the process kills itself, and what finds it.
         signing: how replies are signed, in a triad with ``signed=True``.
         tls: how new connections are encrypted, in a triad with ``tls=True``.
-        is_spent: the fault ends with the process; a restarted node does not get it again.
+        ends_with_process: the fault ends with the process; a restarted node does not get it again.
     """
 
-    port: Port = Port.OPEN
+    port: PortState = PortState.OPEN
     is_silent: bool = False
     answer: Callable[[Request, Mapping[str, object]], Answer | Refused | None] | None = None
     deliver: Callable[[Delivery], Delivery] | None = None
@@ -138,7 +138,7 @@ class Behavior:
     failpoint: tuple[str, Finder] | None = None
     signing: Signing | None = None
     tls: Tls | None = None
-    is_spent: bool = False
+    ends_with_process: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

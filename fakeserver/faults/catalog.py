@@ -1,6 +1,6 @@
 """The catalog of all faults, and their JSON.
 
-Beside its own file a fault needs only a line in ``FaultMethods``. That line gives it a name, a
+Apart from its own file, a fault needs only a line in ``FaultMethods``. That line gives it a name, a
 method of ``FakeNode`` with typed settings, a path in the control API and a typed command.
 """
 
@@ -50,7 +50,7 @@ TARGETS = ("feature", "peer")
 _TYPE_NAMES = {bool: "boolean", int: "integer", float: "number"}
 
 
-class Player(Protocol):
+class AcceptsFaults(Protocol):
     """Where faults can be played: a ``FakeNode``."""
 
     def add(self, new: Fault) -> None:
@@ -71,7 +71,7 @@ class Method(Generic[P]):
     def __set_name__(self, _owner: type[object], name: str) -> None:
         self._name = name
 
-    def __get__(self, node: Player, _owner: type[object]) -> Callable[P, None]:
+    def __get__(self, node: AcceptsFaults, _owner: type[object]) -> Callable[P, None]:
         def play(*args: P.args, **kwargs: P.kwargs) -> None:
             node.add(replace(self._shape(*args, **kwargs), name=self._name))
 
@@ -196,7 +196,7 @@ def describe_all() -> list[dict[str, object]]:
 
 
 def _describe(name: str, shape: type[Fault]) -> dict[str, object]:
-    """Return a fault's name, its effect in one line, and its settings in words of JSON Schema."""
+    """Return a fault's name, its effect in one line, and its settings in JSON Schema terms."""
     types, readers = get_type_hints(shape), _readers(shape)
     settings: dict[str, dict[str, object]] = {}
     for each in fields(shape):

@@ -8,7 +8,7 @@ from typing import Annotated
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import number
 
-# Ours: a clock that runs faster leaves a node no time between two heartbeats.
+# A clock that runs faster leaves a node no time between two heartbeats.
 RATE_LIMIT = 100.0
 
 
@@ -19,7 +19,7 @@ class ClockRate:
     Beyond 0.98 and 1.02 nothing is promised any more (E5).
     """
 
-    rate: Annotated[float, number(0, RATE_LIMIT, or_low=False)] = field(kw_only=False)
+    rate: Annotated[float, number(0, RATE_LIMIT, includes_low=False)] = field(kw_only=False)
     name: str = "clock_rate"
 
     def behavior(self) -> Behavior:

@@ -9,7 +9,7 @@ import struct
 import sys
 from collections.abc import Callable
 
-from fakeserver.faults.behavior import Delay, Delivery, Ending, Port
+from fakeserver.faults.behavior import Delay, Delivery, Ending, PortState
 from fakeserver.http.ports import bound
 from fakeserver.http.server import PEER_PATH, HttpConnection, HttpServer
 
@@ -53,7 +53,7 @@ class SlowReply:
 
     def start(self) -> None:
         """Send the reply, after its delay."""
-        self._wait(draw_s(self._delivery.delay))
+        self._wait(sample_delay_s(self._delivery.delay))
 
     def flush(self) -> None:
         """Send the rest at once."""
@@ -70,11 +70,11 @@ class SlowReply:
         if delay_s:
             self._pending.add(self)
             self._connection.when_lost = self._cancel
-            self._timer = asyncio.get_running_loop().call_later(delay_s, self._go_on)
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._send_next)
         else:
-            self._go_on()
+            self._send_next()
 
-    def _go_on(self) -> None:
+    def _send_next(self) -> None:
         end = self._sent_bytes + 1
         if not self._delivery.interval_s or end >= len(self._delivery.data):
             self.flush()
@@ -94,23 +94,23 @@ class FaultyPort:
 
     def __init__(self, server: HttpServer) -> None:
         self._server = server
-        self._is = Port.OPEN
+        self._state = PortState.OPEN
         self._fillers: list[socket.socket] = []
 
-    async def change(self, wanted: Port) -> None:
+    async def change(self, wanted: PortState) -> None:
         """Change the port. Raises NotImplementedError for UNANSWERED if this is not Linux."""
-        if wanted is self._is:
+        if wanted is self._state:
             return
-        if wanted is Port.UNANSWERED and sys.platform != "linux":
+        if wanted is PortState.UNANSWERED and sys.platform != "linux":
             raise NotImplementedError(
                 "drop_syn needs Linux, which ignores new connections while the backlog is full; "
                 "use timeout or down."
             )
         self.close()
-        self._is = wanted
-        if wanted is Port.OPEN:
+        self._state = wanted
+        if wanted is PortState.OPEN:
             await self._server.open(bound(*self._server.address))
-        elif wanted is Port.UNANSWERED:
+        elif wanted is PortState.UNANSWERED:
             await self._fill_backlog()
         else:
             for connection in tuple(self._server.connections):
@@ -134,9 +134,9 @@ class FaultyPort:
         await asyncio.get_running_loop().sock_connect(filler, self._server.address)
 
 
-def draw_s(delay: Delay | None) -> float:
+def sample_delay_s(delay: Delay | None) -> float:
     """Return a delay in seconds, with its random part."""
-    return 0.0 if delay is None else delay.least_s + random.uniform(0, delay.jitter_s)
+    return 0.0 if delay is None else delay.minimum_s + random.uniform(0, delay.jitter_s)
 
 
 def reset_connection(transport: asyncio.Transport) -> None:

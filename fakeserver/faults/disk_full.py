@@ -9,7 +9,7 @@ from fakeserver.faults.behavior import Behavior
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskFull:
-    """Let the disk be full: the node grants nothing and reports the reason."""
+    """Simulate a full disk: the node grants nothing and reports the reason."""
 
     name: str = "disk_full"
 

@@ -12,7 +12,7 @@ from fakeserver.model.events import Answer, Checkout
 class DoubleCount:
     """Count a second seat for a client that requests its checkout again (G3).
 
-    Healed, the second seat is free again.
+    Healing the fault frees the second seat.
     """
 
     name: str = "double_count"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from fakeserver.faults.behavior import Behavior, Port
+from fakeserver.faults.behavior import Behavior, PortState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -15,4 +15,4 @@ class Down:
 
     def behavior(self) -> Behavior:
         """Close the port; no peer message gets through."""
-        return Behavior(port=Port.CLOSED, is_isolated=True)
+        return Behavior(port=PortState.CLOSED, is_isolated=True)

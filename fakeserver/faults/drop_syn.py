@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from fakeserver.faults.behavior import Behavior, Port
+from fakeserver.faults.behavior import Behavior, PortState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,4 +18,4 @@ class DropSyn:
 
     def behavior(self) -> Behavior:
         """Block the port; no peer message gets through."""
-        return Behavior(port=Port.UNANSWERED, is_silent=True, is_isolated=True)
+        return Behavior(port=PortState.UNANSWERED, is_silent=True, is_isolated=True)

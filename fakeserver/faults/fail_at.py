@@ -22,4 +22,4 @@ class FailAt:
 
     def behavior(self) -> Behavior:
         """Set the failpoint, once."""
-        return Behavior(failpoint=(self.place, PLACES[self.place]), is_spent=True)
+        return Behavior(failpoint=(self.place, PLACES[self.place]), ends_with_process=True)

@@ -20,7 +20,7 @@ from fakeserver.model.peer_messages import (
 )
 
 Finder = Callable[[events.Event, Sequence[events.Effect]], int | None]
-"""The index of the effect before which to die; None when the place is not met."""
+"""The index of the effect before which to die; None if the place is not reached."""
 
 Predicate = Callable[[events.Effect], bool]
 
@@ -42,19 +42,16 @@ def _after(find: Finder) -> Finder:
 
 
 def _named(name: str) -> Predicate:
-    return lambda effect: isinstance(effect, events.Happened) and effect.name == name
+    return lambda effect: isinstance(effect, events.JournalLine) and effect.name == name
 
 
 def _accepts(kind: type[Reply]) -> Predicate:
     """Whether an effect is a positive reply of this kind."""
+    member = "granted" if kind is VoteReply else "accepted"
     return lambda effect: (
         isinstance(effect, events.PeerAnswer)
         and isinstance(effect.message, kind)
-        and (
-            effect.message.granted
-            if isinstance(effect.message, VoteReply)
-            else effect.message.accepted
-        )
+        and getattr(effect.message, member)
     )
 
 
@@ -111,4 +108,4 @@ PLACES: Mapping[str, Finder] = {
     ),
     "after_transfer_before_answer": _before(_accepts(TransferReply)),
 }
-"""Each place; what stands at it, is in ``docs/reference/control.md``."""
+"""The failpoints by name. ``docs/reference/control.md`` describes them."""

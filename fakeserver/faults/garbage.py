@@ -1,4 +1,4 @@
-"""``garbage``: send replies that are not of the protocol."""
+"""``garbage``: send replies that violate the protocol."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from fakeserver.faults.behavior import (
     Delivery,
     Fault,
     PeerFilter,
-    Port,
+    PortState,
     Signing,
     Tls,
     peer_filter,
@@ -30,7 +30,7 @@ from fakeserver.model.events import Answer, Checkout, ClientCall, Event, Expired
 from fakeserver.model.peer_messages import Message
 
 
-class Node(Protocol):
+class Driver(Protocol):
     """The part of a ``NodeDriver`` that faults use."""
 
     filter: PeerFilter
@@ -50,13 +50,13 @@ class Node(Protocol):
 
 
 class FaultyEndpoint:
-    """Answers requests in the place of the node, or withholds the node's answers.
+    """Answers requests instead of the node, or withholds the node's answers.
 
     ``endpoint`` is that of the node, ``holders`` take second seats. ``behaviors`` are those of the
     active faults, oldest first.
     """
 
-    def __init__(self, endpoint: Endpoint, node: Node, holders: SyntheticHolders) -> None:
+    def __init__(self, endpoint: Endpoint, node: Driver, holders: SyntheticHolders) -> None:
         self.behaviors: tuple[Behavior, ...] = ()
         self._node_endpoint = endpoint
         self._node = node
@@ -94,7 +94,7 @@ class FaultyEndpoint:
         """See ``Endpoint.call_peer``. A lost reply is lost after the node has acted."""
         reply = self._node_endpoint.call_peer(message)
         if any(each.loses_peer_reply() for each in self.behaviors if each.loses_peer_reply):
-            raise codec.Refused("Lost on its way.", name="no-quorum")
+            raise codec.Refused("The message was lost.", name="no-quorum")
         return reply
 
     def node_info(self) -> dict[str, object]:
@@ -137,7 +137,7 @@ class FaultInjector:
     def __init__(
         self,
         server: HttpServer,
-        node: Node,
+        node: Driver,
         *,
         ttl_s: float,
         set_disk_full: Callable[[bool], object],
@@ -152,10 +152,10 @@ class FaultInjector:
         self._node_endpoint = server.endpoint
         self._endpoint = FaultyEndpoint(self._node_endpoint, node, self._holders)
         self._transport = FaultyTransport(self._endpoint.deliver)
-        self._port = FaultyPort(server)
+        self.port = FaultyPort(server)
 
     async def play(self, fault: Fault) -> None:
-        """Play a fault, in the place of an earlier one with the same key.
+        """Play a fault, instead of an earlier one with the same key.
 
         Raises:
             NotImplementedError: the operating system does not support it.
@@ -191,15 +191,11 @@ class FaultInjector:
     def cut_off(self) -> None:
         """Close all connections and accept none, as when a process ends.
 
-        Call ``close_port`` some turns of the event loop later.
+        Call ``port.close`` some turns of the event loop later.
         """
         self._server.stop_accepting()
         for connection in tuple(self._server.connections):
             connection.transport.abort()
-
-    def close_port(self) -> None:
-        """Refuse new connections."""
-        self._port.close()
 
     async def close(self) -> None:
         """Stop the tasks of all faults."""
@@ -219,8 +215,11 @@ class FaultInjector:
         rates = [each.clock_rate for each in behaviors if each.clock_rate != 1.0]
         self._node.set_clock_rate(next(iter(rates), 1.0))
         ports = {each.port for each in behaviors}
-        port = next((each for each in (Port.CLOSED, Port.UNANSWERED) if each in ports), Port.OPEN)
-        await self._port.change(port)
+        port = next(
+            (each for each in (PortState.CLOSED, PortState.UNANSWERED) if each in ports),
+            PortState.OPEN,
+        )
+        await self.port.change(port)
         self._set_disk_full(any(each.is_disk_full for each in behaviors))
         expired = frozenset(each.expired for each in behaviors if each.expired)
         self._node.handle(Expired(features=expired))

@@ -19,7 +19,7 @@ class Latency:
 
     def behavior(self) -> Behavior:
         """Delay each reply; without ``clients_only`` each peer message, too."""
-        delay = Delay(least_s=self.latency_s, jitter_s=self.jitter_s)
+        delay = Delay(minimum_s=self.latency_s, jitter_s=self.jitter_s)
         return Behavior(
             deliver=lambda delivery: replace(delivery, delay=delay),
             peer_delay=None if self.clients_only else delay,

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated
 
 from fakeserver.faults.behavior import Behavior, Delivery, Ending
-from fakeserver.faults.settings import COUNT_LIMIT, Flag, whole
+from fakeserver.faults.settings import COUNT_LIMIT, Flag, integer
 from fakeserver.model.json_fields import or_none
 
 
@@ -14,7 +14,7 @@ from fakeserver.model.json_fields import or_none
 class LimitData:
     """Reset the connection after ``after_bytes`` bytes of a reply, or (None) half of its body."""
 
-    after_bytes: Annotated[int | None, or_none(whole(0, COUNT_LIMIT))] = field(
+    after_bytes: Annotated[int | None, or_none(integer(0, COUNT_LIMIT))] = field(
         default=None, kw_only=False
     )
     clients_only: Flag = False

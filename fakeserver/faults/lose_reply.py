@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Annotated
 
 from fakeserver.faults.behavior import Behavior
-from fakeserver.faults.settings import COUNT_LIMIT, Flag, whole
+from fakeserver.faults.settings import COUNT_LIMIT, Flag, integer
 from fakeserver.model.events import Request, Status, Usage
 
 
@@ -15,10 +15,10 @@ from fakeserver.model.events import Request, Status, Usage
 class LoseReply:
     """Execute the next ``n`` requests that change something, and do not answer them.
 
-    Messages of other nodes are counted apart from clients' requests.
+    Messages of other nodes are counted separately from clients' requests.
     """
 
-    n: Annotated[int, whole(1, COUNT_LIMIT)] = field(default=1, kw_only=False)
+    n: Annotated[int, integer(1, COUNT_LIMIT)] = field(default=1, kw_only=False)
     clients_only: Flag = False
     name: str = "lose_reply"
 
@@ -32,11 +32,11 @@ class LoseReply:
         return Behavior(
             loses_reply=loses,
             loses_peer_reply=None if self.clients_only else _countdown(self.n),
-            is_spent=True,
+            ends_with_process=True,
         )
 
 
 def _countdown(count: int) -> Callable[[], bool]:
-    """Return what is true when it is called, ``count`` times."""
+    """Return a function that returns True for its first ``count`` calls."""
     left = iter(range(count))
     return lambda: next(left, None) is not None

@@ -32,7 +32,7 @@ class Overloaded:
     def _refuse(self, request: Request, status: Mapping[str, object]) -> Answer | None:
         if isinstance(request, Status):
             return None
-        detail = "This node has too much to do."
+        detail = "This node is overloaded."
         refusal = problem("overloaded", detail, retry_after_s=self.retry_after_s)
         body = node_info(status) | dict(refusal.body) | {"status": self.status}
         return Answer(token=0, status=self.status, body=body)

@@ -11,16 +11,16 @@ from typing import Annotated
 from fakeserver.model import json_fields
 from fakeserver.model.limits import NAME_LIMIT
 
-SECONDS_LIMIT = 3600.0  # own: no test waits longer
-COUNT_LIMIT = 1_000_000  # own: lost replies, bytes before a reset
+SECONDS_LIMIT = 3600.0  # no test waits longer
+COUNT_LIMIT = 1_000_000  # lost replies, bytes before a reset
 
 
-def number(low: float, high: float, *, or_low: bool = True) -> json_fields.Reader:
-    """Read a number from ``low`` to ``high``; with ``or_low=False`` it must be above ``low``."""
-    return partial(json_fields.read_number, minimum=low, maximum=high, is_open=not or_low)
+def number(low: float, high: float, *, includes_low: bool = True) -> json_fields.Reader:
+    """Read a number from ``low`` to ``high``. ``includes_low=False`` excludes ``low``."""
+    return partial(json_fields.read_number, minimum=low, maximum=high, is_open=not includes_low)
 
 
-def whole(low: int, high: int) -> json_fields.Reader:
+def integer(low: int, high: int) -> json_fields.Reader:
     """Read an integer from ``low`` to ``high``."""
     return partial(json_fields.read_int, minimum=low, maximum=high)
 

@@ -13,7 +13,7 @@ from fakeserver.faults.settings import SECONDS_LIMIT, Flag, number
 class Slicer:
     """Send one byte of a reply every ``interval_s`` seconds."""
 
-    interval_s: Annotated[float, number(0, SECONDS_LIMIT, or_low=False)] = field(
+    interval_s: Annotated[float, number(0, SECONDS_LIMIT, includes_low=False)] = field(
         default=0.05, kw_only=False
     )
     clients_only: Flag = False

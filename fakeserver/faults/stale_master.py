@@ -10,7 +10,7 @@ from fakeserver.licensing.service import RENEWALS_PER_TTL
 from fakeserver.model.events import Answer, Checkout, Renew, Request, Return, Status
 from fakeserver.node.inactive import node_info
 
-TTL_S = 60.0  # ours: what a deposed master promises is worth nothing, however long
+TTL_S = 60.0  # arbitrary: clients must reject a deposed master's grants
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,7 +23,7 @@ class StaleMaster:
     name: str = "stale_master"
 
     def behavior(self) -> Behavior:
-        """Answer clients in the place of the node."""
+        """Answer clients instead of the node."""
         return Behavior(answer=stale_answer)
 
 

@@ -38,7 +38,7 @@ class SyntheticHolders:
         """Take all free seats under this id, now or as soon as this node serves."""
         self._fillers[feature] = checkout_id
         await self._take(feature, checkout_id)
-        self._work()
+        self._start_renewing()
 
     async def double(self, request: Checkout) -> None:
         """Repeat a checkout under another id, if there are free seats."""
@@ -46,10 +46,10 @@ class SyntheticHolders:
         answer = await self._ask(second)
         if answer is not None and answer.status == 201 and len(self._doubles) < IDS_LIMIT:
             self._doubles.append(second.id)
-            self._work()
+            self._start_renewing()
 
     async def leave(self, feature: str | None) -> None:
-        """Give back what ``fill`` took of a feature; None: what ``double`` took."""
+        """Return what ``fill`` took of a feature; None: what ``double`` took."""
         if feature is None:
             ids, self._doubles = tuple(self._doubles), []
             if ids:
@@ -92,7 +92,7 @@ class SyntheticHolders:
                 await self._ask(
                     Checkout(id=part_id, feature=feature, version="0", count=count, holder=HOLDER)
                 )
-                # To fill a large pool takes longer than a lease lasts.
+                # Filling a large pool takes longer than a lease lasts.
                 unknown = await self._renew(ids)
 
     async def _renew(self, ids: tuple[str, ...]) -> set[str]:
@@ -104,11 +104,11 @@ class SyntheticHolders:
                 results |= answer.body["results"]
         return {checkout_id for checkout_id, result in results.items() if "ttl_s" not in result}
 
-    def _work(self) -> None:
+    def _start_renewing(self) -> None:
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._keep(), name="synthetic holders")
+            self._task = asyncio.create_task(self._renew_periodically(), name="synthetic holders")
 
-    async def _keep(self) -> None:
+    async def _renew_periodically(self) -> None:
         while self._fillers or self._doubles:
             await asyncio.sleep(self._ttl_s / RENEWALS)
             gone = await self._renew(tuple(self._doubles))

@@ -25,16 +25,16 @@ Headers = Iterable[tuple[bytes, bytes]]
 REQUEST_LIMIT_BYTES = 64 * 1024  # limit of the protocol for a client's request
 # An append has up to 10,000 seats of about 300 bytes each, with a margin.
 PEER_LIMIT_BYTES = 16 * 1024 * 1024
-TTL_LIMIT_S = 24 * 3600.0  # own: the fake server grants shorter leases anyway
-BORROW_LIMIT_S = 10 * 365 * 24 * 3600.0  # own
+TTL_LIMIT_S = 24 * 3600.0  # the fake server grants shorter leases anyway
+BORROW_LIMIT_S = 10 * 365 * 24 * 3600.0  # far above any useful borrowing time
 
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
-_WHOLE = re.compile(r"[0-9]{1,16}")
+_INTEGER = re.compile(r"[0-9]{1,16}")
 _VERSION = re.compile(r"v[0-9]+")
 
 
 class Refused(Exception):
-    """The refusal of a request, in the place of an answer of the node.
+    """The refusal of a request, instead of an answer of the node.
 
     ``name`` is a key of ``PROBLEMS``, whose status ``status`` replaces. ``allow`` lists the allowed
     methods.
@@ -144,14 +144,14 @@ def _wait_limits(headers: Headers) -> tuple[float, int]:
             for preference in value.decode("latin-1").split(","):
                 token, _, setting = preference.partition(";")[0].partition("=")
                 if token.strip().lower() == "wait":
-                    park_s = _whole("Prefer: wait", setting.strip().strip('"'), PARK_LIMIT_S)
+                    park_s = _read_integer("Prefer: wait", setting.strip().strip('"'), PARK_LIMIT_S)
         elif name == b"after-term":
-            after_term = _whole("After-Term", value.decode("latin-1").strip(), NUMBER_LIMIT)
+            after_term = _read_integer("After-Term", value.decode("latin-1").strip(), NUMBER_LIMIT)
     return float(park_s), after_term
 
 
-def _whole(name: str, text: str, limit: int) -> int:
-    if not _WHOLE.fullmatch(text) or int(text) > limit:
+def _read_integer(name: str, text: str, limit: int) -> int:
+    if not _INTEGER.fullmatch(text) or int(text) > limit:
         got = text[:TEXT_LIMIT]
         raise Refused(f"{name} must be an integer from 0 to {limit}, got {got!r}.")
     return int(text)
@@ -162,14 +162,14 @@ def _whole(name: str, text: str, limit: int) -> int:
 
 _NAME = json_fields.printable(minimum=1, maximum=NAME_LIMIT)
 _TEXT = json_fields.printable(maximum=TEXT_LIMIT)
-_FILLED = json_fields.printable(minimum=1, maximum=TEXT_LIMIT)
+_NONEMPTY_TEXT = json_fields.printable(minimum=1, maximum=TEXT_LIMIT)
 _TTL = partial(json_fields.read_number, minimum=0, maximum=TTL_LIMIT_S, is_open=True)
 
 _HOLDER = partial(
     json_fields.read_members,
     readers={
-        "user": _FILLED,
-        "host": _FILLED,
+        "user": _NONEMPTY_TEXT,
+        "host": _NONEMPTY_TEXT,
         "display": _TEXT,
         "app": _TEXT,
         "pid": json_fields.read_int,
@@ -236,7 +236,7 @@ def _after(query: str) -> int | None:
     for parameter in query.split("&"):
         name, _, value = parameter.partition("=")
         if name == "after":
-            return _whole("after", value, NUMBER_LIMIT)
+            return _read_integer("after", value, NUMBER_LIMIT)
     return None
 
 

@@ -1,6 +1,6 @@
-"""Refuse what is not from a client or a peer of the triad, and sign the replies.
+"""Authenticate requests of clients and peers, and sign the replies.
 
-Every program and every page in a browser can reach a node, also on the loopback interface. Nodes
+Every program and every page in a browser can reach a node, even on the loopback interface. Nodes
 prove by a shared secret that they belong to the triad, or by the certificates of their hosts.
 """
 
@@ -45,7 +45,7 @@ class Guard:
     def check(
         self, headers: Headers, *, is_from_peer: bool, certified: Collection[str] = ()
     ) -> None:
-        """Raise Refused for a request of a stranger; ``certified`` as for ``is_peer``."""
+        """Raise Refused for an unauthorized request; ``certified`` as for ``is_peer``."""
         fields = dict(headers)
         if is_from_peer:
             if not self.is_peer(headers, certified):
@@ -70,7 +70,7 @@ class Guard:
         return not self.secret or hmac.compare_digest(given, self.secret.encode("ascii"))
 
     def _is_own(self, name: str) -> bool:
-        """Return whether a host and port mean this node; a page of the web has another host."""
+        """Return whether a host and port mean this node; a remote web page has another host."""
         host, is_local = _read_host(name)
         # Clients may leave out the domain.
         return (
@@ -87,7 +87,7 @@ def _foreign(what: str, name: bytes) -> Refused:
 
 @lru_cache(maxsize=1_000)
 def _read_host(name: str) -> tuple[str, bool]:
-    """Return the host in a Host header, and whether no page of the web can have it."""
+    """Return the host in a Host header, and whether it always means this machine."""
     host = name.rpartition(":")[0] if name[-1:].isdecimal() and "]:" in name else name
     host = host.strip("[]") if "[" in host else host.partition(":")[0]
     host = comparable_host(host)
@@ -117,7 +117,7 @@ class Signer:
         """
         (method, path, content), fields = asked, dict(headers)
         if path.startswith(BORROWS_PATH) and reply.status in (200, 201):
-            # Whoever borrows keeps the answer as evidence, so it is signed in any case.
+            # A borrower keeps the answer as evidence, so it is always signed.
             subject, fields = path.removeprefix(BORROWS_PATH).encode(), {}
         elif b"nonce" in fields:
             request = b"\n".join((fields[b"nonce"], method.encode(), path.encode(), content))

@@ -1,4 +1,4 @@
-"""Accept connections, a few in each turn of the event loop, also when descriptors run out.
+"""Accept connections, a few in each turn of the event loop, even when descriptors run out.
 
 asyncio's own server accepts as many connections in one turn as may wait. When the process has no
 free descriptor, it logs an error for each of them, and accepts nothing for a second.
@@ -21,9 +21,9 @@ from fakeserver.http.ports import BACKLOG
 if sys.platform != "win32":
     import resource
 
-ACCEPTED_IN_A_TURN = 32
-SPARE_DESCRIPTORS = 64  # own: for files and for other nodes; fewer under a very low limit
-PAUSE_S = 0.1  # own: until a connection is accepted again when not even one can be refused
+ACCEPTS_PER_TURN = 32
+SPARE_DESCRIPTORS = 64  # for files and for other nodes; fewer under a very low limit
+PAUSE_S = 0.1  # pause in accepting when there is no descriptor even to refuse a connection
 
 OUT_OF_DESCRIPTORS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
@@ -37,7 +37,7 @@ def raise_descriptor_limit() -> None:
 
 
 class Listener:
-    """Accepts connections on a bound socket, which it closes in the end.
+    """Accepts connections on a bound socket, which it owns.
 
     ``create`` returns the protocol of a new connection; its argument is whether the connection must
     be refused. ``make_room`` closes a connection that nobody uses, and returns whether there was
@@ -98,7 +98,7 @@ class Listener:
             self._reserve = None
 
     def _accept(self) -> None:
-        for _ in range(ACCEPTED_IN_A_TURN):
+        for _ in range(ACCEPTS_PER_TURN):
             try:
                 connection, _ = self._socket.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -119,7 +119,7 @@ class Listener:
         """Close an idle connection, or else the oldest of many TLS handshakes. False if neither."""
         if self._make_room():
             return True
-        if self._tls() is None or len(self._tasks) <= 2 * ACCEPTED_IN_A_TURN:
+        if self._tls() is None or len(self._tasks) <= 2 * ACCEPTS_PER_TURN:
             return False
         oldest = next(iter(self._tasks))
         del self._tasks[oldest]
@@ -135,7 +135,7 @@ class Listener:
             connection.close()
 
     def _refuse_one(self) -> None:
-        """Refuse one connection by means of the descriptor that is kept for this."""
+        """Refuse one connection using the reserved descriptor."""
         self._release_reserve()
         with suppress(OSError):
             connection, _ = self._socket.accept()

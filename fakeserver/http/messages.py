@@ -14,7 +14,7 @@ import h11
 from fakeserver.http import codec
 from fakeserver.model.values import fast_dataclass
 
-# Own: a body over its limit is read and dropped up to this size, so that the connection stays open.
+# A body over its limit is read and dropped up to this size, so that the connection stays open.
 DISCARD_LIMIT_BYTES = 16 * 1024 * 1024
 
 _PHRASES = {status.value: status.phrase.encode("ascii") for status in HTTPStatus}

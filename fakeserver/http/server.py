@@ -29,18 +29,18 @@ if TYPE_CHECKING:
 
 PEER_PATH = "/v1/peer/"
 ACCEPT_TURNS = 3  # turns of the event loop until an accepted connection has its protocol
-SHUTDOWN_S = 1.0  # own: time for the last replies when the server closes
-FIRST_REQUEST_S = 0.01  # own: so long a new connection is not closed for another client
-BUSY_S = 1.0  # own: when a client should return that finds no free descriptor
+SHUTDOWN_S = 1.0  # time for the last replies when the server closes
+FIRST_REQUEST_S = 0.01  # grace period before a new connection may be closed for another client
+BUSY_S = 1.0  # Retry-After for a client that is refused for lack of descriptors
 
-# Own: of clients, in one turn of the event loop: 25 checkouts, or 200 renewals in batches. On an
+# Client input per turn of the event loop: 25 checkouts, or 200 renewals in batches. On an
 # overloaded machine they take as long as the interval of heartbeats in a test.
-READ_IN_A_TURN_BYTES = 8 * 1024
+READ_PER_TURN_BYTES = 8 * 1024
 
 # Much longer than any renewal interval, so that renewals do not need new connections.
 KEEP_ALIVE_S = 3600.0
 
-# The names in a certificate that are hosts, as ``ssl`` calls them. Others may not even be texts.
+# The names in a certificate that are hosts, as ``ssl`` calls them. Others may not be strings.
 HOST_NAMES = frozenset({"DNS", "IP Address"})
 
 Respond = Callable[[Answer | codec.Refused], object]
@@ -72,7 +72,7 @@ class Endpoint(Protocol):
 # No escape, query or fragment in the path; names and values of printable ASCII. No name may repeat.
 _REQUEST_LINE = re.compile(rb"(GET|PUT|POST|DELETE) (/[!\"$&->@-~]*) HTTP/1\.1\r\n")
 _FIELDS = re.compile(rb"(?:[!#$%&'*+.^_`|~0-9A-Za-z-]+:[\t -~]*\r\n)+")
-_HEAD_LIMIT_BYTES = 4096  # own: it bounds the cache of `_read_fields`
+_HEAD_LIMIT_BYTES = 4096  # it bounds the cache of `_read_fields`
 _LENGTH = re.compile(rb"[0-9]{1,9}")
 
 # Header fields that change where a request ends, or whether its connection stays open. The value of
@@ -138,13 +138,13 @@ class HttpConnection(asyncio.Protocol):
         self._is_last = False
         self._is_full = False
         self._is_refused = is_refused
-        self._is_peers = False
+        self._is_peer = False
         self._certified: tuple[str, ...] = ()
 
     @property
     def is_idle(self) -> bool:
         """Whether it may be closed for another client. Nodes keep their connections."""
-        return not (self._is_busy or self._is_last or self._is_peers or self._unread)
+        return not (self._is_busy or self._is_last or self._is_peer or self._unread)
 
     @property
     def unread_bytes(self) -> int:
@@ -173,7 +173,7 @@ class HttpConnection(asyncio.Protocol):
             return  # RFC 9112, 9.6: nothing is read after the last request of a connection
         self.was_used = True
         self._unread += data
-        if self._is_busy or self._is_full or not (self._is_peers or self._server.may_read(self)):
+        if self._is_busy or self._is_full or not (self._is_peer or self._server.may_read(self)):
             self.transport.pause_reading()
         else:
             self._read()
@@ -185,7 +185,7 @@ class HttpConnection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Accept requests again."""
         self._is_full = False
-        self.read_on()
+        self.read_next()
 
     def send(self, reply: codec.Reply) -> None:
         """Send the reply to the current request."""
@@ -209,7 +209,7 @@ class HttpConnection(asyncio.Protocol):
             self.transport.close()
         elif self._unread:
             # Not at once: the node may still be handling an event.
-            asyncio.get_running_loop().call_soon(self.read_on)
+            asyncio.get_running_loop().call_soon(self.read_next)
 
     def close(self) -> None:
         """Close the connection, after the reply to the current request."""
@@ -223,7 +223,7 @@ class HttpConnection(asyncio.Protocol):
             self.close()
         self.was_used = self._is_busy
 
-    def read_on(self) -> None:
+    def read_next(self) -> None:
         """Read the next request, if it has arrived and may be answered now."""
         if self._unread and not (self._is_busy or self._is_full or self.transport.is_closing()):
             self.transport.resume_reading()
@@ -266,9 +266,9 @@ class HttpConnection(asyncio.Protocol):
         self._is_busy = True
         guard = self._server.guard
         is_from_peer = request.path.startswith(PEER_PATH)
-        self._is_peers = is_from_peer and guard.is_peer(request.headers, self._certified)
+        self._is_peer = is_from_peer and guard.is_peer(request.headers, self._certified)
         self._server.note_use(self)
-        if self._is_refused and not self._is_peers:
+        if self._is_refused and not self._is_peer:
             self._is_last = True
             self.send(self._server.refusal())
             return
@@ -282,9 +282,9 @@ class HttpServer:
 
     Faults replace two attributes at any time. ``endpoint`` answers the requests. ``send`` gets the
     bytes of each reply and calls ``finish`` of the connection when they are sent; None writes them
-    to the socket at once. ``guard`` refuses strangers and signs the replies, ``tls`` encrypts them.
+    to the socket at once. ``guard`` checks requests and signs the replies, ``tls`` encrypts them.
 
-    ``connections`` has the longest unused one first.
+    ``connections`` has the least recently used one first.
     """
 
     def __init__(
@@ -359,7 +359,7 @@ class HttpServer:
             self._is_empty.set()
 
     def note_use(self, connection: HttpConnection) -> None:
-        """Note that a connection has brought a request."""
+        """Mark a connection as the most recently used."""
         self.connections[connection] = self.connections.pop(connection, None)
 
     def may_read(self, connection: HttpConnection) -> bool:
@@ -370,7 +370,7 @@ class HttpServer:
         """
         if not self._read_bytes:
             asyncio.get_running_loop().call_soon(self._begin_turn)
-        may_read = self._read_bytes < READ_IN_A_TURN_BYTES
+        may_read = self._read_bytes < READ_PER_TURN_BYTES
         self._read_bytes += connection.unread_bytes
         if not may_read:
             self._postponed.append(connection)
@@ -378,16 +378,18 @@ class HttpServer:
 
     def _begin_turn(self) -> None:
         self._read_bytes = 0
-        while self._postponed and self._read_bytes < READ_IN_A_TURN_BYTES:
+        while self._postponed and self._read_bytes < READ_PER_TURN_BYTES:
             connection = self._postponed.popleft()
             self.may_read(connection)
-            connection.read_on()
+            connection.read_next()
 
     def refusal(self) -> codec.Reply:
         """Return the reply to a client for whose connection there is no room."""
         detail = "This node has no descriptor left for more connections."
         refused = problem("overloaded", detail, retry_after_s=BUSY_S)
-        return self.encode(Answer(token=0, status=refused.status, body=self._about(refused.body)))
+        return self.encode(
+            Answer(token=0, status=refused.status, body=self._with_node_info(refused.body))
+        )
 
     def answer(
         self,
@@ -433,9 +435,11 @@ class HttpServer:
         """Encode an answer, or a refusal with the members that every reply contains."""
         if isinstance(answer, Answer):
             return codec.write_reply(answer.status, answer.body)
-        return codec.write_reply(answer.status, self._about(answer.body()), allow=answer.allow)
+        return codec.write_reply(
+            answer.status, self._with_node_info(answer.body()), allow=answer.allow
+        )
 
-    def _about(self, problem_body: Mapping[str, object]) -> dict[str, object]:
+    def _with_node_info(self, problem_body: Mapping[str, object]) -> dict[str, object]:
         """Add the members that every reply contains."""
         try:
             return {**self.endpoint.node_info(), **problem_body}
@@ -470,7 +474,7 @@ class HttpServer:
         return False
 
     def close_idle(self) -> None:
-        """Close the connections of clients that bring no request now."""
+        """Close the idle connections of clients."""
         for connection in tuple(self.connections):
             if connection.is_idle:
                 connection.close()

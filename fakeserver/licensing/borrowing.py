@@ -18,8 +18,8 @@ from fakeserver.model.timing import HOUR_S, NEVER
 if TYPE_CHECKING:
     from fakeserver.licensing.option_rules import OptionRules
 
-DEFAULT_S = 168 * HOUR_S
-"""FLEXnet's: a week, for ``BORROW`` without a number, and for pools without license lines."""
+DEFAULT_BORROW_S = 168 * HOUR_S
+"""One week, as in FLEXnet: for ``BORROW`` without a number, and pools without license lines."""
 
 
 def borrowable_seats(
@@ -48,10 +48,10 @@ def borrowed_until(
 ) -> float:
     """When a seat that is borrowed now ends, in seconds since 1970.
 
-    The earliest counts of what was requested, BORROW, MAX_BORROW_HOURS and the end of the license.
+    The requested time is limited by BORROW, MAX_BORROW_HOURS and the expiry of the license.
     """
     lines = [line for line in lines if line.borrow_s and line.is_valid_at(wall_s)]
-    longest_s = min((line.borrow_s for line in lines), default=DEFAULT_S)
+    longest_s = min((line.borrow_s for line in lines), default=DEFAULT_BORROW_S)
     if rules is not None:
         longest_s = min(longest_s, rules.max_borrow_s(request.feature))
     end = min((line.until_s for line in lines), default=NEVER)

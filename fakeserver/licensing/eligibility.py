@@ -40,7 +40,7 @@ def eligible_seats(
     lines = config.lines.get(feature)
     if refused is None and lines:
         refused = license_lines.refusal(feature, lines, request.version, wall_s)
-        seats = license_lines.good_seats(lines, request.version, wall_s)
+        seats = license_lines.licensed_seats(lines, request.version, wall_s)
     if refused is None and request.for_s:
         borrowable = borrowable_seats(request, config, rules)
         if isinstance(borrowable, ProblemReply):

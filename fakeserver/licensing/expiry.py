@@ -7,7 +7,7 @@ from heapq import heapify, heappop, heappush, heapreplace
 
 from fakeserver.model.timing import NEVER
 
-LINGERS = "lingers:"
+LINGER_PREFIX = "lingers:"
 """Prefix of a returned checkout's id while its seats linger (LINGER). No client can use it."""
 
 STEPS_LIMIT = 1_000
@@ -21,13 +21,13 @@ class EndTimes:
     the heap still has the earlier end, which is corrected when it is reached.
 
     Attributes:
-        next_look: When to call `take_ended` again: no lease ends earlier.
+        next_check_at: When to call `take_ended` again: no lease ends earlier.
     """
 
     def __init__(self) -> None:
         self._ends: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
-        self.next_look = NEVER
+        self.next_check_at = NEVER
 
     def __contains__(self, checkout_id: str) -> bool:
         return checkout_id in self._ends
@@ -42,7 +42,7 @@ class EndTimes:
             if len(self._heap) > 2 * len(self._ends) + STEPS_LIMIT:
                 self._heap = [(end, checkout_id) for checkout_id, end in self._ends.items()]
                 heapify(self._heap)
-            self.next_look = self._heap[0][0]
+            self.next_check_at = self._heap[0][0]
 
     def end(self, checkout_id: str, *, default: float) -> float:
         """Return when a lease ends; ``default`` if it is not known."""
@@ -55,7 +55,7 @@ class EndTimes:
     def take_ended(self, now: float) -> Iterator[str]:
         """Remove leases that have ended, earliest first. The next call yields the rest.
 
-        The caller may stop early: `next_look` then remains due.
+        The caller may stop early: `next_check_at` then remains due.
         """
         for _ in range(STEPS_LIMIT):
             if not self._heap:
@@ -72,4 +72,4 @@ class EndTimes:
                 yield checkout_id
             else:
                 break
-        self.next_look = self._heap[0][0] if self._heap else NEVER
+        self.next_check_at = self._heap[0][0] if self._heap else NEVER

@@ -1,6 +1,6 @@
 """Check a license file as a node does at its start (T11, T12), and read what it licenses.
 
-Signatures are verified here a second time, with other code than the one that signs, so that both
+Signatures are verified here a second time, independently of the code that signs, so that the two
 cannot share a mistake.
 """
 
@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 
-from fakeserver.licensing.borrowing import DEFAULT_S
+from fakeserver.licensing.borrowing import DEFAULT_BORROW_S
 from fakeserver.model.config import DEFAULT_VENDOR
 from fakeserver.model.license_lines import LicensedLine
 from fakeserver.model.timing import HOUR_S, LONG_AGO, NEVER
@@ -54,7 +54,7 @@ class Objection:
         return f"{self.path or 'license file'}, line {self.line}: {self.reason} ({self.code})"
 
 
-def no_triad(license_file: LicenseFile) -> Objection | None:
+def triad_objection(license_file: LicenseFile) -> Objection | None:
     """Object to a file with wrong SERVER lines, or not three of them (T10, T12)."""
     if license_file.server_errors or license_file.is_triad:
         return _server_error(license_file)
@@ -66,7 +66,7 @@ def no_triad(license_file: LicenseFile) -> Objection | None:
 def objection(license_file: LicenseFile, own_hostids: Collection[str]) -> Objection | None:
     """Object to a file that is not for a machine with ``own_hostids``, or was altered (T12).
 
-    Errors on other lines are no objection: such a line licenses nothing. Signatures are verified
+    Errors on other lines are tolerated: such a line licenses nothing. Signatures are verified
     when they have the form of ``palclient license new`` and the extra ``signing`` is installed. If
     one line has such a signature, each FEATURE and PACKAGE line needs one.
     """
@@ -105,13 +105,15 @@ def altered_lines(license_file: LicenseFile) -> list[FeatureLine | PackageLine]:
         return []
     try:
         return [
-            each for each in lines if not _fits(each.sign or "", signed_text(license_file, each))
+            each
+            for each in lines
+            if not _is_valid_signature(each.sign or "", signed_text(license_file, each))
         ]
     except ModuleNotFoundError:
         return []
 
 
-def _fits(sign: str, text: bytes) -> bool:
+def _is_valid_signature(sign: str, text: bytes) -> bool:
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
@@ -120,7 +122,7 @@ def _fits(sign: str, text: bytes) -> bool:
         return False
     try:
         Ed25519PublicKey.from_public_bytes(parts[0]).verify(parts[1], text)
-    # ValueError: these bytes are no public key.
+    # ValueError: these bytes are not a public key.
     except (InvalidSignature, ValueError):
         return False
     return True
@@ -173,7 +175,7 @@ def licensed_lines(license_file: LicenseFile) -> dict[str, tuple[LicensedLine, .
 
 
 def not_served(license_file: LicenseFile) -> Iterator[tuple[int, str]]:
-    """The lines that bring no seats to a fake triad: line number and reason."""
+    """The lines that add no seats to a fake triad: line number and reason."""
     vendors = {vendor.name for vendor in license_file.vendors}
     first: set[str] = set()
     for feature in license_file.features:
@@ -215,7 +217,7 @@ def _borrow_s(hours: str | None) -> float:
     """Read ``BORROW`` or ``BORROW=hours``, in seconds; 0 for a line without it."""
     if hours is None:
         return 0.0
-    return int(hours) * HOUR_S if hours.isdecimal() and len(hours) < 10 else DEFAULT_S
+    return int(hours) * HOUR_S if hours.isdecimal() and len(hours) < 10 else DEFAULT_BORROW_S
 
 
 def _day(text: str) -> date | None:

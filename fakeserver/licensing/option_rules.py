@@ -20,8 +20,8 @@ Holder = Mapping[str, object]
 
 COUNTING = ("MAX", "RESERVE", "LINGER", "BORROW_LOWWATER")
 
-Kind = frozenset[int]
-"""The lines of the MAX and RESERVE rules that are about a holder. Few holders differ in them."""
+HolderKind = frozenset[int]
+"""The lines of the MAX and RESERVE rules that apply to a holder. Many holders share a kind."""
 
 ADDRESS = "127.0.0.1"
 """Where clients of a fake server connect from."""
@@ -46,7 +46,7 @@ class OptionRules:
         # Whether any rule depends on who holds what.
         self.needs_counts = any(rule.keyword in COUNTING for rule in options.rules)
         self._kind = lru_cache(maxsize=10_000)(self._find_kind)
-        self._about = lru_cache(maxsize=10_000)(self._find_rules)
+        self._rules_for = lru_cache(maxsize=10_000)(self._find_rules)
 
     def refusal(self, feature: str, holder: Holder) -> ProblemReply | None:
         """Refuse a holder whom EXCLUDE or INCLUDE bars, whatever is free; None for others."""
@@ -55,11 +55,11 @@ class OptionRules:
     def _barred(
         self, feature: str, holder: Holder, exclude: tuple[str, ...], include: tuple[str, ...]
     ) -> ProblemReply | None:
-        for rule in self._about(feature, *exclude):
+        for rule in self._rules_for(feature, *exclude):
             if self._is_meant(rule, holder):
                 detail = f"Line {rule.line} of the options file excludes {rule.type} {rule.name}."
                 return problem("excluded", detail, feature=feature)
-        included = self._about(feature, *include)
+        included = self._rules_for(feature, *include)
         if included and not any(self._is_meant(rule, holder) for rule in included):
             lines = ", ".join(str(rule.line) for rule in included[:10])
             detail = f"The options file includes only others (line {lines})."
@@ -72,36 +72,38 @@ class OptionRules:
 
     def max_borrow_s(self, feature: str) -> float:
         """How long seats may be borrowed (MAX_BORROW_HOURS), in seconds."""
-        hours = [rule.count or 0 for rule in self._about(feature, "MAX_BORROW_HOURS")]
+        hours = [rule.count or 0 for rule in self._rules_for(feature, "MAX_BORROW_HOURS")]
         return min(hours, default=inf) * HOUR_S
 
     def borrow_lowwater(self, feature: str) -> int:
         """How many seats cannot be borrowed (BORROW_LOWWATER)."""
-        return max((rule.count or 0 for rule in self._about(feature, "BORROW_LOWWATER")), default=0)
+        return max(
+            (rule.count or 0 for rule in self._rules_for(feature, "BORROW_LOWWATER")), default=0
+        )
 
     def is_counting(self, feature: str) -> bool:
         """Whether MAX or RESERVE applies, so that it matters who holds what."""
-        return bool(self._about(feature, "MAX", "RESERVE"))
+        return bool(self._rules_for(feature, "MAX", "RESERVE"))
 
     def needs_counts_of(self, feature: str) -> bool:
         """Whether any rule for this feature depends on who holds what."""
-        return bool(self._about(feature, *COUNTING))
+        return bool(self._rules_for(feature, *COUNTING))
 
-    def kind(self, feature: str, holder: Holder) -> Kind:
+    def kind(self, feature: str, holder: Holder) -> HolderKind:
         """Return which rules count the seats of this holder."""
         return self._kind(feature, holder.get("user"), holder.get("host"), holder.get("display"))
 
-    def _find_kind(self, feature: str, user: object, host: object, display: object) -> Kind:
+    def _find_kind(self, feature: str, user: object, host: object, display: object) -> HolderKind:
         holder = {"user": user or "", "host": host or "", "display": display or ""}
-        rules = self._about(feature, "MAX", "RESERVE")
+        rules = self._rules_for(feature, "MAX", "RESERVE")
         return frozenset([rule.line for rule in rules if self._is_meant(rule, holder)])
 
     def over_max(
-        self, feature: str, holder: Holder, count: int, held: Mapping[Kind, int]
+        self, feature: str, holder: Holder, count: int, held: Mapping[HolderKind, int]
     ) -> ProblemReply | None:
         """Refuse ``count`` more seats if MAX does not allow them beside those ``held``."""
         own = self.kind(feature, holder)
-        for rule in self._about(feature, "MAX"):
+        for rule in self._rules_for(feature, "MAX"):
             if rule.line not in own:
                 continue
             has = sum(seats for kind, seats in held.items() if rule.line in kind)
@@ -114,20 +116,22 @@ class OptionRules:
         return None
 
     def reserved(
-        self, feature: str, held: Mapping[Kind, int], *, besides: Holder | None = None
+        self, feature: str, held: Mapping[HolderKind, int], *, besides: Holder | None = None
     ) -> int:
         """Count the free seats that RESERVE keeps, without those kept for ``besides``."""
-        own = Kind() if besides is None else self.kind(feature, besides)
+        own = HolderKind() if besides is None else self.kind(feature, besides)
         reservations = self.reservations(feature, held)
         return sum(count for rule, count in reservations if rule.line not in own)
 
-    def reservations(self, feature: str, held: Mapping[Kind, int]) -> list[tuple[OptionRule, int]]:
+    def reservations(
+        self, feature: str, held: Mapping[HolderKind, int]
+    ) -> list[tuple[OptionRule, int]]:
         """Return how many free seats each RESERVE keeps.
 
         A held seat uses up the first reservation for its holder that has room. Holders with the
         fewest reservations choose first, so the result does not depend on who came first.
         """
-        rules = self._about(feature, "RESERVE")
+        rules = self._rules_for(feature, "RESERVE")
         left = {rule.line: rule.count or 0 for rule in rules}
         claims = [(sorted(kind & left.keys()), seats) for kind, seats in held.items()]
         for lines, seats in sorted(claims, key=lambda claim: (len(claim[0]), claim[0])):

@@ -17,12 +17,12 @@ from fakeserver.model.json_fields import to_json
 from fakeserver.model.seats import Grant, SeatRecord, Version
 
 QUEUE_LIMIT = 10_000
-"""Ours: places in one queue. Each costs memory, and no client waits behind so many."""
+"""Places in one queue. Each costs memory, and no client waits behind so many."""
 
-WAITS = "waits:"
+QUEUED_PREFIX = "waits:"
 """Prefix of a queued checkout's id in the seat table. No client can use such an id."""
 
-QUEUE_OF = "line of "
+QUEUE_POOL_PREFIX = "line of "
 """Prefix of the feature in a place's record. No feature of a license file contains a blank."""
 
 
@@ -45,7 +45,7 @@ class WaitQueue:
 
     def __init__(self, held: Iterable[SeatRecord]) -> None:
         self.by_feature: dict[str, dict[str, QueueEntry]] = {}
-        # The first condition is there for its speed: a new master looks at 100,000 records here.
+        # The first condition is a fast filter: a new master scans 100,000 records here.
         places = [seat for seat in held if " " in seat.feature and is_place(seat)]
         for seat in sorted(places, key=lambda seat: seat.seq):
             entry = QueueEntry(request=_request_of(seat), index=seat.index)
@@ -100,7 +100,7 @@ class WaitQueue:
 
 def is_place(seat: SeatRecord) -> bool:
     """Whether a record that is held is a place in a queue."""
-    return seat.feature.startswith(QUEUE_OF)
+    return seat.feature.startswith(QUEUE_POOL_PREFIX)
 
 
 def place_record(
@@ -109,7 +109,7 @@ def place_record(
     """The record of a place, which outlives the client's last poll by ``ttl_s`` seconds."""
     request = entry.request
     grant = Grant(
-        id=WAITS + request.id,
+        id=QUEUED_PREFIX + request.id,
         version=request.version,
         # A place is one record, however many seats are requested.
         count=1,
@@ -119,7 +119,11 @@ def place_record(
         nonce=request.nonce,
     )
     return SeatRecord(
-        feature=QUEUE_OF + request.feature, index=entry.index, version=version, seq=seq, grant=grant
+        feature=QUEUE_POOL_PREFIX + request.feature,
+        index=entry.index,
+        version=version,
+        seq=seq,
+        grant=grant,
     )
 
 
@@ -130,8 +134,8 @@ def _request_of(seat: SeatRecord) -> Checkout:
         raise ValueError(f"place {seat.index} of {seat.feature!r} is free")
     queued = grant.holder
     return Checkout(
-        id=grant.id.removeprefix(WAITS),
-        feature=seat.feature.removeprefix(QUEUE_OF),
+        id=grant.id.removeprefix(QUEUED_PREFIX),
+        feature=seat.feature.removeprefix(QUEUE_POOL_PREFIX),
         version=grant.version,
         count=queued["count"],
         holder=queued["holder"],

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from fakeserver.licensing.expiry import LINGERS
-from fakeserver.licensing.option_rules import Holder, Kind, OptionRules
+from fakeserver.licensing.expiry import LINGER_PREFIX
+from fakeserver.licensing.option_rules import Holder, HolderKind, OptionRules
 from fakeserver.model.seats import Record, SeatRecord, Table
 
 COUNTED_AT_ONCE = 200
@@ -31,7 +31,7 @@ class SeatCounts:
         self.borrowed = Counter[str]()
         self._table = table
         # Places in queues are counted as well, under features of their own.
-        self._held: defaultdict[str, Counter[Kind]] = defaultdict(Counter)
+        self._held: defaultdict[str, Counter[HolderKind]] = defaultdict(Counter)
         # The numbers of the seats that linger for a user at a host.
         self._lingering: dict[Owner, set[int]] = {}
         # By identity: a seat that changes before it is counted has another record then.
@@ -61,7 +61,7 @@ class SeatCounts:
                     self._count(known, -1)
                 self._count(record, 1)
 
-    def held(self, feature: str, *, besides: Holder | None = None) -> Counter[Kind]:
+    def held(self, feature: str, *, besides: Holder | None = None) -> Counter[HolderKind]:
         """The held seats by kind of holder, without those that linger for ``besides``."""
         held = Counter(self._held.get(feature))
         for index in self._lingering_for(feature, besides) if besides else ():
@@ -85,7 +85,7 @@ class SeatCounts:
         self._held[feature][self.rules.kind(feature, grant.holder)] += change
         if grant.borrowed_until:
             self.borrowed[feature] += change
-        if grant.id.startswith(LINGERS):
+        if grant.id.startswith(LINGER_PREFIX):
             owner = _owner(feature, grant.holder)
             seats = self._lingering.setdefault(owner, set())
             seats ^= {seat.index}

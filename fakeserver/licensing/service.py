@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Literal
 from fakeserver.consensus.replication import Replication
 from fakeserver.licensing.borrowing import below_lowwater, borrowed_until
 from fakeserver.licensing.eligibility import eligible_seats
-from fakeserver.licensing.expiry import LINGERS, STEPS_LIMIT, EndTimes
-from fakeserver.licensing.queue import WAITS, WaitQueue, is_place, place_record
+from fakeserver.licensing.expiry import LINGER_PREFIX, STEPS_LIMIT, EndTimes
+from fakeserver.licensing.queue import QUEUED_PREFIX, WaitQueue, is_place, place_record
 from fakeserver.licensing.seat_counts import SeatCounts
 from fakeserver.licensing.usage_log import UsageEvent
 from fakeserver.licensing.usage_report import UsageReport
@@ -30,15 +30,15 @@ if TYPE_CHECKING:
     from fakeserver.licensing.option_rules import OptionRules
 
 RENEWALS_PER_TTL = 3
-"""A client should renew so often that three tries fit into one ttl."""
+"""A client should renew often enough that three tries fit into one ttl."""
 
 EXPIRED_AT_ONCE = 100
-"""Leases in one event: some 5 ms with their lines in two logs. A heartbeat takes several events."""
+"""Leases expired per event: about 5 ms including logging. A heartbeat takes several events."""
 
 BACKLOG_LIMIT = SEATS_LIMIT // 2
-"""From so many records that no second node has, only single seats are granted and taken back.
+"""With this many unreplicated records, only single seats are granted and returned.
 
-Else a few requests could keep a master from its heartbeats for seconds.
+Otherwise a few requests could delay a master's heartbeats for seconds.
 """
 
 BUSY = problem("overloaded", "Thousands of seats wait for a second node.", retry_after_s=0.05)
@@ -98,7 +98,7 @@ class LicenseService:
     def next_expiry(self) -> float:
         """When to call `expire` again. No lease expires before this."""
         is_counting = self._counts is not None and not self._counts.is_complete
-        return self._began if self._unscheduled or is_counting else self._ends.next_look
+        return self._began if self._unscheduled or is_counting else self._ends.next_check_at
 
     def serve(self, request: Request, *, waited_s: float, now: float) -> Decision:
         """Decide on a request. The caller writes and replicates the decision's records at once."""
@@ -146,8 +146,8 @@ class LicenseService:
                 continue
             if seat and not _is_internal(seat):
                 usage.append(_return_event(seat, reason="EXPIRED"))
-            if checkout_id.startswith(WAITS):
-                request = self._queue.leave(checkout_id.removeprefix(WAITS))
+            if checkout_id.startswith(QUEUED_PREFIX):
+                request = self._queue.leave(checkout_id.removeprefix(QUEUED_PREFIX))
                 usage += [_request_event("DEQUEUED", request, reason="SILENT")] if request else []
             records += self._table.freed(checkout_id, self.replication.next_version)
             if len(records) >= STEPS_LIMIT or len(usage) >= EXPIRED_AT_ONCE:
@@ -249,6 +249,7 @@ class LicenseService:
             ttl_s = timing.lease_ttl_s(request.ttl_s, ttl_s=ttl_s, failover_s=self._failover)
         wall_s = self.config.wall_epoch_s + now
         lines = self.config.lines.get(request.feature, ())
+        until = borrowed_until(request, lines, self.rules, wall_s) if request.for_s else 0.0
         grant = new_grant(
             request.id,
             version=request.version,
@@ -257,9 +258,7 @@ class LicenseService:
             ttl_s=ttl_s,
             granted_at=wall_s,
             nonce=request.nonce,
-            borrowed_until=borrowed_until(request, lines, self.rules, wall_s)
-            if request.for_s
-            else 0.0,
+            borrowed_until=until,
         )
         version = self.replication.next_version
         seats = self._table.granted(grant, request.feature, version, free=free)
@@ -289,7 +288,7 @@ class LicenseService:
                 return held_back
         spare = free.bit_count() - request.count
         for other in ahead:
-            # Usually at once: a long queue stands in front of a full pool.
+            # Usually true at once, because a long queue means a full pool.
             if spare < 0:
                 break
             # A queued checkout that MAX or RESERVE holds back does not block those behind it.
@@ -342,7 +341,7 @@ class LicenseService:
         lines = self.config.lines.get(feature)
         if not lines:
             return (1 << self.config.features[feature]) - 1
-        return license_lines.good_seats(lines, "0", self.config.wall_epoch_s + now)
+        return license_lines.licensed_seats(lines, "0", self.config.wall_epoch_s + now)
 
     # --- the queue --------------------------------------------------------------------------------
 
@@ -351,7 +350,7 @@ class LicenseService:
 
         The place is on two nodes before the reply leaves (E4), so the next master knows it.
         """
-        place = self._table.holding(WAITS + request.id)
+        place = self._table.holding(QUEUED_PREFIX + request.id)
         new: tuple[SeatRecord, ...] = ()
         if place is None:
             entry = self._queue.join(request)
@@ -388,8 +387,8 @@ class LicenseService:
         request = self._queue.leave(checkout_id)
         if request is None:
             return (), ()
-        self._ends.drop(WAITS + checkout_id)
-        freed = self._table.freed(WAITS + checkout_id, self.replication.next_version)
+        self._ends.drop(QUEUED_PREFIX + checkout_id)
+        freed = self._table.freed(QUEUED_PREFIX + checkout_id, self.replication.next_version)
         return freed, (_request_event("DEQUEUED", request, reason=reason),)
 
     # --- renewals, returns, usage -----------------------------------------------------------------
@@ -467,7 +466,7 @@ class LicenseService:
             return self._table.freed(grant.id, version)
         # No client counts this time, so the clock margin that `_extend` adds is taken off.
         ttl_s = linger_s / (1 + timing.CLOCK_MARGIN)
-        lingering = replace(grant, id=LINGERS + grant.id, ttl_s=ttl_s, borrowed_until=0.0)
+        lingering = replace(grant, id=LINGER_PREFIX + grant.id, ttl_s=ttl_s, borrowed_until=0.0)
         self._extend(lingering, now)
         return self._table.freed(grant.id, version, lingering)
 
@@ -476,7 +475,7 @@ class LicenseService:
     def _extend(self, grant: Grant, now: float) -> None:
         """Keep the seats of a checkout, or its place, for another ttl.
 
-        It begins at the end of a borrowed seat: the clocks of two machines may differ so much.
+        For a borrowed seat the ttl starts when borrowing ends, to allow for clock differences.
         """
         since = max(now, grant.borrowed_until - self.config.wall_epoch_s)
         self._ends.extend(grant.id, since + timing.held_s(grant.ttl_s))
@@ -534,7 +533,7 @@ def _request_event(
 
 def _is_internal(seat: SeatRecord) -> bool:
     """Whether a record is held by no client: a place, or a seat that lingers."""
-    return _grant_of(seat).id.startswith(LINGERS) or is_place(seat)
+    return _grant_of(seat).id.startswith(LINGER_PREFIX) or is_place(seat)
 
 
 def _is_same(

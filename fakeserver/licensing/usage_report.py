@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal
 
-from fakeserver.licensing.expiry import LINGERS, EndTimes
-from fakeserver.licensing.queue import QUEUE_OF, WAITS, WaitQueue
+from fakeserver.licensing.expiry import LINGER_PREFIX, EndTimes
+from fakeserver.licensing.queue import QUEUE_POOL_PREFIX, QUEUED_PREFIX, WaitQueue
 from fakeserver.model import license_lines, timing
 from fakeserver.model.events import Checkout, NodeConfig
 from fakeserver.model.problems import utc_text
@@ -24,10 +24,10 @@ PAGE_LIMIT = 500
 """Entries on one page: 10 ms of a master's time, so that no heartbeat is late."""
 
 POSITIONS = 10**10
-"""Of each pool, for ``after``: more seats than any memory holds."""
+"""The range of ``after`` values for each pool: more seats than fit in any memory."""
 
 SKIPPED_AS_ONE = 20
-"""Further seats of a checkout that cost as much time as one entry."""
+"""Skipping this many additional seats of a checkout takes as long as listing one entry."""
 
 Part = Literal["", "holders", "lingering", "queue"]
 
@@ -38,7 +38,7 @@ class UsageReport:
 
     Attributes:
         counts: The held seats, if the options file needs them.
-        shows_ids: Whether to tell the ids of checkouts.
+        shows_ids: Whether to include the ids of checkouts.
     """
 
     config: NodeConfig
@@ -90,7 +90,7 @@ class UsageReport:
         others = [
             feature
             for feature in self.table.other_pools()
-            if not feature.startswith(QUEUE_OF) and self.table.taken(feature)
+            if not feature.startswith(QUEUE_POOL_PREFIX) and self.table.taken(feature)
         ]
         for feature in (*self.config.features, *others):
             begin = max(after - first, 0)
@@ -103,7 +103,7 @@ class UsageReport:
                     yield first + index, feature, *self._holder(feature, index, now)
                     index = seats.find("1", index + 1)
                 for request in self.queue.first(feature, PAGE_LIMIT):
-                    place = self.table.holding(WAITS + request.id)
+                    place = self.table.holding(QUEUED_PREFIX + request.id)
                     if place is not None and place.grant is not None:
                         entry = _entry(request.id, request, place.grant.granted_at)
                         yield first + POSITIONS, feature, "queue", entry
@@ -122,9 +122,9 @@ class UsageReport:
             left_s = grant.borrowed_until - self.config.wall_epoch_s - now
             entry = _entry(grant.id, grant, grant.granted_at)
             return "lingering", entry | _linger(left_s, grant.borrowed_until - grant.granted_at)
-        if not grant.id.startswith(LINGERS):
+        if not grant.id.startswith(LINGER_PREFIX):
             return "holders", _entry(grant.id, grant, grant.granted_at)
-        entry = _entry(grant.id.removeprefix(LINGERS), grant, grant.granted_at)
+        entry = _entry(grant.id.removeprefix(LINGER_PREFIX), grant, grant.granted_at)
         total_s = timing.held_s(grant.ttl_s)
         end = self.ends.end(grant.id, default=now + total_s)
         return "lingering", entry | _linger(end - now, total_s)

@@ -30,10 +30,10 @@ class Credentials:
     Attributes:
         secret: Shared by the nodes of the triad.
         signing_key: The private key for replies, 64 hexadecimal digits.
-        license_text: The license that has the public half.
+        license_text: The license that contains the public key.
         certificate: Path of a PEM file with the certificate for TLS, and the private key.
         key_file: Path of the private key, if that is in another file.
-        ca_file: Path of the certificate by which the nodes know each other.
+        ca_file: Path of the CA certificate with which the nodes verify each other.
     """
 
     secret: str = field(default="", repr=False)
@@ -51,15 +51,14 @@ class Settings:
     Attributes:
         triad: ``(host, port)`` of the three nodes in role order.
         folder: The node's own folder.
-        lasting: The folder outlives the triad. Else it is deleted with the triad and need not
-            survive a power cut.
+        is_persistent: The folder outlives the triad, so it must survive a power cut.
         options_file: Path of the options file, or None.
         license_file: Path of a license file, read for a machine that has ``hostids``, or None.
         interval_s: The license file's interval, which ``heartbeat_s`` stands for.
-        in_doubt: The three license files disagree on the order of their SERVER lines (T11).
+        has_order_mismatch: The three license files order their SERVER lines differently (T11).
         grants: One of ``GRANTS``.
         credentials: What it proves its identity with.
-        names: Of this node, beside those in ``triad``.
+        names: Host names of this node, in addition to those in ``triad``.
     """
 
     role: str
@@ -72,12 +71,12 @@ class Settings:
     folder: str
     fsync: bool
     software: str
-    lasting: bool = True
+    is_persistent: bool = True
     options_file: str | None = None
     license_file: str | None = None
     hostids: tuple[str, ...] = ()
     interval_s: float = DEFAULT_INTERVAL_S
-    in_doubt: bool = False
+    has_order_mismatch: bool = False
     grants: str = REPLICATED
     credentials: Credentials = Credentials()
     names: tuple[str, ...] = ()

@@ -19,13 +19,13 @@ PARTS = {
     "licenses": "other licenses",
     "options": "another options file",
 }
-"""The parts that are compared, and what a node has whose part differs."""
+"""The parts that are compared, and how the log describes a difference in each."""
 
 
 def digest_configuration(config: NodeConfig, options: OptionsFile | None) -> str:
     """Return a digest for each of ``PARTS``, separated by blanks.
 
-    Comments, blank lines and the places of the files do not count.
+    Comments, blank lines and the paths of the files do not count.
     """
     servers = (
         config.triad,

@@ -69,7 +69,7 @@ class Status:
 
 @fast_dataclass
 class Usage:
-    """``GET /v1/usage``. ``after`` says which page; None if the client knows no pages.
+    """``GET /v1/usage``. ``after`` says which page; None if the client does not paginate.
 
     Clients see no ids: whoever knows one can return the seat.
     """
@@ -89,7 +89,7 @@ class ClientCall:
 
     Attributes:
         token: The driver's name for it; the `Answer` repeats it.
-        park_s: ``Prefer: wait``: it may wait so many seconds until there is a master in a term
+        park_s: ``Prefer: wait``: it may wait this many seconds until there is a master in a term
             above ``after_term``. 0: answer at once.
         after_term: ``After-Term``.
     """
@@ -136,7 +136,7 @@ class Tick:
 
 @fast_dataclass
 class Stop:
-    """Stop in good order: a master hands over first (E6). The node then returns `Halt`."""
+    """Stop gracefully: a master hands over first (E6). The node then returns `Halt`."""
 
 
 @fast_dataclass
@@ -155,7 +155,7 @@ class ReloadOptions:
 
 @fast_dataclass
 class ClockSet:
-    """The wall clock was set, or differs by now. ``wall_epoch_s`` is that of `NodeConfig`."""
+    """The wall clock was set, or has drifted. ``wall_epoch_s`` is that of `NodeConfig`."""
 
     wall_epoch_s: float
 
@@ -277,7 +277,7 @@ class ReportLine:
 
 
 @fast_dataclass
-class Happened:
+class JournalLine:
     """Write an entry to the journal, which tests read."""
 
     name: str
@@ -303,7 +303,7 @@ Effect = (
     | CompactLog
     | DebugLine
     | ReportLine
-    | Happened
+    | JournalLine
     | Halt
 )
 
@@ -339,7 +339,7 @@ class NodeConfig:
         cluster: The id that a fresh triad takes.
         features: The seats of each pool.
         wall_epoch_s: The wall clock (seconds since 1970) when the monotonic clock was 0.
-        lines: The license lines behind a pool. A pool without any covers all versions for ever.
+        lines: The license lines behind a pool. A pool without any covers all versions forever.
         server_lines: What the SERVER lines of its own license file say, to compare with others.
         options: The options file (G7).
         grants: ``REPLICATED`` or ``FLEXNET`` (E9).

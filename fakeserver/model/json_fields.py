@@ -66,7 +66,7 @@ def from_json(content: bytes) -> Any:
     if IS_FAST:
         try:
             return fast_json.decode(content)
-        # Before msgspec 0.21 DecodeError is no ValueError.
+        # Before msgspec 0.21 DecodeError is not a ValueError.
         except (DecodeError, ValueError, RecursionError):
             pass
     return _DECODER.decode(content.decode("utf-8"))
@@ -101,7 +101,7 @@ def read_number(
 
 
 def read_text(value: object, name: str, *, minimum: int = 0, maximum: int = NUMBER_LIMIT) -> str:
-    """Read a text of so many characters."""
+    """Read a string whose length is within the limits."""
     if not isinstance(value, str) or not minimum <= len(value) <= maximum:
         limits = "" if maximum == NUMBER_LIMIT else f" of {minimum} to {maximum} characters"
         raise _must_be(name, f"a text{limits}", value)

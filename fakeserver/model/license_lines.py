@@ -1,6 +1,6 @@
 """The license lines behind a pool, and which of its seats they cover now (-10, -21, -31).
 
-Each line brings its seats, in the order of the file: the first five seats of a pool may end this
+Each line adds its seats, in the order of the file: the first five seats of a pool may end this
 year, and its last two may be for an older version.
 """
 
@@ -43,7 +43,7 @@ class LicensedLine:
         return self.from_s <= wall_s < self.until_s
 
 
-def good_seats(lines: Sequence[LicensedLine], version: str, wall_s: float) -> int:
+def licensed_seats(lines: Sequence[LicensedLine], version: str, wall_s: float) -> int:
     """The seats of a pool that are licensed for this version now, as bits."""
     return seats_of(lines, lambda line: _covers(line, version) and line.is_valid_at(wall_s))
 
@@ -74,7 +74,7 @@ def refusal(
     feature: str, lines: Sequence[LicensedLine], version: str, wall_s: float
 ) -> ProblemReply | None:
     """Say why no seat of this pool is licensed for this version now; None when one is."""
-    if good_seats(lines, version, wall_s):
+    if licensed_seats(lines, version, wall_s):
         return None
     covering = [line for line in lines if _covers(line, version)]
     if not covering:
@@ -101,7 +101,7 @@ def _covers(line: LicensedLine, version: str) -> bool:
 def _version_key(version: str) -> tuple[float, ...]:
     """Order versions: as a decimal number, so 8.10 is 8.1; with more dots, number by number.
 
-    A text that is not a version is above all.
+    A text that is not a version sorts last.
     """
     parts = version.split(".")
     if not all(part.isascii() and part.isdecimal() and len(part) <= 10 for part in parts):

@@ -1,6 +1,6 @@
 """Bounds on what a node accepts from outside, each in one place.
 
-They come from the protocol page unless a comment says that they are ours.
+They come from the protocol page unless a comment says otherwise.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ IDS_LIMIT = 1_000
 """Ids in one renewal or return."""
 
 SEATS_LIMIT = 10_000
-"""Ours: seats of one checkout. A master writes them between two heartbeats."""
+"""Our choice: seats of one checkout. A master writes them between two heartbeats."""
 
 PARK_LIMIT_S = 30
 """The longest `Prefer: wait`, in seconds."""
@@ -18,7 +18,7 @@ NUMBER_LIMIT = 2**53
 """The largest integer. Beyond it JSON readers differ."""
 
 NAME_LIMIT = 100
-"""Ours: characters in the name of a feature, and in a version."""
+"""Our choice: characters in the name of a feature, and in a version."""
 
 TEXT_LIMIT = 256
-"""Ours: characters in a nonce, and in each text of a holder."""
+"""Our choice: characters in a nonce, and in each text of a holder."""

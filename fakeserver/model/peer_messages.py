@@ -1,7 +1,7 @@
 """Messages between nodes, as values and as JSON.
 
 Five kinds, each a request and a reply, travel by ``POST /v1/peer/{kind}``. Every message names its
-sender and carries the sender's cluster and term, so a late or doubled one can be judged by itself.
+sender and carries the sender's cluster and term, so a late or duplicate one can be recognized.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ class Append:
 
     Attributes:
         base_op: 0 means the table with which the term began.
-        lineage: That of the master's table, for a node that is not known to follow; else empty.
+        lineage: The lineage of the master's table, for a node not known to follow; else empty.
     """
 
     kind: ClassVar[Kind] = "append"
@@ -119,7 +119,7 @@ class Append:
 class AppendReply:
     """``accepted``: the records are on disk, and the table has no gap up to ``op``.
 
-    Else the term is another, or the sender lacks earlier operations.
+    Otherwise the terms differ, or the sender lacks earlier operations.
     """
 
     kind: ClassVar[Kind] = "append"
@@ -136,7 +136,7 @@ class TableAsk:
     """Request the next piece of the receiver's table (E2).
 
     Attributes:
-        number: Of this transfer. A later one of the same sender has a higher number.
+        number: Identifies this transfer. A later one of the same sender has a higher number.
         since: Up to where both tables are the same; FRESH to get all records.
         start: How many records the sender has already. All of them: the transfer is complete.
         has: The last operation of the sender's table.
@@ -162,7 +162,7 @@ class TableReply:
     Attributes:
         accepted: False if the transfer must begin again.
         total: The records of the whole transfer.
-        lineage: That of the table.
+        lineage: The lineage of the table.
     """
 
     kind: ClassVar[Kind] = "table"

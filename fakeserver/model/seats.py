@@ -177,9 +177,7 @@ def records_from_json(values: Iterable[object]) -> tuple[Record, ...]:
 def _seat(feature: str, index: int, term: int, op: int, seq: int, *granted: Any) -> SeatRecord:
     grant = None
     if granted:
-        checkout_id, version, count, holder_json, ttl_s, granted_at, nonce, *borrowed_until = (
-            granted
-        )
+        checkout_id, version, count, holder_json, ttl_s, granted_at, nonce, *until = granted
         grant = new_grant(
             checkout_id,
             version=version,
@@ -188,10 +186,10 @@ def _seat(feature: str, index: int, term: int, op: int, seq: int, *granted: Any)
             ttl_s=ttl_s,
             granted_at=granted_at,
             nonce=nonce,
-            borrowed_until=borrowed_until[0] if borrowed_until else 0.0,
+            borrowed_until=until[0] if until else 0.0,
         )
     return SeatRecord(
-        feature=_same(feature), index=index, version=Version(term, op), seq=seq, grant=grant
+        feature=_intern(feature), index=index, version=Version(term, op), seq=seq, grant=grant
     )
 
 
@@ -209,10 +207,10 @@ def new_grant(
     """Return a grant that shares equal members with others, to need less memory."""
     return Grant(
         id=checkout_id,
-        version=_same(version),
+        version=_intern(version),
         count=count,
         holder_json=holder_json,
-        ttl_s=_same(ttl_s),
+        ttl_s=_intern(ttl_s),
         granted_at=granted_at,
         # One object: the checkouts of palclient have such a nonce.
         nonce=checkout_id if nonce == checkout_id else nonce,
@@ -221,7 +219,7 @@ def new_grant(
 
 
 @lru_cache(maxsize=1_000, typed=True)
-def _same(value: str | float) -> Any:
+def _intern(value: str | float) -> Any:
     """Return one object for all equal values."""
     return value
 
@@ -231,11 +229,11 @@ def _same(value: str | float) -> Any:
 DEAD_LIMIT = 10_000
 """Dead ids that are kept; the oldest go first. They are about 2 MB of JSON in a whole table."""
 
-NUMBERS_A_TERM = 10**9
+NUMBERS_PER_TERM = 10**9
 """How far apart the first grant numbers of two terms are.
 
 A grant's record can be lost when one node loses power and another dies (E2). Its number must not be
-given again. A master that grants ten thousand times a second needs a day for so many.
+given again. A master that grants ten thousand times a second needs a day to use them up.
 """
 
 FRESH = Version(0, 0)
@@ -243,7 +241,7 @@ FRESH = Version(0, 0)
 
 def first_number(term: int) -> int:
     """A number above all grants of earlier terms, capped after nine million terms."""
-    return min((term - 1) * NUMBERS_A_TERM, NUMBER_LIMIT - NUMBERS_A_TERM)
+    return min((term - 1) * NUMBERS_PER_TERM, NUMBER_LIMIT - NUMBERS_PER_TERM)
 
 
 class Table:
@@ -383,7 +381,7 @@ class Table:
     # --- writing ----------------------------------------------------------------------------------
 
     def apply(self, records: Iterable[Record], now: float) -> None:
-        """Take over each record that is newer than the one here."""
+        """Apply each record that is newer than the stored one."""
         flipped: dict[str, list[int]] = {}
         # The checkouts whose seats must be collected again, and what they gained.
         touched: dict[str, list[SeatRecord]] = {}
@@ -449,7 +447,7 @@ class Table:
     def _put_dead(self, record: DeadId, now: float) -> None:
         known = self._dead.get(record.id)
         if known is not None and known[0].version >= record.version:
-            # A repeated record keeps its date. Else it would be kept for another minute.
+            # A repeated record keeps its date. Otherwise it would be kept for another minute.
             return
         self._dead.pop(record.id, None)
         self._dead[record.id] = record, now

@@ -1,4 +1,4 @@
-"""What the log of the seat table says: its entries, applied in order (E7)."""
+"""Rebuild the seat table by applying the entries of its log in order (E7)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from fakeserver.model.events import AdoptPieces, AppendPiece, AppendRecords
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.seats import FRESH, DeadId, Record, Version
 
-Entry = AppendRecords | AppendPiece | AdoptPieces
+LogEntry = AppendRecords | AppendPiece | AdoptPieces
 
 
 class TableLog:
@@ -14,7 +14,7 @@ class TableLog:
 
     Attributes:
         records: By seat or dead id.
-        lineage: That of the table.
+        lineage: The lineage of the table.
         logged: The records of all entries.
     """
 
@@ -25,7 +25,7 @@ class TableLog:
         self._pieces: list[Record] = []
         self._since: Version = FRESH
 
-    def apply(self, entry: Entry) -> None:
+    def apply(self, entry: LogEntry) -> None:
         """Continue with the next entry."""
         self.logged += 0 if isinstance(entry, AdoptPieces) else len(entry.records)
         if isinstance(entry, AppendRecords):

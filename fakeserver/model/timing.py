@@ -37,7 +37,7 @@ def failover_s(heartbeat_s: float, interval_s: float = DEFAULT_INTERVAL_S) -> fl
     """E: how long a peer must be silent to count as lost (T10).
 
     Args:
-        heartbeat_s: Seconds between two heartbeats as played.
+        heartbeat_s: Real seconds between two heartbeats.
         interval_s: The license file's interval, which ``heartbeat_s`` stands for.
     """
     return (3 * interval_s + (interval_s - 1)) * heartbeat_s / interval_s

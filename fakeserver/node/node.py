@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from palclient.formats.options_file import OptionsFile
 
 SERVED_AT_ONCE = 10
-"""Ours: parked requests in one event. Each may renew a thousand leases, which takes some ms."""
+"""Parked requests in one event. Each may renew a thousand leases, which takes a few ms."""
 
 
 class Node:
@@ -46,7 +46,7 @@ class Node:
         self.config = config
         self.wake_at = now
         self._names = dict(zip(Role, config.triad, strict=True))
-        self._about = {"node": self._names[config.role], "role": config.role.value}
+        self._node_info = {"node": self._names[config.role], "role": config.role.value}
         self._replica = Replica(config, disk, now)
         self._service: LicenseService | None = None
         self._parked = ParkedRequests()
@@ -60,7 +60,7 @@ class Node:
         self._dead_s = timing.held_s(max(config.ttl_s, timing.DEAD_S))
 
     def handle(self, event: events.Event, now: float) -> tuple[events.Effect, ...]:
-        """Take in an event.
+        """Handle an event.
 
         Args:
             event: What happened.
@@ -84,7 +84,7 @@ class Node:
         # A request changes neither the state of the replica nor what is on two nodes.
         if is_due or not isinstance(event, events.ClientCall | events.ClientCalls):
             replica.do_due(now)
-            clients_due = self._attend_clients(now)
+            clients_due = self._answer_waiting(now)
             self.wake_at = min(replica.wake_at, clients_due)
         if replica.replication is not None:
             # After all writes: they travel in one message, after the effects that put them on this
@@ -141,7 +141,7 @@ class Node:
             self.wake_at = min(self.wake_at, self._parked.next_end)
 
     def _queue_behind_parked(self, call: events.ClientCall, now: float) -> None:
-        """Let a newcomer wait until this new master has served the requests before it."""
+        """Queue a new request until this new master has served the parked ones."""
         request = ParkedRequest(call=call, received_at=now, until=now + call.park_s)
         if refused := self._parked.join(request, retry_s=self.config.heartbeat_s):
             self._answer(call.token, refused)
@@ -166,7 +166,7 @@ class Node:
         if decision.records:
             self._replica.write(decision.records, now)
 
-    def _attend_clients(self, now: float) -> float:
+    def _answer_waiting(self, now: float) -> float:
         """Answer the requests that waited for what this event changed, and drop old dead ids.
 
         Returns:
@@ -188,7 +188,7 @@ class Node:
         if self._service is None and self._replica.state is ReplicaState.SERVING:
             self._open_service(now)
         if self._parked.requests:
-            self._attend_parked(now)
+            self._answer_parked(now)
         if now >= self._forget_at:
             self._forget_at = now + self.config.heartbeat_s
             self._replica.durable.table.forget_dead(before=now - self._dead_s)
@@ -206,7 +206,7 @@ class Node:
             if token is not None:
                 self._answer(token, decision.reply)
 
-    def _attend_parked(self, now: float) -> None:
+    def _answer_parked(self, now: float) -> None:
         """Serve the oldest parked requests, or answer those whose wait is over."""
         if self._service and self._replica.state is ReplicaState.SERVING:
             # Not all of them in one event, or the next heartbeat would be late.
@@ -223,7 +223,7 @@ class Node:
     # --- the license service ----------------------------------------------------------------------
 
     def _open_service(self, now: float) -> None:
-        """Begin to serve."""
+        """Start serving."""
         replica = self._replica
         if replica.replication is None:
             raise ValueError("only a leading node serves")
@@ -239,11 +239,11 @@ class Node:
         replica.out.append(self._report({"event": "CONNECTED", "master": self.config.role.value}))
 
     def _close_service_if_deposed(self, now: float) -> None:
-        """Stop to serve when the term that the service was made for is over."""
+        """Stop serving when the term that the service was made for is over."""
         if self._service is None or self._service.replication is self._replica.replication:
             return
         self._service = None
-        # Never as done: the next master may not know of it (G4).
+        # Never report success: the next master may not have these records (G4).
         for token in self._unacked.take_all():
             self._answer(token, _unconfirmed(self._hint(now).refuse()))
 
@@ -268,14 +268,16 @@ class Node:
         if records:
             self._replica.write(records, now)
             self._log(usage)
-            self._replica.out.append(events.Happened(name="expired", facts={"seats": len(records)}))
+            self._replica.out.append(
+                events.JournalLine(name="expired", facts={"seats": len(records)})
+            )
 
     def _log(self, usage: Iterable[UsageEvent]) -> None:
         for event in usage:
             self._replica.out += [events.DebugLine(text=event.text), self._report(event.members)]
 
     def _report(self, members: Mapping[str, object]) -> events.ReportLine:
-        about = {**self._about, "term": self._replica.ballot.term, **members}
+        about = {**self._node_info, "term": self._replica.ballot.term, **members}
         return events.ReportLine(members=about)
 
     # --- replies ----------------------------------------------------------------------------------
@@ -286,7 +288,7 @@ class Node:
         # With a hint comes the term of the master that it names, if that is newer.
         is_leading = self._replica.state in LEADING
         body = {
-            **self._about,
+            **self._node_info,
             "cluster": ballot.cluster,
             "term": ballot.term if is_leading else max(ballot.term, self._known_term),
             **reply.body,
@@ -342,7 +344,7 @@ class Node:
 def _unconfirmed(refused: ProblemReply) -> ProblemReply:
     """Mark a refusal of a request that was written here.
 
-    The next master may find it in its table, so the client must not take it for undone.
+    The next master may find it in its table, so the client must not assume it had no effect.
     """
     return ProblemReply(status=refused.status, body={**refused.body, "may_have_acted": True})
 

@@ -19,7 +19,7 @@ from fakeserver.model.roles import Role
 from fakeserver.model.timing import NEVER
 
 CALLS_LIMIT = 10_000
-"""Ours: parked requests, and unacknowledged replies. One master is built for 1,000 clients."""
+"""Parked requests, and unacknowledged replies. One master is built for 1,000 clients."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,9 +15,9 @@ from fakeserver.model.roles import Role
 from fakeserver.runtime.clock import wall_s
 from fakeserver.triad import FakeTriad
 
-LOOK_LIMIT_S = 0.25  # own: a node may be frozen after it was asked, and the others wait for it
+LOOK_LIMIT_S = 0.25  # a node may be frozen after it was asked, and the others wait for it
 
-HOLDERS_PER_PAGE = 50  # own: a page that can be looked through
+HOLDERS_PER_PAGE = 50  # few enough to read on one screen
 POOL_MEMBERS = ("feature", "total", "in_use", "reserved", "queued")
 
 
@@ -40,7 +40,7 @@ def node_state(
         "pid": node.pid,
         "clock_ahead_s": _clock_ahead_s(status, asked_s),
         "faults": [to_json(each) for each in node.faults],
-        # Why it ended by itself. The last line of several says it.
+        # Why it ended by itself. The reason is in the last line.
         "last_words": "" if node.is_running else node.last_words.rpartition("\n")[2],
     }
 

@@ -23,24 +23,24 @@ from fakeserver.runtime.journal import Entry
 from fakeserver.runtime.log_follower import LogFollower
 from fakeserver.triad import FakeTriad
 
-STREAMS_LIMIT = 4  # own: a browser has six connections to a server, and needs some for commands
-QUEUE_LIMIT = 64  # own: seconds of a failover under load
-ENTRIES_LIMIT = 200  # own: of each kind, kept for new pages and sent at once
-JOURNAL_POLL_S = 0.02  # own: a person notices 0.1 s
-STATUS_POLL_S = 0.1  # own: not every change of a state is in the journal
-PING_S = 0.25  # own: notices a page that was closed, before it is opened again five times
-USAGE_POLL_S = 1.0  # own: without news only an options file changes the pools
-USAGE_SHARE = 0.1  # own: part of the time that reading the usage of large pools may take
+STREAMS_LIMIT = 4  # a browser has six connections to a server, and needs some for commands
+UNSENT_LIMIT = 64  # enough for a few seconds of a failover under load
+ENTRIES_LIMIT = 200  # entries of each kind, kept for new pages and sent at once
+JOURNAL_POLL_S = 0.02  # a person notices 0.1 s
+STATUS_POLL_S = 0.1  # not every change of a state is in the journal
+PING_S = 0.25  # notices a page that was closed, before it is opened again five times
+USAGE_POLL_S = 1.0  # without log entries, only an options file changes the pools
+USAGE_SHARE = 0.1  # part of the time that reading the usage of large pools may take
 
-SEATS = ("OUT:", "IN:", "DENIED:", "QUEUED:", "DEQUEUED:")
+SEAT_PREFIXES = ("OUT:", "IN:", "DENIED:", "QUEUED:", "DEQUEUED:")
 """How entries about seats begin."""
 
 
 class Stream:
-    """What one page is sent: server-sent events, without end until it is dropped."""
+    """What one page is sent: server-sent events, until it is dropped."""
 
     def __init__(self) -> None:
-        self._messages: queue.Queue[bytes] = queue.Queue(QUEUE_LIMIT)
+        self._messages: queue.Queue[bytes] = queue.Queue(UNSENT_LIMIT)
         self.is_new = True
         self.is_dropped = False
 
@@ -130,7 +130,7 @@ class Updates:
             self._send(known, entries[-ENTRIES_LIMIT:], {})
         for entry in entries:
             self._history[_is_seat(entry)].append(entry)
-        changed = self._look(has_news=bool(entries))
+        changed = self._look(has_new_entries=bool(entries))
         # `reset` may return after its last event was sent.
         since_s, self._since_s = self._since_s, self._follower.since_s()
         if changed or since_s != self._since_s:
@@ -158,11 +158,11 @@ class Updates:
             stream.is_new = False
             stream.put(message)
 
-    def _look(self, *, has_news: bool) -> dict[str, Any]:
+    def _look(self, *, has_new_entries: bool) -> dict[str, Any]:
         """Return the members of the state that have changed, if it is time to look again."""
         now_s = time.monotonic()
-        self._has_old_pools |= has_news
-        if self._state and not has_news and now_s < self._looked_s + STATUS_POLL_S:
+        self._has_old_pools |= has_new_entries
+        if self._state and not has_new_entries and now_s < self._looked_s + STATUS_POLL_S:
             return {}
         self._looked_s = now_s
         state, master = snapshot.look(self._triad)
@@ -185,7 +185,7 @@ class Updates:
 
 
 def _is_seat(entry: Entry) -> bool:
-    return entry.name == "log" and str(entry.facts["text"]).startswith(SEATS)
+    return entry.name == "log" and str(entry.facts["text"]).startswith(SEAT_PREFIXES)
 
 
 def _entry_json(entry: Entry, epoch_s: float) -> dict[str, Any]:

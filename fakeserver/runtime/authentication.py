@@ -14,7 +14,7 @@ from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
 from palclient.formats.lexical import comparable_host
 
-# Otherwise OpenSSL asks for it on the terminal, and a service waits for ever.
+# Otherwise OpenSSL asks for it on the terminal, and a service waits forever.
 NO_PASSWORD = ""
 HANDSHAKE_TURNS = 3
 
@@ -52,7 +52,7 @@ def server_context(settings: Settings, tls: Tls | None = None) -> ssl.SSLContext
     certificate = issued_file(settings, tls) if tls else own.certificate
     context.load_cert_chain(certificate, own.key_file or None, NO_PASSWORD)
     if own.ca_file and not own.secret:
-        # Clients need none; the other nodes prove by theirs who they are.
+        # Clients need no certificate; the other nodes authenticate with theirs.
         context.verify_mode = ssl.CERT_OPTIONAL
         context.load_verify_locations(own.ca_file)
     return context
@@ -71,7 +71,7 @@ def peer_context(settings: Settings) -> ssl.SSLContext | None:
 def check_certificate(settings: Settings) -> None:
     """Raise FakeTriadError if the other nodes would not accept the certificate of this one.
 
-    The node shakes hands with itself, so that the reason is known before the others are started.
+    The node performs a handshake with itself, so the error appears before the others are started.
     """
     own, host = settings.credentials, settings.address[0]
     try:

@@ -68,7 +68,7 @@ class NodeCommands:
         try:
             result = await self.execute(command)
         except (ValueError, NotImplementedError, OSError) as error:
-            result = {"error": str(error), "is_not_played": isinstance(error, NotImplementedError)}
+            result = {"error": str(error), "is_unsupported": isinstance(error, NotImplementedError)}
         send(json.dumps({"number": command["number"], **result}))
 
     async def execute(self, command: Mapping[str, Any]) -> dict[str, object]:
@@ -115,7 +115,7 @@ class NodeCommands:
         return None if answer is None else dict(answer.body)
 
     async def _settle(self, limit_s: float) -> bool:
-        """Wait up to ``limit_s`` seconds until the node serves or follows; return whether."""
+        """Return whether the node serves or follows within ``limit_s`` seconds."""
         changed = asyncio.Event()
 
         def is_settled() -> bool:

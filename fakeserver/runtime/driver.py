@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 from fakeserver.consensus.durable_state import BARRIER_OP
 from fakeserver.faults.behavior import PeerFilter
-from fakeserver.faults.connections import draw_s
+from fakeserver.faults.connections import sample_delay_s
 from fakeserver.faults.failpoints import Finder
 from fakeserver.http import codec
 from fakeserver.http.peer_client import Link
@@ -36,12 +36,12 @@ from fakeserver.runtime.journal import Recorder
 from fakeserver.runtime.storage import Storage
 
 LONGEST_SLEEP_S = 1.0  # the loop's timers do not count the time the machine sleeps
-WALL_CLOCK_ERROR_S = 0.1  # own: the largest error of the dates that the node writes
+WALL_CLOCK_ERROR_S = 0.1  # the largest error of the dates that the node writes
 
-FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
+DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 COPY_PAUSE_S = 0.005
-"""Between two steps of a compaction of the log, so that requests and heartbeats are not late."""
+"""The pause between two steps of a log compaction, so that requests and heartbeats are not late."""
 
 SECOND_ACK_S = 0.005
 """How long the tertiary's acknowledgement waits if it is the second one (decision 18).
@@ -49,10 +49,10 @@ SECOND_ACK_S = 0.005
 No client needs it, and the tertiary gets the operations of this time in one message.
 """
 
-LINE_LIMITS = {"heartbeat": 1, "vote": 1, "append": 1_000, "table": 1, "transfer": 1}
+SEND_QUEUE_LIMITS = {"heartbeat": 1, "vote": 1, "append": 1_000, "table": 1, "transfer": 1}
 """The number of messages of each kind that may wait for one peer.
 
-Of all others than appends only the newest counts.
+Except for appends, only the newest message matters.
 """
 
 DOUBT_SHARE = 0.25
@@ -61,14 +61,14 @@ DOUBT_SHARE = 0.25
 About one interval. A master whose heartbeats are not acknowledged for 0.95 E stops serving.
 """
 
-LOGS = frozenset({events.DebugLine, events.ReportLine, events.Happened})
+LOGS = frozenset({events.DebugLine, events.ReportLine, events.JournalLine})
 LAST = frozenset({events.Answer, events.PeerAnswer, events.PeerSend, events.Halt})
 """Effects that others notice. They follow all writes, so that the writes can be combined."""
 
 log = logging.getLogger("fakeserver")
 
 
-class Decider(Protocol):
+class StateMachine(Protocol):
     """Decides for a ``NodeDriver``: a ``Node``, or a replacement in tests."""
 
     wake_at: float
@@ -119,7 +119,7 @@ class NodeDriver:
 
     def __init__(
         self,
-        node: Decider,
+        node: StateMachine,
         *,
         disk: Storage,
         recorder: Recorder,
@@ -163,7 +163,7 @@ class NodeDriver:
             events.CompactLog: self._compact,
             events.DebugLine: lambda effect: recorder.debug(effect.text),
             events.ReportLine: lambda effect: recorder.report(effect.members, now_s()),
-            events.Happened: lambda effect: self.note(effect.name, effect.facts),
+            events.JournalLine: lambda effect: self.note(effect.name, effect.facts),
             events.Halt: lambda effect: self.end(effect.reason, EXIT_REFUSED * bool(effect.reason)),
         }
 
@@ -188,11 +188,11 @@ class NodeDriver:
         try:
             effects = self._node.handle(event, self.clock.now_s())
             if self.failpoint is not None:
-                effects = self._cut_short(event, effects)
+                effects = self._stop_at_failpoint(event, effects)
             self._execute(effects)
         except OSError as error:
             # The disk is full or broken. Effects that depend on the write must not be executed.
-            if error.errno in FULL and self.when_full is not None:
+            if error.errno in DISK_FULL_ERRNOS and self.when_full is not None:
                 self.when_full(error)
             else:
                 self.end(f"The state cannot be written: {error}.", EXIT_FAILED)
@@ -228,6 +228,7 @@ class NodeDriver:
         for effect in filter(_is_append, last):
             self._actions[type(effect)](effect)
         self._recorder.flush()
+        # Flush before any answer, vote or acknowledgement leaves: each promises stored state (E7).
         self._disk.flush()
         for effect in filterfalse(_is_append, last):
             self._actions[type(effect)](effect)
@@ -240,22 +241,22 @@ class NodeDriver:
             effects.clear()
             self._disk.append(events.AppendRecords(records=records, lineage=lineage))
 
-    def replace(self, node: Decider, why: codec.Refused) -> None:
+    def replace(self, node: StateMachine, why: codec.Refused) -> None:
         """Continue with another node. Refuse pending requests, and drop pending messages."""
         self._node = node
-        # Its configuration may contain an old one.
+        # Force a `ClockSet` event: the new node's configuration may have a stale epoch.
         self._wall_epoch_s = 0.0
         for link in self._links.values():
             link.forget()
         self._refuse_pending(why)
-        self.look_at_clock()
+        self.restart_timer()
 
     def note(self, name: str, facts: Mapping[str, object]) -> None:
         """Add an entry to the journal."""
         self._recorder.happened(name, facts, now_s())
 
     def stop(self) -> None:
-        """Stop the node in good order."""
+        """Stop the node gracefully."""
         self._last_info = self.node_info()
         self.handle(events.Stop())
 
@@ -358,7 +359,7 @@ class NodeDriver:
         while self._asked:
             self._asked.popitem()[1](why)
 
-    def _cut_short(
+    def _stop_at_failpoint(
         self, event: events.Event, effects: tuple[events.Effect, ...]
     ) -> tuple[events.Effect, ...]:
         """End the node if these effects reach the failpoint, after the effects before it."""
@@ -429,7 +430,9 @@ class NodeDriver:
         if self.filter.delay is None:
             link.send(content)
         else:
-            asyncio.get_running_loop().call_later(draw_s(self.filter.delay), link.send, content)
+            asyncio.get_running_loop().call_later(
+                sample_delay_s(self.filter.delay), link.send, content
+            )
 
     def _link(self, to: Role, kind: str) -> Link:
         # Heartbeats are small and regular, so that they notice first that a connection is dead. The
@@ -438,7 +441,7 @@ class NodeDriver:
         link = Link(
             self._peers[to],
             kind,
-            limit=LINE_LIMITS[kind],
+            limit=SEND_QUEUE_LIMITS[kind],
             timeout_s=self._peer_timeout_s,
             deliver=self._deliver,
             secret=self._peer_secret,
@@ -488,7 +491,7 @@ class NodeDriver:
         else:
             self.handle(reply)
 
-    def _handle_late(self, node: Decider, reply: events.PeerReply) -> None:
+    def _handle_late(self, node: StateMachine, reply: events.PeerReply) -> None:
         if node is self._node:
             self.handle(reply)
 
@@ -502,9 +505,9 @@ class NodeDriver:
     def set_clock_rate(self, rate: float) -> None:
         """Run the node's clock ``rate`` times as fast from now on (F)."""
         self.clock.set_rate(rate)
-        self.look_at_clock()
+        self.restart_timer()
 
-    def look_at_clock(self) -> None:
+    def restart_timer(self) -> None:
         """Set the timer again, after a change of the node or its clock."""
         if self._timer is not None:
             self._timer.cancel()
@@ -518,9 +521,9 @@ class NodeDriver:
             if self._timer.when() <= due and not self._timer.cancelled():
                 return  # it fires in time and checks again, so most requests need no new timer
             self._timer.cancel()
-        self._timer = loop.call_at(due, self._ring)
+        self._timer = loop.call_at(due, self._on_timer)
 
-    def _ring(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         # Only a master has a debug log (T6). The next event writes the line.
         if self._recorder.is_date_due() and self._is_master():

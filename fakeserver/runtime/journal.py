@@ -22,7 +22,7 @@ DEBUG_LOG = "debug.log"
 REPORT_LOG = "report.jsonl"
 JOURNAL = "journal.jsonl"
 
-# So long after a line, the log needs the date again.
+# After this much silence, the debug log repeats the date.
 SILENCE_S = 3600
 
 
@@ -77,7 +77,7 @@ class Recorder:
         self._report = open(folder / REPORT_LOG, "ab", buffering=0)  # noqa: SIM115
         self._journal = open(folder / JOURNAL, "ab", buffering=0)  # noqa: SIM115
         self._wall_s, self._daemon = wall_s, daemon
-        # Of the last line of the debug log.
+        # The time of the last line of the debug log.
         self._logged_s, self._day, self._time = 0, "", ""
         self._date_due_s = NEVER
         self._log_lines: list[str] = []

@@ -6,11 +6,13 @@ A node reads both when it starts, and the options file again on ``reload_options
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from fakeserver.model.config import DEFAULT_VENDOR, Settings
-from fakeserver.model.license_lines import LicensedLine
+from fakeserver.model.config import DEFAULT_VENDOR, Settings, named
+from fakeserver.model.events import NodeConfig
+from fakeserver.model.roles import Role
+from fakeserver.runtime.clock import wall_epoch_s
 from palclient.errors import LicenseFileError
 
 if TYPE_CHECKING:
@@ -19,15 +21,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LicenseSource:
-    """The seats of each pool that a node may grant, and the license lines that define them.
+    """The configuration of a node, with the pools of its license.
 
     ``facts`` are for the journal, and ``daemon`` is the vendor daemon that the debug log names.
     """
 
-    features: Mapping[str, int]
-    lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)
+    config: NodeConfig
     facts: Mapping[str, object] = field(default_factory=dict)
-    server_lines: str = ""
     daemon: str = DEFAULT_VENDOR
 
 
@@ -37,14 +37,27 @@ def read_license(settings: Settings) -> LicenseSource:
     Raises LicenseFileError if the file is not for this node, or was altered (T12). The message
     names the file, the line, the number of the field and the reason.
     """
+    config = NodeConfig(
+        role=Role(settings.role),
+        triad=tuple(map(named, settings.triad)),
+        cluster=settings.cluster,
+        features=settings.features,
+        heartbeat_s=settings.heartbeat_s,
+        heartbeat_interval_s=settings.interval_s,
+        ttl_s=settings.ttl_s,
+        primary_is_master=settings.primary_is_master,
+        wall_epoch_s=wall_epoch_s(),
+        software=settings.software,
+        grants=settings.grants,
+    )
     if settings.license_file is None:
-        return LicenseSource(features=settings.features)
+        return LicenseSource(config=config)
     # Loaded only by nodes with a license file.
     from fakeserver.licensing import license_file
     from palclient.formats.license.reader import read_license_file
 
     read = read_license_file(settings.license_file)
-    refused = license_file.no_triad(read) or license_file.objection(read, settings.hostids)
+    refused = license_file.triad_objection(read) or license_file.objection(read, settings.hostids)
     if refused is not None:
         raise LicenseFileError(str(refused), path=refused.path, line=refused.line)
     not_served = license_file.not_served(read)
@@ -59,9 +72,8 @@ def read_license(settings: Settings) -> LicenseSource:
         (license_file.places(read), read.primary_is_master, read.heartbeat_interval_s)
     )
     daemon = read.vendors[0].name if read.vendors else DEFAULT_VENDOR
-    return LicenseSource(
-        features=features, lines=lines, facts=facts, daemon=daemon, server_lines=server_lines
-    )
+    config = replace(config, features=features, lines=lines, server_lines=server_lines)
+    return LicenseSource(config=config, facts=facts, daemon=daemon)
 
 
 def read_options(path: str | None) -> OptionsFile | None:

@@ -9,11 +9,11 @@ from typing import Any
 
 from fakeserver.runtime.journal import JOURNAL, REPORT_LOG, Entry
 
-READ_LIMIT_BYTES = 64 * 1024  # own: what one look reads of a file, some hundred lines
+READ_LIMIT_BYTES = 64 * 1024  # per file and call: a few hundred lines
 
 
 class GrowingFile:
-    """Reads the lines that were appended to a file since the last look, of many only the latest."""
+    """Reads the lines appended to a file since the last call; if there are many, the latest."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -16,7 +16,7 @@ from fakeserver.model.errors import EXIT_REFUSED, FakeTriadError
 from fakeserver.runtime.parent_link import ParentGone, die_with_parent, watch_commands
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
     from fakeserver.faults.behavior import Fault
     from fakeserver.runtime.commands import NodeCommands
@@ -45,13 +45,7 @@ def run_child(descriptor: int | None) -> int:
     settings = Settings.from_json(start["settings"])
     listener = None if descriptor is None else socket.socket(fileno=descriptor)
     faults = [from_json(fault) for fault in start["faults"]]
-    return run_node(
-        settings,
-        listener,
-        is_child=True,
-        faults=faults,
-        when_ready=lambda: print("ready", flush=True),
-    )
+    return run_node(settings, listener, is_child=True, faults=faults, ready_line="ready")
 
 
 def run_node(
@@ -60,12 +54,12 @@ def run_node(
     *,
     is_child: bool,
     faults: Sequence[Fault] = (),
-    when_ready: Callable[[], None],
+    ready_line: str,
 ) -> int:
     """Run a node until it halts, and return its exit code.
 
     ``is_child``: a parent sends commands on stdin and reads the replies on stdout. ``listener`` is
-    a bound socket; None to bind the node's own address.
+    a bound socket; None to bind the node's own address. ``ready_line`` is printed once it answers.
     """
     import asyncio
 
@@ -88,7 +82,7 @@ def run_node(
     def ready() -> None:
         gc.freeze()
         gc.enable()
-        when_ready()
+        print(ready_line, flush=True)
 
     try:
         with _few_collections():
@@ -119,8 +113,8 @@ def _few_collections() -> Iterator[None]:
 def _exempt_survivors(phase: str, collected: dict[str, int]) -> None:
     """Look at each object in one full collection only.
 
-    A collection of 100,000 leases takes 0.1 s of CPU time, in which no heartbeat leaves. They are
-    no garbage that needs one: reference counts free them.
+    A collection of 100,000 leases takes 0.1 s of CPU time, in which no heartbeat leaves. Leases
+    have no reference cycles, so reference counting frees them.
     """
     if phase == "stop" and collected["generation"] == 2:
         gc.freeze()

@@ -11,20 +11,20 @@ from pathlib import Path
 
 from fakeserver.http import codec
 from fakeserver.model import events
-from fakeserver.model.config import Settings, named
+from fakeserver.model.config import Settings
 from fakeserver.model.errors import EXIT_REFUSED
 from fakeserver.model.roles import Role
 from fakeserver.node.inactive import InactiveNode
 from fakeserver.node.node import Node
 from fakeserver.runtime.authentication import peer_context
-from fakeserver.runtime.clock import now_s, wall_epoch_s
+from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.driver import NodeDriver
 from fakeserver.runtime.journal import Recorder
-from fakeserver.runtime.license_source import LicenseSource, read_license, read_options
+from fakeserver.runtime.license_source import read_license, read_options
 from fakeserver.runtime.state_lines import StateRefused
 from fakeserver.runtime.storage import Storage
 
-ROOM_CHECK_S = 0.5  # own: time between checks whether a full disk has room again
+ROOM_CHECK_S = 0.5  # time between checks whether a full disk has room again
 
 
 class NodeRuntime:
@@ -40,7 +40,7 @@ class NodeRuntime:
         self.disk = disk
         self.settings = settings
         self._license = read_license(settings)
-        self._config = _config(settings, self._license)
+        self._config = replace(self._license.config, options=read_options(settings.options_file))
         self.node = Node(self._config, disk.load(), now_s())
         self._is_full = self._is_known_full = False
         self._next_check: asyncio.TimerHandle | None = None
@@ -98,7 +98,7 @@ class NodeRuntime:
         if self._license.facts:
             self.driver.note("license", self._license.facts)
         self.note_options("options")
-        if self.settings.in_doubt:
+        if self.settings.has_order_mismatch:
             from fakeserver.licensing.license_file import MISMATCH_LINES
 
             for text in MISMATCH_LINES:
@@ -167,22 +167,3 @@ class NodeRuntime:
         )
         answers = [effect for effect in effects if isinstance(effect, events.Answer)]
         return next(dict(answer.body) for answer in answers if answer.token == 0)
-
-
-def _config(settings: Settings, license_: LicenseSource) -> events.NodeConfig:
-    return events.NodeConfig(
-        role=Role(settings.role),
-        triad=tuple(map(named, settings.triad)),
-        cluster=settings.cluster,
-        features=license_.features,
-        server_lines=license_.server_lines,
-        lines=license_.lines,
-        heartbeat_s=settings.heartbeat_s,
-        heartbeat_interval_s=settings.interval_s,
-        ttl_s=settings.ttl_s,
-        primary_is_master=settings.primary_is_master,
-        wall_epoch_s=wall_epoch_s(),
-        software=settings.software,
-        options=read_options(settings.options_file),
-        grants=settings.grants,
-    )

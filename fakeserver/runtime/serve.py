@@ -85,6 +85,7 @@ async def serve(
         driver.handle(Tick())
         when_ready()
         end = await driver.wait_halted()
+        # The server first: its last replies still use the driver.
         await server.close()
         await driver.close()
     return end

@@ -15,7 +15,7 @@ from typing import BinaryIO
 from fakeserver.model.config import Settings
 from fakeserver.model.events import DiskImage, SaveBallot
 from fakeserver.model.roles import Role
-from fakeserver.model.table_log import Entry
+from fakeserver.model.table_log import LogEntry
 from fakeserver.runtime.clock import boot_name, is_same_boot
 from fakeserver.runtime.state_lines import (
     FORMAT,
@@ -44,8 +44,8 @@ class Storage:
 
     Args:
         boot: the result of ``clock.boot_name()``.
-        lasting: False if the files need not survive a power cut. Then nothing is flushed; a flush
-            can take as long as an election.
+        is_persistent: False if the files need not survive a power cut. Then nothing is flushed;
+            a flush can take as long as an election.
         role: the role that the state must belong to; None for any.
     """
 
@@ -56,14 +56,14 @@ class Storage:
         cluster: str,
         boot: str,
         fsync: bool,
-        lasting: bool = True,
+        is_persistent: bool = True,
         role: str | None = None,
     ) -> None:
         self._folder = folder
         self._boot = boot
         self._cluster = cluster
         self._role = role
-        self._lasting = lasting
+        self._is_persistent = is_persistent
         self._files: dict[str, BinaryIO] = {}  # open until ``close``
         header = {"format": FORMAT, "cluster": cluster, "boot": boot, "fsync": fsync}
         self.table = TableFile(folder / TABLE, header=header, fsync=fsync)
@@ -99,14 +99,14 @@ class Storage:
         )
 
     def save_ballot(self, ballot: SaveBallot) -> None:
-        """Replace the ballot. It is flushed to the disk on return (E7) if ``lasting``."""
+        """Replace the ballot. It is flushed to the disk on return (E7) if ``is_persistent``."""
         # It may say that the log is complete, which must then be true after a power cut (E2).
         self.flush()
-        self._need_room()
+        self._raise_if_full()
         voted_for = ballot.voted_for and ballot.voted_for.value
         fields = {"format": FORMAT, "role": self._role, **asdict(ballot), "voted_for": voted_for}
         content = encode_line(fields, width=BALLOT_BYTES)
-        if self._lasting or self.ballot is None:
+        if self._is_persistent or self.ballot is None:
             self._replace_ballot(content)
         else:
             self._overwrite_ballot(content)
@@ -120,12 +120,12 @@ class Storage:
 
     def open_log(self, *, is_new: bool = False) -> None:
         """Continue the log of the seat table, or start a new one."""
-        self._need_room()
+        self._raise_if_full()
         self.table.open(is_new=is_new)
 
-    def append(self, entry: Entry) -> None:
+    def append(self, entry: LogEntry) -> None:
         """Append an entry to the log, in one write. `flush` makes it survive a power cut."""
-        self._need_room()
+        self._raise_if_full()
         self.table.append(entry)
 
     def flush(self) -> None:
@@ -138,7 +138,7 @@ class Storage:
             self._files.pop(name).close()
         self.table.close()
 
-    def _need_room(self) -> None:
+    def _raise_if_full(self) -> None:
         if self.is_full:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -161,10 +161,10 @@ class Storage:
         path, fresh = self._folder / BALLOT, self._folder / f"{BALLOT}.new"
         with open(fresh, "wb", buffering=0) as file:
             write_all(file, content)
-            if self._lasting:
+            if self._is_persistent:
                 os.fsync(file.fileno())
         fresh.replace(path)
-        if self._lasting:
+        if self._is_persistent:
             flush_folder(self._folder)
 
     def _load_ballot(self) -> SaveBallot | None:
@@ -200,7 +200,7 @@ def open_storage(settings: Settings) -> Storage:
         cluster=settings.cluster,
         boot=boot_name(),
         fsync=settings.fsync,
-        lasting=settings.lasting,
+        is_persistent=settings.is_persistent,
         role=settings.role,
     )
 

@@ -21,7 +21,7 @@ from fakeserver.model.events import AdoptPieces, AppendPiece, AppendRecords
 from fakeserver.model.json_fields import to_json
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.seats import Record, Version, has_borrowed, records_from_json, records_to_json
-from fakeserver.model.table_log import Entry, TableLog
+from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.runtime.state_lines import (
     StateRefused,
     checked,
@@ -33,7 +33,7 @@ from fakeserver.runtime.state_lines import (
 )
 
 READ_AT_ONCE_BYTES = 128 * 1024
-"""Of the lines that are read and parsed together."""
+"""The size of a batch of lines that are read and parsed together."""
 
 COPIED_AT_ONCE = 200
 """Records that one step of a copy writes: a millisecond or two."""
@@ -99,7 +99,7 @@ class TableFile:
         write_all(self._file, encode_line(self._header))
         self._is_dirty = True
 
-    def append(self, entry: Entry) -> None:
+    def append(self, entry: LogEntry) -> None:
         """Add an entry, in one write."""
         if self._file is None:
             raise RuntimeError("call `open` before `append`")
@@ -171,9 +171,10 @@ class TableFile:
         # While one copy was flushed, it may have been dropped and another one begun.
         if self._copy is None or self._file is None or self._copied < len(self._to_copy):
             return
+        # Flush before the rename, or a power cut could leave an incomplete copy as the log.
         if self._fsync or self._has_borrowed:
             os.fsync(self._copy.fileno())
-        # Windows renames no open file.
+        # Windows cannot rename an open file.
         self._copy.close()
         self._file.close()
         self._copy, self._to_copy = None, ()
@@ -183,7 +184,7 @@ class TableFile:
             flush_folder(self._path.parent)
 
     def drop_copy(self) -> None:
-        """Stop to copy. The log remains as it is."""
+        """Stop copying. The log remains as it is."""
         if self._copy is not None:
             self._copy.close()
             self._copy, self._to_copy = None, ()
@@ -193,7 +194,7 @@ class TableFile:
 # --- entries --------------------------------------------------------------------------------------
 
 
-def _members(entry: Entry) -> dict[str, object]:
+def _members(entry: LogEntry) -> dict[str, object]:
     """The JSON members of an entry; `_entry` reads them back."""
     if isinstance(entry, AdoptPieces):
         return {"adopted": entry.lineage}
@@ -228,7 +229,7 @@ def _is_batch(fields: Mapping[str, Any]) -> bool:
     return "lineage" in fields
 
 
-def _entry(fields: Mapping[str, Any]) -> Entry:
+def _entry(fields: Mapping[str, Any]) -> LogEntry:
     if "adopted" in fields:
         return AdoptPieces(lineage=_lineage(fields["adopted"]))
     if _is_batch(fields):

@@ -21,7 +21,7 @@ from palclient.cli.page import open_browser
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from fakeserver.control_api import Acts
+    from fakeserver.control_api import ControlActions
 
     ControlRequest = tuple[str, str, Mapping[str, object]]
 
@@ -88,7 +88,7 @@ def run(options: argparse.Namespace) -> int:
     try:
         from fakeserver import FakeTriad
         from fakeserver.arguments import triad_options
-        from fakeserver.backends.triad_config import stand_ins
+        from fakeserver.backends.triad_config import loopback_note
         from fakeserver.control_api import Control
         from fakeserver.runtime.signals import on_termination, wait_for
     except ImportError as error:
@@ -101,7 +101,7 @@ def run(options: argparse.Namespace) -> int:
     except ValueError as error:
         print_message(str(error))
         return ExitCode.USAGE
-    if options.license and (note := stand_ins(options.license)):
+    if options.license and (note := loopback_note(options.license)):
         print_message(note)
     _print_options_problems(options)
     ended = SimpleQueue[None]()
@@ -145,7 +145,9 @@ def _print_addresses(servername: str, address: str, page: str, *, as_json: bool)
         print_message("Type help for the commands.")
 
 
-def _read_commands(acts: Acts, options: argparse.Namespace, ended: SimpleQueue[None]) -> None:
+def _read_commands(
+    acts: ControlActions, options: argparse.Namespace, ended: SimpleQueue[None]
+) -> None:
     """Run the commands on stdin, one a line."""
     for line in sys.stdin:
         if line.strip() in {"quit", "exit"}:
@@ -159,7 +161,7 @@ def _read_commands(acts: Acts, options: argparse.Namespace, ended: SimpleQueue[N
         ended.put(None)
 
 
-def _run_command(acts: Acts, words: list[str]) -> None:
+def _run_command(acts: ControlActions, words: list[str]) -> None:
     from fakeserver.control_api import ControlRefused
 
     if words == ["help"]:

@@ -74,8 +74,8 @@ def waiting(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
     Either each loop has one descriptor, or, as on Windows, all its descriptors are polled.
     """
     if request.param == "flat":
-        monkeypatch.setattr(module, "NESTS", False)
-        monkeypatch.setattr(module, "Waiting", selectors.SelectSelector)
+        monkeypatch.setattr(module, "CAN_NEST_SELECTORS", False)
+        monkeypatch.setattr(module, "WaitSelector", selectors.SelectSelector)
 
 
 @pytest.mark.usefixtures("waiting")
@@ -227,7 +227,7 @@ def test_a_suspended_loop_does_not_wake_the_thread(monkeypatch: pytest.MonkeyPat
             waits.append(1)
             return super().select(timeout)
 
-    monkeypatch.setattr(module, "Waiting", Counting)
+    monkeypatch.setattr(module, "WaitSelector", Counting)
     begun = threading.Event()
     here, there = socket.socketpair()
     here.setblocking(False)

@@ -10,7 +10,7 @@ from itertools import pairwise
 
 import pytest
 
-from fakeserver.http.listener import ACCEPTED_IN_A_TURN, Listener
+from fakeserver.http.listener import ACCEPTS_PER_TURN, Listener
 from fakeserver.http.ports import bound
 
 LIMIT_S = 10.0
@@ -95,7 +95,7 @@ def test_a_crowd_is_accepted_in_several_turns() -> None:
                 turns.append(len(made))
                 await asyncio.sleep(0)
         steps = [later - earlier for earlier, later in pairwise(turns)]
-        assert 0 < max(steps) <= ACCEPTED_IN_A_TURN
+        assert 0 < max(steps) <= ACCEPTS_PER_TURN
         listener.close()
         for client in clients:
             client.close()

@@ -305,7 +305,7 @@ def test_requests_of_many_clients_are_read_in_several_turns(
 ) -> None:
     """Issue 15: a thousand requests at once must not delay the heartbeats of a master."""
     request = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
-    monkeypatch.setattr(server, "READ_IN_A_TURN_BYTES", 5 * len(request))
+    monkeypatch.setattr(server, "READ_PER_TURN_BYTES", 5 * len(request))
 
     async def main() -> None:
         async with served(endpoint := Endpoint()) as (http, connect):

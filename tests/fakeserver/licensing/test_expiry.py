@@ -25,7 +25,7 @@ def test_each_lease_ends_a_ttl_after_its_last_renewal(steps: list[tuple[str, str
     for kind, lease, pause_s in steps:
         now += pause_s
         due = {each for each, end in expected.items() if end <= now}
-        assert not due or ends.next_look <= now
+        assert not due or ends.next_check_at <= now
         assert set(ends.take_ended(now)) == due
         expected = {each: end for each, end in expected.items() if each not in due}
         if kind == "renew":
@@ -34,7 +34,7 @@ def test_each_lease_ends_a_ttl_after_its_last_renewal(steps: list[tuple[str, str
         else:
             ends.drop(lease)
             expected.pop(lease, None)
-        assert ends.next_look <= min(expected.values(), default=NEVER)
+        assert ends.next_check_at <= min(expected.values(), default=NEVER)
 
 
 def test_many_leases_end_in_pieces() -> None:
@@ -43,7 +43,7 @@ def test_many_leases_end_in_pieces() -> None:
     for number in range(2 * STEPS_LIMIT + 500):
         ends.extend(str(number), 1.0)
     pieces = []
-    while ends.next_look <= 2.0:
+    while ends.next_check_at <= 2.0:
         pieces.append(len(list(ends.take_ended(2.0))))
     assert pieces == [STEPS_LIMIT, STEPS_LIMIT, 500]
 

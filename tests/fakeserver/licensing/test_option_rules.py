@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from fakeserver.licensing import option_rules
-from fakeserver.licensing.option_rules import Kind, OptionRules
+from fakeserver.licensing.option_rules import HolderKind, OptionRules
 from fakeserver.model.events import Answer, Checkout, ReloadOptions, Renew, Request, Return, Usage
-from fakeserver.model.license_lines import LicensedLine, good_seats, refusal, summary
+from fakeserver.model.license_lines import LicensedLine, licensed_seats, refusal, summary
 from fakeserver.model.problems import ProblemReply
 from fakeserver.model.roles import Role
 from fakeserver.model.timing import held_s
@@ -34,7 +34,7 @@ def holder_of(text: str) -> dict[str, object]:
     return {"user": user, "host": host or "pc"}
 
 
-def held(rules: OptionRules, *holders: str) -> dict[Kind, int]:
+def held(rules: OptionRules, *holders: str) -> dict[HolderKind, int]:
     """Return the counts of one seat for each holder."""
     return collections.Counter(rules.kind(POOL, holder_of(holder)) for holder in holders)
 
@@ -149,7 +149,7 @@ def test_each_license_line_is_valid_for_its_versions_and_dates(
     version: str, now: float, seats: int
 ) -> None:
     """-10, -21, -31, for each seat. Version 8.10 equals 8.1."""
-    assert good_seats(LINES, version, now) == seats
+    assert licensed_seats(LINES, version, now) == seats
     assert (refusal(POOL, LINES, version, now) is None) == bool(seats)
 
 

@@ -18,7 +18,7 @@ from fakeserver.model.events import (
     CompactLog,
     DiskImage,
     Effect,
-    Happened,
+    JournalLine,
     PeerAnswer,
     PeerCall,
     PeerReply,
@@ -300,7 +300,7 @@ def test_a_failpoint_of_a_grant_is_not_the_barrier() -> None:
     )
     find = PLACES["after_persist_before_replicate"]
     assert find(Tick(), (written,)) == 1
-    assert find(Tick(), (written, Happened(name="elected"))) is None
+    assert find(Tick(), (written, JournalLine(name="elected"))) is None
 
 
 def replication() -> Replication:

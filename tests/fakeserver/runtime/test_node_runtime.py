@@ -87,13 +87,13 @@ def test_on_a_full_disk_a_node_does_not_vote_and_waits_for_room(
 @pytest.mark.parametrize("cluster", ["c", "c" * 600])
 def test_a_temporary_ballot_is_overwritten_and_loaded(tmp_path: Path, cluster: str) -> None:
     """E7: the newest ballot is loaded, longer or shorter, and so is the rewritten table."""
-    disk = Storage(tmp_path, cluster=cluster, boot="b", fsync=False, lasting=False)
+    disk = Storage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
     disk.load()
     for term, role in ((9_999, Role.SECONDARY), (10_000, None), (3, Role.PRIMARY)):
         disk.save_ballot(SaveBallot(cluster=cluster, term=term, voted_for=role, incarnation=1))
         disk.open_log()
     disk.close()
-    again = Storage(tmp_path, cluster=cluster, boot="b", fsync=False, lasting=False)
+    again = Storage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
     image = again.load()
     again.close()
     assert image.ballot is not None

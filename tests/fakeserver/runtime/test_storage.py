@@ -66,32 +66,38 @@ def folder(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("length", range(370, 440, 5))
-@pytest.mark.parametrize("lasting", [True, False])
+@pytest.mark.parametrize("is_persistent", [True, False])
 def test_a_ballot_may_be_longer_or_shorter_than_the_one_before(
-    tmp_path: Path, length: int, *, lasting: bool
+    tmp_path: Path, length: int, *, is_persistent: bool
 ) -> None:
     """E7: it is overwritten in place only if the new content covers the old one completely."""
     cluster = "c" * length
-    with closing(Storage(tmp_path, cluster=cluster, boot="b", fsync=False, lasting=lasting)) as own:
+    with closing(
+        Storage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=is_persistent)
+    ) as own:
         own.load()
         for term, voted_for in ((1, None), (2, Role.SECONDARY), (3, None), (4, Role.PRIMARY)):
             own.save_ballot(replace(BALLOT, cluster=cluster, term=term, voted_for=voted_for))
             with closing(
-                Storage(tmp_path, cluster=cluster, boot="b", fsync=False, lasting=lasting)
+                Storage(
+                    tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=is_persistent
+                )
             ) as again:
                 ballot = again._load_ballot()
             assert ballot is not None
             assert (ballot.term, ballot.voted_for) == (term, voted_for)
 
 
-@pytest.mark.parametrize("lasting", [True, False])
+@pytest.mark.parametrize("is_persistent", [True, False])
 def test_the_state_of_another_node_of_the_cluster_is_refused(
-    tmp_path: Path, *, lasting: bool
+    tmp_path: Path, *, is_persistent: bool
 ) -> None:
     """Issue, bad input: with swapped folders, a node would have a vote it never gave (E1)."""
 
     def of(role: str | None) -> Storage:
-        return Storage(tmp_path, cluster="c1", boot="b", fsync=False, lasting=lasting, role=role)
+        return Storage(
+            tmp_path, cluster="c1", boot="b", fsync=False, is_persistent=is_persistent, role=role
+        )
 
     with closing(of("primary")) as own:
         own.save_ballot(BALLOT)

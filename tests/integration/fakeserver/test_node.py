@@ -33,7 +33,7 @@ from fakeserver.model.events import (
     Event,
     Expired,
     Halt,
-    Happened,
+    JournalLine,
     OpenLog,
     PeerAnswer,
     PeerCall,
@@ -259,7 +259,7 @@ def test_a_masters_log_has_the_date_after_each_hour_without_entries(
         recorder.debug("OUT")
         async with served(tmp_path, script, recorder=recorder) as (_, driver, _):
             # From now on the timer fires at each turn of the loop.
-            driver.look_at_clock()
+            driver.restart_timer()
             for hours in (1, 2):  # noqa: B007 - the recorder reads it
                 for _ in range(3):
                     await asyncio.sleep(0)
@@ -532,7 +532,7 @@ def test_events_are_handled_one_after_the_other(tmp_path: Path) -> None:
         if isinstance(event, ClientCall) and isinstance(event.request, Renew):
             return [
                 *(Answer(token=token, status=200, body={}) for token in held),
-                Happened(name="released"),
+                JournalLine(name="released"),
             ]
         if isinstance(event, ClientCall):
             return [

@@ -24,7 +24,7 @@ from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.catalog import FAULTS
 from fakeserver.faults.settings import Seconds
 from fakeserver.page.snapshot import HOLDERS_PER_PAGE
-from fakeserver.page.updates import QUEUE_LIMIT, STREAMS_LIMIT, Stream
+from fakeserver.page.updates import STREAMS_LIMIT, UNSENT_LIMIT, Stream
 from fakeserver.runtime.clock import now_s
 from palclient import Client
 from palclient.models import Holder
@@ -223,7 +223,7 @@ def test_few_pages_can_be_open_and_a_closed_one_makes_room(control: Control) -> 
 def test_a_page_that_does_not_read_is_dropped() -> None:
     """The queue of a stream is bounded, and its thread ends."""
     stream = Stream()
-    for _ in range(QUEUE_LIMIT):
+    for _ in range(UNSENT_LIMIT):
         stream.put(b"data")
     assert next(iter(stream)) == b"data"
     stream.put(b"data")

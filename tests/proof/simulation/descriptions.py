@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from fakeserver.model.events import Happened
+from fakeserver.model.events import JournalLine
 
 HAPPENED = {
     "stood": "asks for votes in term {term}",
@@ -18,7 +18,7 @@ HAPPENED = {
 }
 
 
-def happened(entry: Happened) -> str:
+def happened(entry: JournalLine) -> str:
     """Describe an entry of a node's journal."""
     words = HAPPENED.get(entry.name)
     return words.format_map(entry.facts) if words else f"{entry.name} {dict(entry.facts)}"

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from fakeserver.model.events import Effect, Event, Happened, PeerReply
+from fakeserver.model.events import Effect, Event, JournalLine, PeerReply
 from fakeserver.model.peer_messages import Append, Message, TableReply
 from fakeserver.model.timing import failover_s
 from palclient.errors import PalError, SeatsTaken
@@ -527,7 +527,7 @@ def late_transfer() -> tuple[str, ...]:
 
     def watch(node: VirtualNode, effects: tuple[Effect, ...]) -> None:
         after_turn(node, effects)
-        if any(isinstance(each, Happened) and each.name == "handed_over" for each in effects):
+        if any(isinstance(each, JournalLine) and each.name == "handed_over" for each in effects):
             primary.pause()
 
     secondary.after_turn = watch
@@ -552,7 +552,7 @@ def _starts_anew_after_vote(after_turn: AfterTurn) -> AfterTurn:
         votes = [
             each
             for each in effects
-            if isinstance(each, Happened)
+            if isinstance(each, JournalLine)
             and each.name == "voted"
             and each.facts["for"] == "primary"
         ]

@@ -29,7 +29,7 @@ from fakeserver.model.events import (
     Effect,
     Event,
     Halt,
-    Happened,
+    JournalLine,
     NodeConfig,
     OpenLog,
     PeerAnswer,
@@ -40,7 +40,7 @@ from fakeserver.model.events import (
     Stop,
     Tick,
 )
-from fakeserver.model.table_log import Entry, TableLog
+from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.node.node import Node
 from fakeserver.runtime import driver
 from tests.proof.simulation.descriptions import answered, happened
@@ -68,13 +68,13 @@ class Disk:
     def __init__(self, *, fsync: bool) -> None:
         self.fsync = fsync
         self.ballot: SaveBallot | None = None
-        self.entries: list[Entry] = []
+        self.entries: list[LogEntry] = []
         self.flushed = 0
         self.must_flush = False
         self.may_lack_records = False
         self.has_lost_records = False  # ever
 
-    def write(self, effect: Entry | OpenLog | CompactLog) -> None:
+    def write(self, effect: LogEntry | OpenLog | CompactLog) -> None:
         """Continue the log, append to it, or replace it by the table.
 
         Without ``fsync`` a power cut may lose all of a new log.
@@ -182,7 +182,7 @@ class VirtualNode:
             **dict.fromkeys(LOGGED, self._write),
             Halt: self._halt,
             DebugLine: lambda effect: self.world.record(self.name, f"log: {effect.text}"),
-            Happened: lambda effect: self.world.record(self.name, happened(effect)),
+            JournalLine: lambda effect: self.world.record(self.name, happened(effect)),
         }
         self._timer_at = float("inf")
 
@@ -383,7 +383,7 @@ class VirtualNode:
     def _answer_peer(self, effect: PeerAnswer) -> None:
         self._callers.pop(effect.token)(effect.message)
 
-    def _write(self, effect: Entry | OpenLog | CompactLog) -> None:
+    def _write(self, effect: LogEntry | OpenLog | CompactLog) -> None:
         self.disk.write(effect)
 
     def _save_ballot(self, effect: SaveBallot) -> None:

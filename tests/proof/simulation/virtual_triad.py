@@ -24,7 +24,7 @@ from fakeserver.model.events import (
     Effect,
     Event,
     Halt,
-    Happened,
+    JournalLine,
     NodeConfig,
     OpenLog,
     PeerAnswer,
@@ -40,7 +40,7 @@ from fakeserver.model.events import (
 )
 from fakeserver.model.peer_messages import Message
 from fakeserver.model.roles import Role
-from fakeserver.model.table_log import Entry, TableLog
+from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.node.node import Node
 
 PRIMARY, SECONDARY, TERTIARY = Role
@@ -76,7 +76,7 @@ def log_of(disk: DiskImage) -> TableLog:
     return log
 
 
-def _write(host: Host, effect: Entry | OpenLog) -> None:
+def _write(host: Host, effect: LogEntry | OpenLog) -> None:
     """Write to the log of a node. `CompactLog` would not change its state."""
     if isinstance(effect, OpenLog):
         host.log = log_of(DiskImage() if effect.is_new else host.disk)
@@ -119,7 +119,7 @@ class VirtualTriad:
             0.001,
         )  # one entry per copy: none is a loss, two are a duplicate
         self.answers: dict[int, Answer] = {}
-        self.happened: list[tuple[float, Role, Happened]] = []
+        self.happened: list[tuple[float, Role, JournalLine]] = []
         self.lines: list[tuple[float, Role, str]] = []
         self.report: list[tuple[float, Role, Mapping[str, object]]] = []
         self.halts: dict[Role, str] = {}
@@ -254,7 +254,7 @@ class VirtualTriad:
         assert node is not None, f"the {role.value} is down"
         return node
 
-    def events(self, name: str) -> list[tuple[float, Role, Happened]]:
+    def events(self, name: str) -> list[tuple[float, Role, JournalLine]]:
         """Return the journal's entries of this name: time, node and facts."""
         return [entry for entry in self.happened if entry[2].name == name]
 
@@ -309,7 +309,7 @@ class VirtualTriad:
                 _write(host, effect)
             case Answer():
                 self.answers[effect.token] = effect
-            case Happened():
+            case JournalLine():
                 self.happened.append((self.now, role, effect))
             case DebugLine() | ReportLine():
                 self._log(role, effect)
