@@ -76,7 +76,9 @@ class H11Exchange:
             while (event := self._h11.next_event()) is not h11.NEED_DATA:
                 if isinstance(event, h11.Request):
                     self._head = event
-                    self._path = unquote(event.target.decode("ascii"))
+                    # An escaped question mark stays escaped: it does not start the query.
+                    path, mark, query = event.target.decode("ascii").partition("?")
+                    self._path = unquote(path).replace("?", "%3F") + mark + unquote(query)
                     self._limit_bytes = self._limit_of(self._path, tuple(event.headers))
                 elif isinstance(event, h11.Data):
                     self._take(event.data)

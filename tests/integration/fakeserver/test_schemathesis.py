@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 LIMIT_S = 10.0
 EXAMPLES = 50  # per call, valid or invalid
-CALLS = 6
+CALLS = 7
 DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "reference" / "openapi.yaml"
 
 

@@ -1,0 +1,17 @@
+"""Requests that h11 parses."""
+
+from __future__ import annotations
+
+import pytest
+
+from fakeserver.http import codec
+from fakeserver.http.messages import H11Exchange
+
+
+def test_an_escaped_question_mark_does_not_start_the_query() -> None:
+    """RFC 3986, 2.4: it is part of the checkout id, which is then invalid."""
+    exchange = H11Exchange(lambda _path, _headers: 0)
+    request = exchange.feed(b"DELETE /v1/checkouts/%3Fx HTTP/1.1\r\nhost: a\r\n\r\n")
+    assert request is not None
+    with pytest.raises(codec.Refused, match="must be a UUID"):
+        codec.read_call(method=request.method, path=request.path, headers=(), body=b"")
