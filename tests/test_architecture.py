@@ -34,7 +34,7 @@ BUDGETS = {
     "palclient.formats": 3570,
     "palclient.redirect": 3160,
     "palclient.integrations": 900,
-    "fakeserver": 16178,
+    "fakeserver": 16202,
 }
 """Maximum number of lines, at 100 columns."""
 

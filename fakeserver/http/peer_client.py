@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable
 
 from fakeserver.http.codec import PEER_LIMIT_BYTES
+from fakeserver.http.resolver import PeerResolver
 from fakeserver.model.config import DEFAULT_PORTS
 
 HEAD_LIMIT_BYTES = 64 * 1024
@@ -50,6 +51,7 @@ class Link:
         peer: tuple[str, int],
         kind: str,
         *,
+        resolver: PeerResolver,
         limit: int,
         timeout_s: float,
         deliver: Callable[[str, bytes], None],
@@ -61,6 +63,7 @@ class Link:
     ) -> None:
         self._when_forbidden = when_forbidden
         self._tls = tls
+        self._resolver = resolver
         self._host, port = peer
         # The first one is tried next; port 0 means that the port is unknown (T13).
         self._ports = deque([port] if port else DEFAULT_PORTS)
@@ -147,13 +150,20 @@ class Link:
         self._connecting = loop.create_task(self._connect(), name=f"link for {self._kind}")
 
     async def _connect(self) -> None:
-        try:
-            loop = asyncio.get_running_loop()
-            _, connection = await loop.create_connection(
-                self._new_connection, self._host, self._ports[0], ssl=self._tls
-            )
-        except OSError as error:
-            self._note_tls_error(error)
+        loop, name = asyncio.get_running_loop(), self._host if self._tls else None
+        for address in await self._resolver.resolve():
+            try:
+                _, connection = await loop.create_connection(
+                    self._new_connection,
+                    address,
+                    self._ports[0],
+                    ssl=self._tls,
+                    server_hostname=name,
+                )
+                break
+            except OSError as error:
+                self._note_tls_error(error)
+        else:
             self._fail()
             return
         self._connection = connection

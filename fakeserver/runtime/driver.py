@@ -23,6 +23,7 @@ from fakeserver.faults.connections import sample_delay_s
 from fakeserver.faults.failpoints import Finder
 from fakeserver.http import codec
 from fakeserver.http.peer_client import Link
+from fakeserver.http.resolver import PeerResolver
 from fakeserver.http.server import Cancel, Respond
 from fakeserver.model import events, peer_messages
 from fakeserver.model.config import named
@@ -138,6 +139,7 @@ class NodeDriver:
         self._disk = disk
         self._recorder = recorder
         self._peers, self._peer_timeout_s = peers, peer_timeout_s
+        self._resolvers = {role: PeerResolver(host) for role, (host, _) in peers.items()}
         self._peer_secret = peer_secret
         self._peer_tls = peer_tls
         self._links: dict[tuple[Role, str], Link] = {}
@@ -441,6 +443,7 @@ class NodeDriver:
         link = Link(
             self._peers[to],
             kind,
+            resolver=self._resolvers[to],
             limit=SEND_QUEUE_LIMITS[kind],
             timeout_s=self._peer_timeout_s,
             deliver=self._deliver,

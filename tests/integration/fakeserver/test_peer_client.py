@@ -14,6 +14,7 @@ import trustme
 from fakeserver.http.codec import PEER_LIMIT_BYTES
 from fakeserver.http.peer_client import HANDSHAKE_LIMIT_S, HEAD_LIMIT_BYTES, Link
 from fakeserver.http.ports import bound
+from fakeserver.http.resolver import PeerResolver
 
 LIMIT_S = 45.0
 SHORT_S = 0.3
@@ -117,6 +118,7 @@ class Linked:
         self.link = Link(
             address,
             "heartbeat",
+            resolver=PeerResolver(address[0]),
             limit=limit,
             timeout_s=timeout_s,
             deliver=self._deliver,
@@ -491,7 +493,7 @@ class ManualClockLoop(asyncio.SelectorEventLoop):
     [(2 * SHORT_S, 0, True), (2 * HANDSHAKE_LIMIT_S, 0, False), (0, 2 * SHORT_S, False)],
 )
 def test_a_tls_handshake_has_a_time_limit_of_its_own(
-    handshake_s: float, reply_s: float, is_answered: bool
+    handshake_s: float, reply_s: float, *, is_answered: bool
 ) -> None:
     """Under the limit of an exchange, a busy triad started its handshakes again for ever."""
     loop, authority = ManualClockLoop(), trustme.CA()
