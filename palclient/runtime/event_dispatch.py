@@ -96,11 +96,13 @@ class EventDispatcher:
                 # After KeyboardInterrupt in _start, another thread may have replaced this one.
                 if self._thread is not threading.current_thread():
                     return
-                while not self._queue:
-                    if self._is_stopped or not self._has_changed.wait(IDLE_S):
-                        # The next event starts another thread.
-                        self._thread = None
-                        return
+                if not self._queue and not self._is_stopped:
+                    self._has_changed.wait(IDLE_S)
+                # Check the queue even after a timeout: ``deliver`` may have got the lock first.
+                if not self._queue:
+                    # The next event starts another thread.
+                    self._thread = None
+                    return
                 listener, event = self._queue.popleft()
             # On this thread sys.exit() would only end the delivery.
             call_listener(listener, event, BaseException)

@@ -11,6 +11,7 @@ import time
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
 
 import pytest
 
@@ -579,3 +580,19 @@ def test_hundreds_of_leases_share_a_thread_and_use_at_most_1_kib_each() -> None:
         assert each_bytes <= 1024
         assert sys.getsizeof(held[0]) <= 64
     assert {lease.state.value for lease in held} == {"returned"}
+
+
+def test_an_event_is_delivered_that_arrives_as_the_idle_wait_times_out() -> None:
+    """A wait that has timed out must still reacquire the lock, and ``deliver`` may get it first."""
+    dispatcher, heard = EventDispatcher(), list[Event]()
+    pending = [Resumed(gap_s=2)]
+
+    def time_out(_timeout: float) -> bool:
+        if pending:
+            dispatcher.deliver([heard.append], pending.pop())
+        return False
+
+    with patch.object(dispatcher._has_changed, "wait", time_out):
+        dispatcher.deliver([heard.append], Resumed(gap_s=1))
+        dispatcher.join()
+    assert heard == [Resumed(gap_s=1), Resumed(gap_s=2)]
