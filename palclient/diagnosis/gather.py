@@ -19,7 +19,7 @@ from threading import Thread
 from typing import IO
 
 from palclient.client.client import Client
-from palclient.config import find_outranking, find_overridden
+from palclient.config import TlsSettings, find_outranking, find_overridden
 from palclient.diagnosis.checks import feature_to_try
 from palclient.diagnosis.facts import Facts
 from palclient.errors import ConfigError, PalError
@@ -136,7 +136,7 @@ def _ask_servers(client: Client, facts: Facts, timeout_s: float, report: Report)
             facts = replace(facts, flexnet=flexnet, usage=usage)
     if facts.flexnet is not None:
         return facts
-    facts = replace(facts, reasons=_ask_reasons(status))
+    facts = replace(facts, reasons=_ask_reasons(status, client.config.tls))
     report(facts)
     if status.master is None:
         return facts
@@ -154,18 +154,18 @@ def _take_seat(client: Client, facts: Facts, timeout_s: float) -> Facts:
     if feature is None:
         return facts
     try:
-        with client.checkout(feature, timeout=timeout_s) as lease:
+        with client.checkout(feature, timeout=timeout_s, offline="never") as lease:
             return replace(facts, grant=lease.grant)
     except PalError as error:
         return replace(facts, seat_error=error)
 
 
-def _ask_reasons(status: TriadStatus) -> dict[Endpoint, str]:
+def _ask_reasons(status: TriadStatus, tls: TlsSettings) -> dict[Endpoint, str]:
     """Ask the servers without a quorum why they do not serve: their status does not tell."""
     reasons: dict[Endpoint, str] = {}
     for node in status.nodes:
         if node.state == "no_quorum" and node.took_s < PROMPT_S:
-            with Client(str(node.endpoint)) as client:
+            with Client(str(node.endpoint), tls=tls.argument) as client:
                 try:
                     client.usage(timeout=0)
                 except PalError as error:

@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from unittest.mock import patch
 
@@ -35,6 +36,8 @@ from palclient import (
 from palclient.client import borrowed_files
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
+from palclient.diagnosis import gather
+from palclient.diagnosis.facts import Facts
 from palclient.models import Holder
 from palclient.redirect import atomic_write
 from tests.children import wait_until
@@ -516,3 +519,12 @@ def test_another_process_uses_the_seat(triad: FakeTriad) -> None:
         )
         assert done.stdout == "True\n", done.stderr
         client.return_borrowed("X")
+
+
+def test_doctor_does_not_count_a_borrowed_seat_as_a_checkout(triad: FakeTriad) -> None:
+    """The check is about the servers, here a master that stopped answering after its status."""
+    with Client(triad.servername) as office, Client(DEAD) as away:
+        office.borrow("X", for_s=DAY_S)
+        facts = gather._take_seat(away, Facts(at=datetime.now(UTC), usage=office.usage()), 0.0)
+        office.return_borrowed("X")
+    assert isinstance(facts.seat_error, NoServerReachable)

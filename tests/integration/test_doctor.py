@@ -201,6 +201,16 @@ def test_a_triad_with_tls_and_signatures(tmp_path: Path) -> None:
         assert first(frozen) == ("PAL-D06", "silent")
 
 
+def test_a_server_without_a_quorum_is_asked_over_tls(tmp_path: Path) -> None:
+    """The TLS settings of the INI file apply to every request."""
+    with FakeTriad(features={"X": 3}, in_process=True, tls=True) as triad:
+        triad.wait_until_serving(45)
+        triad.tertiary.disk_full()
+        ini = triad.write_ini(tmp_path / "x.ini")
+        # A server that answered slowly is not asked.
+        wait_until(lambda: "disk of this node is full" in str(doctor(ini=ini)), "it gives a reason")
+
+
 def test_a_server_without_a_port_was_searched_on_ten() -> None:
     """N2: the message says which."""
     diagnosis = doctor(servers="@127.0.0.4", timeout=TIMEOUT_S)
