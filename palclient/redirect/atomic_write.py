@@ -221,8 +221,8 @@ def _write_new(
 def _rename_to_new(temporary: str, path: str) -> None:
     """Rename a file, unless ``path`` exists."""
     if sys.platform != "win32":
-        # Some file systems have no hard links.
-        with suppress(PermissionError, NotImplementedError):
+        # Some file systems have no hard links; the error number for that varies.
+        with suppress(OSError, NotImplementedError):
             os.link(temporary, path)
             return
         if os.path.lexists(path):

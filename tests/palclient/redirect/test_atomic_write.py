@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -309,3 +310,13 @@ def test_a_file_whose_owner_cannot_be_kept_is_unchanged() -> None:
         with as_nobody(), pytest.raises(PermissionError):
             replace_file(str(path), b"new")
         assert (path.read_bytes(), path.stat().st_uid, names(folder)) == (b"old", 0, ["x.ini"])
+
+
+@posix
+def test_a_file_is_created_where_hard_links_are_not_supported(tmp_path: Path) -> None:
+    """SMB shares report ENOTSUP, not EPERM. An existing file is still refused."""
+    with patch("os.link", side_effect=OSError(errno.ENOTSUP, "Operation not supported")):
+        create_file(str(tmp_path / "x.ini"), b"new")
+        with pytest.raises(FileExistsError):
+            create_file(str(tmp_path / "x.ini"), b"other")
+    assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"new"]
