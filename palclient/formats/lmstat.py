@@ -37,7 +37,7 @@ _LMSTAT = FileKind(
 _LINE_LIMIT = 2000  # characters; longer lines are no lines of a report
 
 _WRAPPED_LIST = re.compile(r",\s+(?=\d+@)")
-_find_date = re.compile(r"status on \w+ (\d+)/(\d+)/(\d{4})").search
+_find_date = re.compile(r"status on \w+ (\d\d?)/(\d\d?)/(\d{4})").search
 _match_servers = re.compile(r"\s*License server status: ([^\s()]+)\s*").fullmatch
 _match_node = re.compile(r"\s*([^\s/\\]+): (\S.*)").fullmatch
 _match_up = re.compile(r"license server UP( \(MASTER\))?(?: v(\S+))?\s*").fullmatch

@@ -298,3 +298,9 @@ def test_a_vendor_daemon_that_is_down_stays_down_in_our_report(
     ours = capsys.readouterr().out
     assert ": UP" not in ours
     assert read_lmstat(ours.encode()) == read_lmstat(path)
+
+
+def test_a_date_of_thousands_of_digits_is_ignored() -> None:
+    """``int`` raises ValueError for such a number."""
+    report = b"status on Mon " + b"1" * 5000 + b"/1/2030\nlic1: license server UP (MASTER)\n"
+    assert read_lmstat(report).status.master is not None
