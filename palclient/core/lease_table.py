@@ -77,6 +77,7 @@ class LeaseRecord:
         "lost_reason",
         "phase",
         "reacquire",
+        "requested_ttl_s",
         "suspect_at",
         "ttl_s",
         "valid_until",
@@ -88,6 +89,7 @@ class LeaseRecord:
     ) -> None:
         # What the grant does not repeat of its request.
         self.version, self.holder = request.version, request.holder
+        self.requested_ttl_s = request.ttl_s
         self.reacquire = reacquire
         self.phase = Phase.HELD
         self.lost_reason = ""
@@ -115,6 +117,7 @@ class LeaseRecord:
             count=grant.count,
             holder=self.holder,
             nonce=grant.nonce,
+            ttl_s=self.requested_ttl_s,
             reclaim=grant,
         )
 

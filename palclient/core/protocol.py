@@ -12,6 +12,7 @@ import json
 from collections.abc import Callable, Mapping
 
 from palclient.core.flow import NO_FEATURES, Answered, HttpRequest
+from palclient.formats.excerpt import printable
 from palclient.lazy_typing import Protocol, TypeVar
 from palclient.models import Grant, Holder, Role
 from palclient.values import Value, replace
@@ -424,7 +425,7 @@ def wrong(name: str, wanted: str, value: object) -> NotOursError:
         got = "an array" if isinstance(value, list) else "an object"
     else:
         got = json.dumps(value[:MAX_EXCERPT] if isinstance(value, str) else value)[:MAX_EXCERPT]
-    return NotOursError(f"{name} must be {wanted}, got {got}")
+    return NotOursError(f"{printable(name, limit=MAX_EXCERPT)} must be {wanted}, got {got}")
 
 
 def text(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
@@ -437,10 +438,8 @@ def text(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
 
 def shown(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
     """Return a string that is safe to print: bounded, and without control characters."""
-    words = text(body, name, default)[:MAX_TEXT]
-    if words.isprintable():
-        return words
-    return "".join(character if character.isprintable() else "?" for character in words)
+    value = text(body, name, default)[:MAX_TEXT]
+    return value if value.isprintable() else printable(value)[:MAX_TEXT]
 
 
 def whole(

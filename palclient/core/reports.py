@@ -24,6 +24,7 @@ from palclient.core.flow import (
 )
 from palclient.core.identity import IdentityFinding, compare_answers, triad_of_most
 from palclient.core.protocol import (
+    MAX_TEXT,
     Member,
     NodeInfo,
     NotOursError,
@@ -42,6 +43,7 @@ from palclient.core.protocol import (
 from palclient.core.server_selection import LAST_EVENTS_S, RequestContext, Unanswered
 from palclient.core.topology import ROUND_TRIPS, NodeFailed, observed
 from palclient.errors import TriadUnavailable
+from palclient.formats.excerpt import printable
 from palclient.models import (
     FeatureUsage,
     Holder,
@@ -118,7 +120,8 @@ class StatusRequest(Value):
 
 def _digests(value: Any) -> tuple[tuple[str, str], ...]:
     parts = as_object(value, "configuration")
-    return tuple((part, shown(parts, part)) for part in sorted(parts)[:MAX_PARTS])
+    names = sorted(parts)[:MAX_PARTS]
+    return tuple((printable(name, limit=MAX_TEXT), shown(parts, name)) for name in names)
 
 
 def _role(value: Any) -> Role | None:

@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from palclient.core.flow import HttpRequest
+from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import (
     LEAST_TTL_S,
     MAX_TEXT,
@@ -368,7 +369,7 @@ def test_unknown_members_and_roles_are_skipped() -> None:
 def test_messages_of_a_server_are_escaped_and_shortened() -> None:
     """Style 5: they are printed on terminals and in logs."""
     reply = read(CHECKOUT, problem("expired", detail="\x1b[2J\r\nok \ud800" + "x" * 10_000), 403)
-    assert reply.words.startswith("?[2J??ok ?xxx")
+    assert reply.words.startswith(r"\x1b[2J\r\nok \ud800xxx")
     assert len(reply.words) == MAX_TEXT
     reply.words.encode()
 
@@ -498,3 +499,17 @@ def test_a_checkout_request_is_the_same_every_time_it_is_sent() -> None:
             nonce="n",
         )
     )
+
+
+def test_the_names_of_configuration_parts_are_escaped() -> None:
+    """``palclient status`` prints them when the servers differ."""
+    reply = read(StatusRequest(), {**STATUS, "configuration": {"\x1b[2J": "5f0c"}})
+    assert reply.configuration == ((r"\x1b[2J", "5f0c"),)
+
+
+def test_a_claim_asks_for_the_ttl_of_its_checkout() -> None:
+    """Otherwise a reacquired seat of a killed process stays taken for the server's longer ttl."""
+    record = LeaseRecord(
+        read(CHECKOUT, grant("id-1")).grant, replace(CHECKOUT, ttl_s=30.0), sent_at=0.0
+    )
+    assert json.loads(encode(record.request()).body).get("ttl_s") == 30.0
