@@ -251,9 +251,10 @@ def acheckout(
 
     ConfigError is raised at once, all other exceptions when the result is awaited.
     """
-    from palclient.client.async_client import default_async_client
+    from palclient.client.async_client import AsyncClient
+    from palclient.client.client import default_of
 
-    client = default_async_client(servers=servers, ini=ini, publisher_keys=publisher_keys)
+    client = default_of(AsyncClient, servers=servers, ini=ini, publisher_keys=publisher_keys)
     return client.checkout(
         feature,
         version=version,

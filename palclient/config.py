@@ -7,8 +7,8 @@ import re
 import sys
 
 from palclient.errors import ConfigError, IniError, ServerNameError
-from palclient.formats.excerpt import LINE_LIMIT, printable
-from palclient.formats.ini import IniDocument, IniWarning, read_ini
+from palclient.formats.excerpt import clip, printable
+from palclient.formats.ini import IniDocument, IniWarning, explain_missing, read_ini
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.values import Value, replace
@@ -24,6 +24,7 @@ _SERVERNAME_VARIABLE = "PALCLIENT_SERVERNAME"
 _INI_VARIABLE = "PALCLIENT_INI"
 _TLS_VARIABLE = "PALCLIENT_TLS"
 _CA_VARIABLE = "PALCLIENT_CAFILE"
+VARIABLES = (_SERVERNAME_VARIABLE, _INI_VARIABLE, _TLS_VARIABLE, _CA_VARIABLE)
 _YES = frozenset({"yes", "true", "on", "1"})
 _NO = frozenset({"no", "false", "off", "0"})
 _FLEXLM_KEY = r"SOFTWARE\FLEXlm License Manager"
@@ -282,7 +283,7 @@ def _from_directories(
                 continue
             if document.find() is not None:
                 return _from_document(document, place, trail)
-            skipped = skipped or _missing_value(document)
+            skipped = skipped or explain_missing(document)
             trail.append(SearchStep(place=place, found="has no SERVERNAME"))
     if skipped is not None:
         skipped.advice = f"{skipped.advice}\n{_format_trail(trail)}"
@@ -337,7 +338,7 @@ def _config(
     trail: list[SearchStep],
     document: IniDocument | None = None,
 ) -> Config:
-    last = SearchStep(place=source, found=f"SERVERNAME is {printable(value, limit=LINE_LIMIT)}")
+    last = SearchStep(place=source, found=f"SERVERNAME is {clip(value)}")
     return Config(
         servername=servername,
         source=source,
@@ -347,14 +348,6 @@ def _config(
         size_bytes=len(document.raw) if document else None,
         warnings=document.warnings() if document else (),
     )
-
-
-def _missing_value(document: IniDocument) -> IniError | None:
-    try:
-        document.servername_entry()
-    except IniError as error:
-        return error
-    return None
 
 
 def _add_trail(error: ConfigError, place: str, trail: list[SearchStep]) -> None:

@@ -228,3 +228,8 @@ class ProtocolError(PalError):
 
 class ClientClosed(PalError):
     """The client is closed; create a new one."""
+
+
+def explain(error: Exception) -> str:
+    """Return the text of a system error without its number and path, to quote it in a message."""
+    return getattr(error, "strerror", None) or str(error) or type(error).__name__

@@ -12,10 +12,6 @@ if TYPE_CHECKING:
     from typing import Any
 
 
-def _nothing() -> None:
-    """Return None: what a reference to no lease returns."""
-
-
 def _unpickled(lease_id: str, grant: Grant) -> Acquired:
     return Acquired(lease_id=lease_id, grant=grant)
 
@@ -28,7 +24,7 @@ class Acquired(Value):
 
     lease_id: str
     grant: Grant
-    lease_ref: Callable[[], Any] = field(default=_nothing, compare=False, repr=False)
+    lease_ref: Callable[[], Any] = field(default=lambda: None, compare=False, repr=False)
 
     @property
     def lease(self) -> Any:

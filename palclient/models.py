@@ -191,6 +191,11 @@ class NodeStatus(Value):
         """Whether the node answered; that does not mean that it serves (T9)."""
         return self.state != "unreachable"
 
+    @property
+    def is_serving(self) -> bool:
+        """Whether the node reports that it is master and has a quorum."""
+        return self.state == "master" and self.quorum
+
 
 class TriadStatus(Value):
     """The state of all nodes, in the order of SERVERNAME, and which of them is master."""

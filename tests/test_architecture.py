@@ -154,6 +154,7 @@ SHAPES = frozenset({"Protocol", "TypedDict", "NamedTuple", "Generic", "Value"})
 """Base classes that only declare a type, and that of all values."""
 
 OWN_BASES: dict[str, str] = {
+    "BaseAdapter": "holds what the two adapters for httpx have in common",
     "BaseClient": "holds what Client and AsyncClient have in common",
     "Lease": "a user of a shared seat has a Lease that only ends differently",
     "BaseLease": "holds what Lease and AsyncLease have in common",

@@ -10,10 +10,11 @@ from collections.abc import Iterator, Sequence
 from datetime import date, datetime
 from typing import TYPE_CHECKING
 
+from palclient.cli.output import pluralize
 from palclient.formats.excerpt import as_word
 from palclient.formats.lexical import comparable_host
 from palclient.formats.license.feature_lines import date_text
-from palclient.models import ROLES, Reservation
+from palclient.models import DEFAULT_PORTS, ROLES, Reservation
 
 if TYPE_CHECKING:
     from palclient.models import FeatureUsage, NodeStatus, SeatHolder, TriadStatus
@@ -24,7 +25,7 @@ DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 # Tools expect a vendor daemon; this is the default of `palclient license new`.
 VENDOR = "palisade"
 # Of a server whose SERVERNAME entry has no port.
-PORT = 27000
+PORT = DEFAULT_PORTS[0]
 
 
 def lines(
@@ -110,7 +111,7 @@ def _pool(pool: FeatureUsage, server: str) -> Iterator[str]:
     yield "  floating license"
     yield ""
     for kept in (*pool.reservations, *_unnamed(pool)):
-        noun = "RESERVATION" if kept.count == 1 else "RESERVATIONs"
+        noun = pluralize(kept.count, "RESERVATION")
         yield f"    {kept.count} {noun} for {kept.type} {as_word(kept.name)} ({server})"
     for each in (*pool.holders, *pool.lingering):
         yield f"    {_user(each, server)}, start {_start(each.since)}{_extras(each)}"
@@ -160,7 +161,7 @@ def _number(text: str) -> str:
 
 
 def _licenses(number: int) -> str:
-    return f"{number} license{'' if number == 1 else 's'}"
+    return f"{number} {pluralize(number, 'license')}"
 
 
 def _start(since: str) -> str:

@@ -91,6 +91,11 @@ def print_error_json(error: BaseException) -> None:
     print_json({"error": message, "advice": advice, "exit_code": code})
 
 
+def pluralize(count: int, noun: str) -> str:
+    """Return ``noun`` in the form that follows ``count``: "file" for 1, else "files"."""
+    return noun if count == 1 else f"{noun}s"
+
+
 def as_argument(path: str) -> str:
     """Return a path as it is written in a command line."""
     if sys.platform != "win32":

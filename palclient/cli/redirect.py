@@ -41,6 +41,8 @@ from palclient.cli.redirect_output import (
     write_table,
 )
 from palclient.errors import ConfigError, TriadUnavailable
+from palclient.formats.lexical import PORT_LIMIT
+from palclient.redirect.job_limit import MOST
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -99,7 +101,7 @@ def _add_edits(group: Any) -> None:
     edit = group.add_mutually_exclusive_group(required=True)
     edit.add_argument("--to", metavar="SPEC", help="write this SERVERNAME: 27000@a,27000@b,27000@c")
     edit.add_argument(
-        "--port", metavar="N", type=integer(1, 65535), help="change the port, keep the hosts"
+        "--port", metavar="N", type=integer(1, PORT_LIMIT), help="change the port, keep the hosts"
     )
     edit.add_argument(
         "--undo",
@@ -188,8 +190,8 @@ def _add_output(group: Any) -> None:
     group.add_argument(
         "--jobs",
         metavar="N",
-        type=integer(1, 64),
-        help="files at a time, 1 to 64 (default: as many as speed it up)",
+        type=integer(1, MOST),
+        help=f"files at a time, 1 to {MOST} (default: as many as speed it up)",
     )
     group.add_argument(
         "--path-timeout",

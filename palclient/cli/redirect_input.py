@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from palclient.cli.json_stream import JsonReader
 from palclient.cli.redirect_output import unescaped_cell
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
 from palclient.redirect.results import Status, Why
 from palclient.redirect.spool import Spool
 
@@ -92,8 +92,7 @@ def _read(name: str) -> Iterator[bytes]:
                 if len(chunk) < _CHUNK_BYTES:
                     break
     except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or error
-        raise ConfigError(f"{name}: cannot read the list: {reason}.", path=name) from error
+        raise ConfigError(f"{name}: cannot read the list: {explain(error)}.", path=name) from error
     if size > _LIST_LIMIT_BYTES:
         raise ConfigError(
             f"{name}: the list must have at most {_LIST_LIMIT_BYTES} bytes.", path=name

@@ -17,13 +17,14 @@ from typing import TYPE_CHECKING
 from palclient.cli.json_stream import member_parts
 from palclient.cli.output import (
     as_argument,
+    pluralize,
     print_json,
     print_json_parts,
     print_message,
     print_result,
     print_table,
 )
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
 from palclient.formats.excerpt import printable
 from palclient.redirect.discovery import host_or_folder, is_unc
 from palclient.redirect.results import Status, Why
@@ -173,7 +174,7 @@ def _counts(report: SpooledReport, words: Mapping[Status, str]) -> str:
         f"{report.counts[Status.FAILED]} failed",
     )
     count = len(report.outcomes)
-    return f"{count} file{'' if count == 1 else 's'}: {', '.join(parts)}."
+    return f"{count} {pluralize(count, 'file')}: {', '.join(parts)}."
 
 
 def open_table(path: str) -> TextIO:
@@ -196,9 +197,9 @@ def open_table(path: str) -> TextIO:
         mode: Literal["r+", "w"] = "r+" if is_old else "w"
         return open(path, mode, encoding="utf-8-sig", errors="backslashreplace", newline="")
     except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or error
         raise ConfigError(
-            f"{path}: cannot write the report: {reason}. No INI file was changed.", path=path
+            f"{path}: cannot write the report: {explain(error)}. No INI file was changed.",
+            path=path,
         ) from error
 
 
@@ -220,7 +221,7 @@ def write_table(file: TextIO, report: SpooledReport, words: Mapping[Status, str]
                 [_escaped_cell(str(cell or "")) for cell in row.values()] for row in rows
             )
     except OSError as error:
-        return error.strerror or str(error)
+        return explain(error)
     return ""
 
 

@@ -20,7 +20,7 @@ from palclient.core.identity import Mismatch, compare_identity
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
 from palclient.core.topology import Knowledge, fresh
-from palclient.errors import ConfigError, NoQuorum, NoServerReachable
+from palclient.errors import ConfigError, NoQuorum, NoServerReachable, explain
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -67,7 +67,7 @@ def require_triad(
         for node in nodes
     )
     # Not TriadStatus.master: it is None if two servers claim one term.
-    has_master = any(node.state == "master" and node.quorum for node in nodes)
+    has_master = any(node.is_serving for node in nodes)
     if not any(node.reachable for node in nodes):
         message = f"{servername}: none of these servers answers.{states}"
         raise NoServerReachable(message, advice=_ADVICE)
@@ -158,7 +158,7 @@ def _send(call: Call) -> Answered | Failed:
             now=monotonic(),
             outcome=outcome,
             sent=True,
-            detail=getattr(error, "strerror", None) or str(error),
+            detail=explain(error),
         )
     finally:
         connection.close()

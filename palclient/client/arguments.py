@@ -92,8 +92,8 @@ def check_arguments(
     version: str,
     count: int,
     timeout: float | None,
-    wait: float | None,
-    reacquire: str | None,
+    wait: float | None = 0.0,
+    reacquire: str | None = None,
     offline: str = "auto",
     ttl: float | None = None,
 ) -> CheckoutArguments:
@@ -163,9 +163,9 @@ def check_holder(holder: Holder) -> None:
 
 def _check_word(what: str, text: object, shape: str) -> None:
     if not isinstance(text, str) or len(text) > MAX_NAME or not text.isprintable():
-        shown = text[:MAX_NAME] if isinstance(text, str) else text
         raise ConfigError(
-            f"{what} must be {shape} of at most {MAX_NAME} characters on one line, got {shown!r}."
+            f"{what} must be {shape} of at most {MAX_NAME} characters on one line,"
+            f" got {quoted(text)}."
         )
 
 

@@ -6,10 +6,8 @@ The flows are those of ``client.py``, run on the event loop. Renewals run on a t
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import Callable, Collection, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from functools import partial
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from palclient.client.arguments import (
@@ -18,13 +16,13 @@ from palclient.client.arguments import (
     checked_listener,
     checked_timeout,
 )
-from palclient.client.client import BaseLease, default_of
+from palclient.client.client import BaseLease
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.session import CHECKIN_S
 from palclient.core.flow import Flow, Step
 from palclient.errors import PalError
 from palclient.events import Listener
-from palclient.models import BorrowedSeat, FeatureUsage, ServerName, TriadStatus
+from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
 from palclient.runtime import threads
 from palclient.runtime.event_loop import LoopRun, run, running_loop
 from palclient.runtime.loop_event_dispatch import LoopEventDispatcher
@@ -131,14 +129,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         """Borrow seats for ``for_s`` seconds.  See `Client.borrow`."""
         session, defaults = self._shared.open(), self._defaults
         arguments = check_arguments(
-            defaults,
-            session.holder,
-            feature=feature,
-            version=version,
-            count=count,
-            timeout=timeout,
-            wait=0.0,
-            reacquire=None,
+            defaults, session.holder, feature=feature, version=version, count=count, timeout=timeout
         )
         flow = session.borrow_flow(arguments, defaults.retry, checked_borrowing(for_s))
         return await run(flow, session.transport, session.runs)
@@ -183,12 +174,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_error: object) -> None:
         await self.aclose()
 
 
@@ -220,12 +206,7 @@ class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
         self._lease = await self._checkout
         return self._lease
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_error: object) -> None:
         if self._lease is not None:
             await self._lease.checkin()
 
@@ -272,20 +253,5 @@ class AsyncLease(BaseLease):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_error: object) -> None:
         await self.checkin()
-
-
-def default_async_client(
-    *,
-    servers: str | ServerName | None = None,
-    ini: str | os.PathLike[str] | None = None,
-    publisher_keys: Collection[str] = (),
-) -> AsyncClient:
-    """Return the AsyncClient of the process for this configuration.  Raises ConfigError."""
-    return default_of(AsyncClient, servers=servers, ini=ini, publisher_keys=publisher_keys)

@@ -6,13 +6,13 @@ import getpass
 import os
 import platform
 import sys
-import uuid
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from palclient.core.borrowing import Owner, SeatFile, read_seat_file
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
+from palclient.formats.license.machine import read_uuid_ids
 from palclient.redirect.atomic_write import create_file, discard, replace_file
 from palclient.redirect.undo_journal import lock
 
@@ -53,9 +53,7 @@ def _machine() -> str:
         found = Path("/etc/machine-id").read_text("ascii").strip()
         if found:
             return found
-    address = uuid.getnode()
-    # Python returns a random number with this bit if there is no address.
-    return platform.node() if address >> 40 & 1 else f"{address:012x}"
+    return next((each.hostid.lower() for each in read_uuid_ids()), platform.node())
 
 
 class StoredSeat:
@@ -74,7 +72,7 @@ class StoredSeat:
             write(str(self.path), content.encode())
         except OSError as error:
             raise ConfigError(
-                f"{self.path}: the borrowed seat cannot be written: {error.strerror or error}.",
+                f"{self.path}: the borrowed seat cannot be written: {explain(error)}.",
                 path=str(self.path),
                 advice="Borrowing needs a directory that you can write to, with free space.",
             ) from error

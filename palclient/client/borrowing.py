@@ -13,7 +13,7 @@ from palclient.client.arguments import CheckoutArguments
 from palclient.client.borrowed_files import StoredSeat, new_file, stored_seats, this_owner
 from palclient.core import error_messages
 from palclient.core.borrowing import Borrowed, BorrowRequest, SeatFile
-from palclient.core.checkout import ask_master
+from palclient.core.checkout import ask_within
 from palclient.core.flow import Flow
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import CheckoutRequest
@@ -22,7 +22,7 @@ from palclient.core.server_selection import RequestContext, Served, Unanswered
 from palclient.errors import ConfigError, PalError
 from palclient.lazy_typing import Protocol, TypeVar
 from palclient.models import BorrowedSeat
-from palclient.transport import AnyTransport, monotonic
+from palclient.transport import monotonic
 from palclient.values import replace
 
 TYPE_CHECKING = False
@@ -35,7 +35,7 @@ NewLease = TypeVar("NewLease")
 class Session(Protocol):
     """What this module needs of a session."""
 
-    transport: AnyTransport
+    verifier: Verifier | None
     leases: LeaseTable
 
     def context_for(self, policy: RetryPolicy) -> RequestContext:
@@ -66,14 +66,9 @@ def borrow_flow(
         used_at=sent_at,
     )
     stored = new_file(seat)
-    timeout_s, now = arguments.limits.timeout_s, monotonic()
-    ended = yield from ask_master(
-        BorrowRequest(checkout=asked, for_s=for_s),
-        session.context_for(policy),
-        now=now,
-        deadline=now + timeout_s,
-        once=timeout_s <= 0,
-    )
+    request, timeout_s = BorrowRequest(checkout=asked, for_s=for_s), arguments.limits.timeout_s
+    context = session.context_for(policy)
+    ended = yield from ask_within(request, context, now=monotonic(), timeout_s=timeout_s)
     if isinstance(ended, Served) and isinstance(ended.reply, Borrowed):
         try:
             stored.write(seat.confirmed(ended.reply, sent_at=sent_at))
@@ -82,7 +77,7 @@ def borrow_flow(
             if seat.after_return(returned) is None:
                 stored.remove()
             raise
-        return _shown(_verifier(session), stored)
+        return _shown(session.verifier, stored)
     error = error_messages.no_seat(asked, ended, master_answered=False)
     if ended.may_have_acted:
         error.advice += (
@@ -115,7 +110,7 @@ def return_flow(
         )
     returned: list[BorrowedSeat] = []
     for stored, seat in found:
-        shown = _shown(_verifier(session), stored)
+        shown = _shown(session.verifier, stored)
         if not _has_ended(stored):
             problem = seat.foreign(this_owner())
             if not problem and not stored.take():
@@ -143,13 +138,8 @@ def _return(
     session: Session, seat: SeatFile, policy: RetryPolicy, timeout_s: float
 ) -> Flow[Served | Unanswered]:
     """Return a seat to the triad."""
-    request, now = seat.return_request(), monotonic()
     context = session.context_for(policy)
-    return (
-        yield from ask_master(
-            request, context, now=now, deadline=now + timeout_s, once=timeout_s <= 0
-        )
-    )
+    return ask_within(seat.return_request(), context, now=monotonic(), timeout_s=timeout_s)
 
 
 def _not_returned(seat: SeatFile, ended: Served | Unanswered) -> PalError:
@@ -200,10 +190,6 @@ def _shown(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
         path=str(stored.path),
         problem=_objection(verifier, seat),
     )
-
-
-def _verifier(session: Session) -> Verifier | None:
-    return getattr(session.transport, "verifier", None)
 
 
 def _objection(verifier: Verifier | None, seat: SeatFile) -> str:
@@ -280,7 +266,7 @@ def _candidates(session: Session, request: CheckoutRequest) -> Iterator[tuple[St
             continue
         if seat.feature != request.feature:
             continue
-        why = _objection(_verifier(session), seat)
+        why = _objection(session.verifier, seat)
         if not why and seat.count < request.count:
             why = f"it has {seat.count} of the {request.count} seats that were requested"
         if not why:

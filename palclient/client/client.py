@@ -9,7 +9,6 @@ import os
 import sys
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
-from types import TracebackType
 
 from palclient.client.arguments import (
     check_arguments,
@@ -20,10 +19,10 @@ from palclient.client.arguments import (
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.session import CHECKIN_S, Session
 from palclient.core.lease_states import Phase
-from palclient.core.lease_table import LeaseRecord
+from palclient.core.lease_table import UNCONFIRMED, LeaseRecord
 from palclient.errors import LeaseForked, LeaseLost
 from palclient.events import Listener
-from palclient.lazy_typing import Protocol, TypeVar
+from palclient.lazy_typing import TypeVar
 from palclient.models import Endpoint, FeatureUsage, Grant, LeaseState, ServerName, TriadStatus
 from palclient.runtime.process_exit import Mutex
 from palclient.runtime.thread_loop import LONG_SLICE_S
@@ -41,15 +40,7 @@ if TYPE_CHECKING:
     from palclient.transport.tls import Trust
 
 
-class Closable(Protocol):
-    """A default client."""
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether the client is closed; then another replaces it."""
-
-
-Kind = TypeVar("Kind", bound=Closable)
+Kind = TypeVar("Kind", bound="BaseClient[Any]")
 
 
 class Client(BaseClient["BlockingTransport | BlockingClient"]):
@@ -160,14 +151,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         """
         session, defaults = self._shared.open(), self._defaults
         arguments = check_arguments(
-            defaults,
-            session.holder,
-            feature=feature,
-            version=version,
-            count=count,
-            timeout=timeout,
-            wait=0.0,
-            reacquire=None,
+            defaults, session.holder, feature=feature, version=version, count=count, timeout=timeout
         )
         flow = session.borrow_flow(arguments, defaults.retry, checked_borrowing(for_s))
         return run(flow, session.transport, session.runs)
@@ -210,12 +194,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_error: object) -> None:
         self.close()
 
 
@@ -305,9 +284,7 @@ class BaseLease:
                 advice="A forked process owns none of its parent's seats: check out in the child.",
             )
         is_returned = self._record.phase is Phase.RETURNED
-        reason = self._record.lost_reason or (
-            "it was returned" if is_returned else "no master confirmed it in time"
-        )
+        reason = self._record.lost_reason or ("it was returned" if is_returned else UNCONFIRMED)
         message = f"{feature}: the seat is not held: {reason} (last confirmed {ago_s:.1f} s ago)."
         raise LeaseLost(message, reason=reason, last_confirmed_s_ago=ago_s)
 
@@ -396,12 +373,7 @@ class Lease(BaseLease):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_error: object) -> None:
         self.checkin()
 
 
@@ -435,10 +407,9 @@ def default_of(
     publisher_keys: Collection[str],
 ) -> Kind:
     """Return the default client of this class; see ``default_client``."""
-    from palclient.config import find_servername
+    from palclient.config import VARIABLES, find_servername
 
-    variables = ("PALCLIENT_SERVERNAME", "PALCLIENT_INI", "PALCLIENT_TLS", "PALCLIENT_CAFILE")
-    key = (str(servers), str(ini), *map(os.environ.get, variables))
+    key = (str(servers), str(ini), *map(os.environ.get, VARIABLES))
     with _default_mutex.lock:
         config = _default_configs.get(key)
         if config is None or config.is_outdated():

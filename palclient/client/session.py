@@ -90,6 +90,7 @@ class Session:
     ) -> None:
         self.config = config
         self.transport = transport
+        self.verifier: Verifier | None = getattr(transport, "verifier", None)
         self.pid = os.getpid()
         self.holder = this_process()
         self._changing_dispatcher = new_lock()
@@ -109,8 +110,7 @@ class Session:
         # The ids of running checkouts: a master may have granted them already.
         self._requested: set[str] = set()
         self._counting = new_lock()
-        self._checkouts = self._failovers = 0
-        self._spent_s = 0.0
+        self._checkouts, self._failovers, self._spent_s = 0, 0, 0.0
         self.changing = new_lock()
         self.changed = threading.Condition(self.changing)
         # Called at every event; they must not block.
@@ -166,8 +166,7 @@ class Session:
         with a license for a feature in use has answered, no report changes what the client knows: a
         wrong term or cluster would have it pass over the real master.
         """
-        verifier: Verifier | None = getattr(self.transport, "verifier", None)
-        if verifier is None or verifier.has_used_license:
+        if self.verifier is None or self.verifier.has_used_license:
             return context
         return replace(context, knowledge=Knowledge(self.knowledge.topology, new_lock()))
 

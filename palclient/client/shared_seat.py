@@ -56,7 +56,7 @@ class Sharing:
         self.lease = lease
         # By number. Removed without a lock, since a finalizer may do it.
         self.users: dict[int, None] = {user: None}
-        self.wake: Callable[[], None] = _nothing
+        self.wake: Callable[[], None] = lambda: None
 
     def leave(self, user: int) -> None:
         """Remove a user.  Takes no lock."""
@@ -132,7 +132,3 @@ class SharedLease(Lease):
 
     def _drop(self) -> None:
         self._shared.leave(self._user)
-
-
-def _nothing() -> None:
-    """Do nothing: no flow is to be woken yet."""

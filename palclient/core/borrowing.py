@@ -190,8 +190,7 @@ class SeatFile(Value):
             return "no license server has confirmed it"
         if self.is_returning:
             return "its return is not confirmed; return it again"
-        foreign = self.foreign(owner)
-        if foreign:
+        if foreign := self.foreign(owner):
             return foreign
         if now < self.used_at - CLOCK_SLACK_S:
             return (

@@ -66,6 +66,13 @@ def ask_master(
     return (yield from search)
 
 
+def ask_within(
+    request: Request, context: RequestContext, *, now: float, timeout_s: float
+) -> Flow[Served | Unanswered]:
+    """Ask the master for at most ``timeout_s`` seconds; 0 asks each node once."""
+    return ask_master(request, context, now=now, deadline=now + timeout_s, once=timeout_s <= 0)
+
+
 def _attempt_at_master(
     request: Request, context: RequestContext, now: float, deadline: float
 ) -> Attempt | None:
@@ -159,9 +166,7 @@ def checkout(
     # Until the end is known; the flow may be closed at any step.
     progress.may_be_taken = True
     while True:
-        ended = yield from ask_master(
-            request, context, now=now, deadline=now + limits.timeout_s, once=limits.timeout_s <= 0
-        )
+        ended = yield from ask_within(request, context, now=now, timeout_s=limits.timeout_s)
         pause_s: float | None = None
         if isinstance(ended, Served):
             if isinstance(ended.reply, Granted) and not request.mismatch(ended.reply.grant):

@@ -6,8 +6,16 @@ from collections.abc import Iterator
 
 from palclient.core.flow import Outcome
 from palclient.core.identity import IdentityFinding
-from palclient.core.protocol import CheckoutRequest, Granted, Problem, Queued, Reply, Request
-from palclient.core.server_selection import INVALID_REQUEST, Served, Unanswered
+from palclient.core.protocol import (
+    INVALID_REQUEST,
+    CheckoutRequest,
+    Granted,
+    Problem,
+    Queued,
+    Reply,
+    Request,
+)
+from palclient.core.server_selection import Served, Unanswered
 from palclient.errors import (
     CheckoutDenied,
     CheckoutTimeout,
@@ -87,6 +95,7 @@ UNRESOLVED = (
     " is needed."
 )
 
+CLOSED = "{hosts} closed the connection: a server that wants TLS does so (TLS=yes in the INI file)."
 # For outcomes with a cause of their own: the outcome, a word of the system's text, the advice.
 OUTCOME_ADVICE = (
     (Outcome.NAME_UNKNOWN, "", UNRESOLVED),
@@ -101,16 +110,8 @@ OUTCOME_ADVICE = (
             " way as a missing route."
         ),
     ),
-    (
-        Outcome.RESET,
-        "",
-        "{hosts} closed the connection: a server that wants TLS does so (TLS=yes in the INI file).",
-    ),
-    (
-        Outcome.CUT_SHORT,
-        "without an answer",
-        "{hosts} closed the connection: a server that wants TLS does so (TLS=yes in the INI file).",
-    ),
+    (Outcome.RESET, "", CLOSED),
+    (Outcome.CUT_SHORT, "without an answer", CLOSED),
 )
 
 

@@ -8,6 +8,7 @@ from enum import Enum
 
 from palclient.core.flow import Outcome
 from palclient.core.topology import Topology
+from palclient.formats.lexical import comparable_host
 from palclient.models import ROLES, Endpoint, NodeStatus, Role, ServerName
 from palclient.values import Value
 
@@ -232,26 +233,13 @@ def _may_be_same_name(entry: Endpoint, name: str, outcome: str) -> bool:
     An address may belong to any name, but not to one that this computer cannot resolve.
     """
     port, _, host = name.rpartition("@")
-    host = _comparable(host.strip("[]"))
-    short, long = sorted([_comparable(entry.host), host], key=len)
+    host = comparable_host(host.strip("[]"))
+    short, long = sorted([comparable_host(entry.host), host], key=len)
     has_same_port = entry.port is None or not port or str(entry.port) == port
     if short == long or outcome == Outcome.NAME_UNKNOWN.value:
         return has_same_port and short == long
     is_same_host = long.startswith(f"{short}.") or _is_address(entry.host) != _is_address(host)
     return has_same_port and is_same_host
-
-
-def _comparable(host: str) -> str:
-    """Return what all spellings of a host have in common."""
-    if ":" not in host:
-        return host.rstrip(".").lower()
-    # Imported late, since few servers are named by such an address.
-    from ipaddress import ip_address
-
-    try:
-        return ip_address(host).exploded
-    except ValueError:
-        return host
 
 
 def _is_address(host: str) -> bool:

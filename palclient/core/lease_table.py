@@ -34,6 +34,7 @@ EARLY = 0.9
 # What most grants of a client have in common.
 COMMON_MEMBERS = ("version", "ttl_s", "renew_s", "granted_at", "node", "cluster", "waited_s")
 
+UNCONFIRMED = "no master confirmed it in time"
 RENEWABLE = (Phase.HELD, Phase.SUSPECT)
 # Only these problems (-41) end a lease; any other one proves nothing.
 ENDED = frozenset({"lease-unknown", "id-returned"})
@@ -398,8 +399,7 @@ class LeaseTable:
         with self.lock:
             for lease_id, record in self._renewables():
                 if now >= record.valid_until:
-                    reason = "no master confirmed it in time"
-                    events.append(self._lose(record, LeaseEvent.EXPIRED, reason, claim_at=now))
+                    events.append(self._lose(record, LeaseEvent.EXPIRED, UNCONFIRMED, claim_at=now))
                 elif record.phase is Phase.HELD and now >= record.suspect_at + self.round_trip_s:
                     record.step(LeaseEvent.OVERDUE)
                     events.append(Suspect(lease_id=lease_id, expires_in_s=record.valid_until - now))

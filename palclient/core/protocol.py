@@ -36,8 +36,10 @@ MAX_EXCERPT = 40  # characters of a wrong value in an error
 
 # Problems that only a node reports that is not master.
 NOT_SERVING = frozenset({"not-master", "no-quorum", "electing"})
+# Problems with the request itself: every node would report the same.
+INVALID_REQUEST = frozenset({"bad-request", "too-large", "unsupported-version"})
 # Problems that a node reports before it checks whether it is master.
-SAID_BY_ANY = frozenset({"overloaded", "bad-request", "too-large", "unsupported-version"})
+ROLE_INDEPENDENT = INVALID_REQUEST | {"overloaded"}
 
 Member = TypeVar("Member")
 
@@ -133,7 +135,7 @@ class Problem(Value):
         """See ``Reply``."""
         if self.name in NOT_SERVING:
             return False
-        return None if self.name in SAID_BY_ANY or self.status >= 500 else True
+        return None if self.name in ROLE_INDEPENDENT or self.status >= 500 else True
 
 
 # --- requests -------------------------------------------------------------------------------------
@@ -493,9 +495,11 @@ def as_object(value: object, name: str) -> Mapping[str, Any]:
     return value
 
 
-def listed(body: Mapping[str, Any], name: str, read: Callable[[Any], Member]) -> tuple[Member, ...]:
-    """Return an array, each item read by ``read``."""
-    value = body.get(name)
+def listed(
+    body: Mapping[str, Any], name: str, read: Callable[[Any], Member], *, required: bool = False
+) -> tuple[Member, ...]:
+    """Return an array, each item read by ``read``; a missing one is empty unless ``required``."""
+    value = body.get(name, None if required else [])
     if not isinstance(value, list):
         raise wrong(name, "an array", value)
     return tuple(read(item) for item in value)

@@ -5,7 +5,7 @@ Durations in seconds, instants on the client's monotonic clock. Nothing here blo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from math import inf
 
@@ -25,7 +25,6 @@ from palclient.core.flow import (
 from palclient.core.identity import IdentityFinding, compare_answers, triad_of_most
 from palclient.core.protocol import (
     MAX_TEXT,
-    Member,
     NodeInfo,
     NotOursError,
     Problem,
@@ -107,14 +106,14 @@ class StatusRequest(Value):
             state=shown(body, "state"),
             quorum=body.get("quorum") is True,
             master=role(body, "master"),
-            triad=_listed(body, "triad", _entry),
+            triad=listed(body, "triad", _entry),
             primary_is_master=body.get("primary_is_master") is True,
             heartbeat_interval_s=seconds(body, "heartbeat_interval_s", 0.0),
             failover_s=seconds(body, "failover_s", 0.0),
             software=shown(body, "software", ""),
             server_time=shown(body, "server_time", ""),
             configuration=_digests(body.get("configuration", {})),
-            hears=_listed(body, "hears", _role) if "hears" in body else None,
+            hears=listed(body, "hears", _role) if "hears" in body else None,
         )
 
 
@@ -228,7 +227,7 @@ def _master_of(nodes: tuple[NodeStatus, ...]) -> NodeStatus | None:
     Two entries of SERVERNAME may lead to one server. One may lead to another triad, whose master
     counts if there is no other: clients use it.
     """
-    masters = [node for node in nodes if node.state == "master" and node.quorum]
+    masters = [node for node in nodes if node.is_serving]
     triad = triad_of_most(nodes)
     masters = [node for node in masters if triad and node.cluster == triad.cluster] or masters
     highest = max((node.term for node in masters), default=-inf)
@@ -311,7 +310,7 @@ class UsageRequest(Value):
         if answer.status != 200:
             return None
         next_after = whole(body, "next", least=self.after + 1) if "next" in body else None
-        features = listed(body, "features", _feature)
+        features = listed(body, "features", _feature, required=True)
         return UsageReply(sender=sender, features=features, next_after=next_after)
 
 
@@ -323,21 +322,14 @@ def _feature(value: Any) -> FeatureUsage:
         in_use=whole(pool, "in_use"),
         reserved=whole(pool, "reserved", 0),
         queued=whole(pool, "queued", 0),
-        holders=listed(pool, "holders", _seat_holder),
-        lingering=_listed(pool, "lingering", _seat_holder),
-        queue=_listed(pool, "queue", _seat_holder),
-        reservations=_listed(pool, "reservations", _reservation),
+        holders=listed(pool, "holders", _seat_holder, required=True),
+        lingering=listed(pool, "lingering", _seat_holder),
+        queue=listed(pool, "queue", _seat_holder),
+        reservations=listed(pool, "reservations", _reservation),
         version=shown(pool, "version", ""),
         vendor=shown(pool, "vendor", ""),
         expires=shown(pool, "expires", ""),
     )
-
-
-def _listed(
-    body: Mapping[str, Any], name: str, read: Callable[[Any], Member]
-) -> tuple[Member, ...]:
-    """Return an array as ``listed`` does, and an empty one for a member that is missing."""
-    return listed(body, name, read) if name in body else ()
 
 
 def _reservation(value: Any) -> Reservation:

@@ -22,6 +22,7 @@ from palclient.core.attempt_log import Attempt, AttemptLog
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, Outcome, Step, Woke
 from palclient.core.parking import may_hold_again, parking_for
 from palclient.core.protocol import (
+    INVALID_REQUEST,
     NOT_SERVING,
     NotOursError,
     Parking,
@@ -48,8 +49,6 @@ from palclient.values import Value
 LAST_EVENTS_S = 0.05
 # At least so many fit into the time that is left, so that every node is asked within it.
 STAGGERS = 4
-# No other node would answer otherwise.
-INVALID_REQUEST = frozenset({"bad-request", "too-large", "unsupported-version"})
 
 
 class RequestContext(Value):

@@ -57,8 +57,8 @@ class Skip(Value):
     why: str
 
 
-Judge = Callable[[Facts], tuple[str, Findings] | Skip]
-"""Returns what is true if nothing is wrong, and what is wrong."""
+Assessment = tuple[str, Findings] | Skip
+"""What to report if nothing is wrong, and the findings; or why the check was skipped."""
 
 _NO_SERVERS = Skip(why="no server is known")
 _NO_ANSWER = Skip(why="no server answers")
@@ -79,7 +79,7 @@ def run_checks(facts: Facts, *, may_quote: bool = True) -> tuple[Check, ...]:
     return tuple(_check(kind, result, may_quote=may_quote) for kind, result in results)
 
 
-def _check(kind: CheckKind, result: tuple[str, Findings] | Skip, *, may_quote: bool) -> Check:
+def _check(kind: CheckKind, result: Assessment, *, may_quote: bool) -> Check:
     if isinstance(result, Skip):
         return Check(
             code=kind.code,
@@ -110,7 +110,7 @@ def _check(kind: CheckKind, result: tuple[str, Findings] | Skip, *, may_quote: b
 # ----------------------------------------------------------------------------------- configuration
 
 
-def _configuration(facts: Facts) -> tuple[str, Findings] | Skip:
+def _configuration(facts: Facts) -> Assessment:
     if facts.config_error is not None:
         return "", [("invalid", str(facts.config_error))]
     if facts.config is None:
@@ -123,7 +123,7 @@ def _configuration(facts: Facts) -> tuple[str, Findings] | Skip:
     return f"SERVERNAME={config.servername}, from {config.source}", warnings
 
 
-def _outranking(facts: Facts) -> tuple[str, Findings] | Skip:
+def _outranking(facts: Facts) -> Assessment:
     wanted = str(facts.config.servername).lower() if facts.config is not None else ""
     findings = [
         ("outranked", f"{one.name}={one.value} ({one.place})")
@@ -151,7 +151,7 @@ _ANSWERS = {
 }
 
 
-def _names(facts: Facts) -> tuple[str, Findings] | Skip:
+def _names(facts: Facts) -> Assessment:
     if facts.config is None or facts.status is None:
         return _NO_SERVERS
     hosts = (
@@ -162,7 +162,7 @@ def _names(facts: Facts) -> tuple[str, Findings] | Skip:
     return ", ".join(hosts), _unreached(facts, unknown, lambda _: "name-unknown")
 
 
-def _ports(facts: Facts) -> tuple[str, Findings] | Skip:
+def _ports(facts: Facts) -> Assessment:
     asked = [node for node in facts.nodes if node.outcome not in _UNRESOLVED]
     if not asked:
         return _NO_SERVERS
@@ -210,7 +210,7 @@ def _connected(facts: Facts) -> list[NodeStatus]:
     return [node for node in facts.nodes if node.connected]
 
 
-def _tls(facts: Facts) -> tuple[str, Findings] | Skip:
+def _tls(facts: Facts) -> Assessment:
     if facts.config is not None and not facts.config.tls.wanted:
         return Skip(why="the configuration does not ask for TLS")
     nodes = _connected(facts)
@@ -223,7 +223,7 @@ def _tls(facts: Facts) -> tuple[str, Findings] | Skip:
     ]
 
 
-def _answers(facts: Facts) -> tuple[str, Findings] | Skip:
+def _answers(facts: Facts) -> Assessment:
     if facts.flexnet is not None:
         return _FLEXNET
     others = {*_UNTRUSTED, Outcome.NOT_SIGNED.value}
@@ -240,7 +240,7 @@ def _answers(facts: Facts) -> tuple[str, Findings] | Skip:
     ]
 
 
-def _signatures(facts: Facts) -> tuple[str, Findings] | Skip:
+def _signatures(facts: Facts) -> Assessment:
     if not facts.is_signed:
         return Skip(why="no publisher keys were given")
     nodes = _connected(facts)
@@ -256,7 +256,7 @@ def _signatures(facts: Facts) -> tuple[str, Findings] | Skip:
 # -------------------------------------------------------------------------- which servers these are
 
 
-def _order(facts: Facts) -> tuple[str, Findings] | Skip:
+def _order(facts: Facts) -> Assessment:
     if facts.flexnet is not None:
         return Skip(why="these are FLEXnet servers; see --license")
     if not any(node.reachable for node in facts.nodes):
@@ -269,7 +269,7 @@ def _order(facts: Facts) -> tuple[str, Findings] | Skip:
     ]
 
 
-def _license_file(facts: Facts) -> tuple[str, Findings] | Skip:
+def _license_file(facts: Facts) -> Assessment:
     if facts.license_file is None:
         return Skip(why="no license file was given")
     file = facts.license_file
@@ -286,7 +286,7 @@ def _license_file(facts: Facts) -> tuple[str, Findings] | Skip:
     return f"{len(file.servers)} servers, {len(file.features)} features", findings
 
 
-def _agreement(facts: Facts) -> tuple[str, Findings] | Skip:
+def _agreement(facts: Facts) -> Assessment:
     nodes = [node for node in facts.nodes if node.reachable]
     if len({node.cluster for node in nodes}) != 1 or len(nodes) < 2:
         return Skip(why="fewer than two servers of one triad answer")
@@ -321,7 +321,7 @@ def _differing(
 # ------------------------------------------------------------------------------------ who may serve
 
 
-def _quorum(facts: Facts) -> tuple[str, Findings] | Skip:
+def _quorum(facts: Facts) -> Assessment:
     nodes = _known_nodes(facts)
     if not nodes:
         return _NO_ANSWER
@@ -351,7 +351,7 @@ def _outside_quorum(facts: Facts, nodes: Iterable[NodeStatus]) -> Iterator[tuple
             )
 
 
-def _master(facts: Facts) -> tuple[str, Findings] | Skip:
+def _master(facts: Facts) -> Assessment:
     triad = facts.triad
     if triad is None or not _known_nodes(facts):
         return _NO_ANSWER
@@ -369,7 +369,7 @@ def _master(facts: Facts) -> tuple[str, Findings] | Skip:
     return "", [("no-master", "No server is master: none serves licenses")]
 
 
-def _clocks(facts: Facts) -> tuple[str, Findings] | Skip:
+def _clocks(facts: Facts) -> Assessment:
     offsets = {
         node.endpoint: offset
         for node in facts.nodes
@@ -405,7 +405,7 @@ def _shown(offset: timedelta) -> str:
 # -------------------------------------------------------------------------------------------- seats
 
 
-def _features(facts: Facts) -> tuple[str, Findings] | Skip:
+def _features(facts: Facts) -> Assessment:
     if facts.triad is None or facts.triad.master is None:
         return _NO_MASTER
     if facts.usage_error is not None:
@@ -455,7 +455,7 @@ def feature_to_try(facts: Facts) -> str | None:
     return best if best is not None and free[best] > 0 else None
 
 
-def _seat(facts: Facts) -> tuple[str, Findings] | Skip:
+def _seat(facts: Facts) -> Assessment:
     if facts.flexnet is not None:
         return _FLEXNET
     error = facts.seat_error
@@ -480,7 +480,7 @@ def _is_overloaded(error: PalError) -> bool:
     return any(probe.outcome == "overloaded" for probe in probes)
 
 
-def _ttl(facts: Facts) -> tuple[str, Findings] | Skip:
+def _ttl(facts: Facts) -> Assessment:
     master = facts.triad.master if facts.triad is not None else None
     if facts.grant is None or master is None or not master.failover_s:
         return Skip(why="no seat was taken")
@@ -491,7 +491,7 @@ def _ttl(facts: Facts) -> tuple[str, Findings] | Skip:
     return "", [("short", f"{words}; that needs at least {least_ttl_s(failover_s):.3g} s")]
 
 
-JUDGES: tuple[tuple[CheckKind, Judge], ...] = (
+JUDGES: tuple[tuple[CheckKind, Callable[[Facts], Assessment]], ...] = (
     (catalog.CONFIGURATION, _configuration),
     (catalog.OUTRANKING, _outranking),
     (catalog.NAMES, _names),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection
+from dataclasses import asdict
 
 from palclient.client.arguments import checked_timeout
 from palclient.diagnosis.catalog import SEAT, Verdict
@@ -54,17 +55,7 @@ class Diagnosis(Value):
         return {
             "conclusion": self.conclusion,
             "first_failure": None if first is None else first.code,
-            "checks": [
-                {
-                    "code": check.code,
-                    "name": check.name,
-                    "verdict": check.verdict.value,
-                    "reason": check.reason,
-                    "found": check.found,
-                    "advice": check.advice,
-                }
-                for check in self.checks
-            ],
+            "checks": [asdict(check) | {"verdict": check.verdict.value} for check in self.checks],
         }
 
     def save(self, path: str | os.PathLike[str], *, redact: bool = False) -> None:

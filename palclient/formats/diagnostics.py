@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from difflib import get_close_matches
+from typing import Literal
 
 from palclient.formats.excerpt import mark_position
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Literal
-
-    Severity = Literal["error", "warning"]
+Severity = Literal["error", "warning"]
 
 
 # Per severity: nobody reads more, and warnings must not displace errors.
@@ -91,6 +89,12 @@ def _add(found: list[Diagnostic], severity: Severity, at: Token, what: str, advi
     if len(found) < DIAGNOSTICS_LIMIT:
         place = {"line": at.line, "column": at.column}
         found.append(Diagnostic(**place, severity=severity, message=what, advice=advice))
+
+
+def suggest(word: str, known: Iterable[str], default: str = "") -> str:
+    """Return the advice for a misspelled word, or ``default`` if no known word is similar."""
+    similar = get_close_matches(word[:40], sorted(known), n=1)
+    return f"Did you mean {similar[0]}?" if similar else default
 
 
 def sorted_diagnostics(*logs: DiagnosticLog) -> tuple[Diagnostic, ...]:

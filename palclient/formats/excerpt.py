@@ -19,6 +19,11 @@ def printable(text: str, *, limit: int | None = None, keep: str = "") -> str:
     )
 
 
+def clip(text: str) -> str:
+    """Return ``text`` as messages quote it: `printable`, and cut to one line."""
+    return printable(text, limit=LINE_LIMIT)
+
+
 def as_word(text: str) -> str:
     """Return ``text`` as one word, so that no name can add a line or shift a column."""
     if text.isprintable() and " " not in text:

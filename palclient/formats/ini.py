@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 
 from palclient.errors import IniError
-from palclient.formats.excerpt import printable
+from palclient.formats.excerpt import clip
 from palclient.formats.lexical import BLANKS, LINE_END, QUOTES
 from palclient.formats.servername import parse_servername
 from palclient.formats.source import FileKind, Source, read_source, refuse_nul
@@ -29,14 +29,14 @@ _INI = FileKind(
     save_as="Open it in an editor and save it as plain text (ANSI, or UTF-16 with BOM).",
 )
 
-# BOM, name of the encoding, and the codec to search the text with. All that matters is ASCII, so
+# The BOM of each encoding, and the codec to search the text with. All that matters is ASCII, so
 # UTF-8 and unnamed code pages are searched byte by byte: one character is one byte.
-_ENCODINGS = (
-    (b"\xef\xbb\xbf", "utf-8", "latin-1"),
-    (b"\xff\xfe", "utf-16-le", "utf-16-le"),
-    (b"\xfe\xff", "utf-16-be", "utf-16-be"),
-    (b"", "8-bit", "latin-1"),
-)
+_ENCODINGS = {
+    "utf-8": (b"\xef\xbb\xbf", "latin-1"),
+    "utf-16-le": (b"\xff\xfe", "utf-16-le"),
+    "utf-16-be": (b"\xfe\xff", "utf-16-be"),
+    "8-bit": (b"", "latin-1"),
+}
 
 
 class IniEntry(Value):
@@ -98,7 +98,7 @@ class IniDocument(Value):
         entries = self._in_force(KEY, section)
         first = next(entries, None)
         if first is None:
-            raise _missing(self, section)
+            raise explain_missing(self, section)
         for other in entries:
             if _without_blanks(other.value) != _without_blanks(first.value):
                 raise _conflict(self, first, other)
@@ -147,7 +147,7 @@ class IniDocument(Value):
 
     def encode(self, text: str) -> bytes:
         """Return ``text`` in the encoding of the file."""
-        return text.encode(_codec(self.encoding))
+        return text.encode(_ENCODINGS[self.encoding][1])
 
     def locate(self, at: int) -> tuple[int, int]:
         """Return the line (from 1) and the offset in ``raw`` of the character ``text[at]``."""
@@ -169,7 +169,8 @@ def read_ini(source: Source) -> IniDocument:
             or has NUL bytes (I3).
     """
     raw, path, mtime_ns = read_source(source, _INI)
-    bom, encoding, codec = next(known for known in _ENCODINGS if raw.startswith(known[0]))
+    encoding = next(name for name, (bom, _) in _ENCODINGS.items() if raw.startswith(bom))
+    bom, codec = _ENCODINGS[encoding]
     _refuse_encoding(raw, encoding, path)
     content = raw[len(bom) :]
     if encoding.startswith("utf-16"):
@@ -268,10 +269,10 @@ class _Cursor:
 
     def __init__(self, document: IniDocument) -> None:
         self._text = document.text
-        self._codec = _codec(document.encoding)
+        bom, self._codec = _ENCODINGS[document.encoding]
         self._at = 0
         self._line = 1
-        self._byte = len(next(bom for bom, name, _ in _ENCODINGS if name == document.encoding))
+        self._byte = len(bom)
 
     def move_to(self, at: int) -> tuple[int, int]:
         """Return the line (from 1) and the offset in the raw bytes of the character ``at``."""
@@ -305,15 +306,12 @@ def _readable(encoding: str, text: str) -> str:
         return text
 
 
-def _codec(encoding: str) -> str:
-    return next(codec for _, name, codec in _ENCODINGS if name == encoding)
-
-
 def _without_blanks(value: str) -> str:
     return "".join(value.split()).lower()
 
 
-def _missing(document: IniDocument, section: str | None) -> IniError:
+def explain_missing(document: IniDocument, section: str | None = None) -> IniError:
+    """Return the error for a file, or one section of it, that does not set SERVERNAME."""
     where = "no section has a" if section is None else f"section [{section}] has no"
     line, hint = _near_miss(document)
     return IniError(
@@ -335,7 +333,7 @@ def _near_miss(document: IniDocument) -> tuple[int | None, str]:
     for entry in document.entries():
         reason = entry.shadowed_by or f"it is in section [{entry.section}]"
         if entry.section is None and (header := _UNCLOSED.search(document.text)):
-            reason += f", since '{printable(header[0], limit=100)}' has no ']'"
+            reason += f", since '{clip(header[0])}' has no ']'"
         return entry.line, f" Line {entry.line} is ignored: {reason}."
     match = re.search(
         rf"(?im)(?:^|(?<=\r))[{BLANKS}]*+(?P<mark>;|\#|//|rem[ \t])?[{BLANKS}]*+"
@@ -354,8 +352,7 @@ def _near_miss(document: IniDocument) -> tuple[int | None, str]:
 
 def _conflict(document: IniDocument, first: IniEntry, other: IniEntry) -> IniError:
     both = "\n".join(
-        f"    line {entry.line}, [{printable(entry.section or '', limit=100)}]:"
-        f" {printable(entry.value, limit=100)}"
+        f"    line {entry.line}, [{clip(entry.section or '')}]: {clip(entry.value)}"
         for entry in (first, other)
     )
     return IniError(

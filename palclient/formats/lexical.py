@@ -17,6 +17,11 @@ _OCTET = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 IPV4 = rf"{_OCTET}(?:\.{_OCTET}){{3}}(?![\w.-])"
 
 
+def is_number(text: str, digits: int = 9) -> bool:
+    """Return whether ``text`` is a decimal number of at most ``digits`` ASCII digits."""
+    return text.isascii() and text.isdecimal() and len(text) <= digits
+
+
 def ipv6_bytes(text: str) -> bytes | None:
     """Return the 16 bytes of an IPv6 address, or None if ``text`` is not one."""
     # Imported late, since few values need it. ipaddress is ten times as slow.

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from palclient.errors import ConfigError
-from palclient.formats.excerpt import LINE_LIMIT, printable
+from palclient.formats.excerpt import clip, printable
 from palclient.formats.lexical import LINE_END, PORT_LIMIT, comparable_host
 from palclient.formats.license.feature_lines import NEVER, parse_date
 from palclient.formats.source import FileKind, Source, read_source
@@ -244,7 +244,7 @@ def _read_pool(lines: list[str], today: _Date | None) -> FeatureUsage:
         vendor=about[2] if about else "",
         # As text, "permanent" comes after all dates.
         expires=max((_read_expiry(found[3]) for found in licenses if found[3]), default=""),
-        note="" if total else printable(head[2], limit=LINE_LIMIT),
+        note="" if total else clip(head[2]),
     )
 
 

@@ -6,7 +6,6 @@ kept as text, with a warning that says so.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -20,9 +19,11 @@ from palclient.formats.diagnostics import (
     Token,
     format_diagnostic,
     sorted_diagnostics,
+    suggest,
 )
-from palclient.formats.lexical import IPV4, address_spellings, ipv6_bytes
-from palclient.formats.license.lexer import Record, read_records, read_text, shown, split_lines
+from palclient.formats.excerpt import clip
+from palclient.formats.lexical import IPV4, address_spellings, ipv6_bytes, is_number
+from palclient.formats.license.lexer import Record, read_records, read_text, split_lines
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.source import Source
 
@@ -33,6 +34,7 @@ _QUALIFIERS = (
     *("VERSION", "HOSTID", "EXPDATE", "KEY", "SIGN", "ISSUER", "NOTICE", "VENDOR_STRING"),
     *("DIST_INFO", "USER_INFO", "ASSET_INFO"),
 )
+_NO_EFFECT = "The line has no effect."
 _NUMBERS = frozenset({"COUNT", "DAYS", "HOURS", "MEGABYTES", "SECONDS"})
 _RULES = {
     "INCLUDE": "FEATURE TYPE NAME",
@@ -241,11 +243,6 @@ def is_options_text(text: str) -> bool:
     return first is not None and first[1].upper() in _FORMS
 
 
-def _suggestion(name: str, known: Iterable[str]) -> str:
-    similar = difflib.get_close_matches(name[:40], sorted(known), n=1)
-    return f"Did you mean {similar[0]}?" if similar else "The line has no effect."
-
-
 def _add_group(
     record: Record, groups: dict[tuple[str, str], OptionGroup], log: DiagnosticLog
 ) -> None:
@@ -254,7 +251,7 @@ def _add_group(
         log.error(record.tokens[-1], f"{kind} line without members.", _form(kind))
     for token in tokens[1:]:
         if "," in token.text or ";" in token.text:
-            what = f"{shown(token.text)} is read as one name."
+            what = f"{clip(token.text)} is read as one name."
             log.error(token, what, "Separate the members of a group by blanks.")
     if not tokens:
         return
@@ -276,13 +273,13 @@ def _read_fields(record: Record, log: DiagnosticLog) -> dict[str, Token] | None:
     """Return the arguments of a line by their names in `_FORMS`, or None if one is invalid."""
     keyword, tokens, first = record.keyword, record.rest, record.tokens[0]
     if keyword not in _FORMS:
-        advice = _suggestion(first.upper, _FORMS)
+        advice = suggest(first.upper, _FORMS, _NO_EFFECT)
         if first.text.startswith((";", "//")):
             advice = "Start a comment with '#'."
-        log.error(first, f"Unknown option {shown(first.text)}.", advice)
+        log.error(first, f"Unknown option {clip(first.text)}.", advice)
         return None
     form, *options = _FORMS[keyword].split(" [")
-    names, tokens = form.split(), record.rest
+    names = form.split()
     fields = dict(zip(names, tokens, strict=False))
     rest = tokens[len(names) :]
     for option in options:
@@ -304,13 +301,11 @@ def _read_fields(record: Record, log: DiagnosticLog) -> dict[str, Token] | None:
 def _check_value(fields: dict[str, Token], log: DiagnosticLog) -> bool:
     """Check a name that must be an address."""
     kind, name = fields.get("TYPE"), fields.get("NAME")
-    if kind is None or name is None or kind.upper != "INTERNET":
+    if kind is None or name is None or kind.upper != "INTERNET" or _is_address(name.text):
         return True
-    is_valid = _is_address(name.text)
-    if not is_valid:
-        advice = "Write four numbers up to 255, or * for any: 10.0.*.*"
-        log.error(name, f"{shown(name.text)} is not an IP address.", advice)
-    return is_valid
+    advice = "Write four numbers up to 255, or * for any: 10.0.*.*"
+    log.error(name, f"{clip(name.text)} is not an IP address.", advice)
+    return False
 
 
 def _is_address(text: str) -> bool:
@@ -331,24 +326,23 @@ def _check_field(keyword: str, name: str, token: Token, log: DiagnosticLog) -> b
         key = match[2].upper()
         # Not an error: newer license servers may know more.
         if key not in _QUALIFIERS:
-            similar = difflib.get_close_matches(key[:40], _QUALIFIERS, n=1)
-            advice = f"Did you mean {similar[0]}?" if similar else "Check that the server knows it."
-            log.warning(token, f"Unknown qualifier {shown(match[2])}=.", advice)
+            advice = suggest(key, _QUALIFIERS, "Check that the server knows it.")
+            log.warning(token, f"Unknown qualifier {clip(match[2])}=.", advice)
         elif not match[3]:
             log.warning(token, f"{match[2]}= has no value.", "Write it directly after '='.")
     if name in _NUMBERS:
-        if token.text.isascii() and token.text.isdecimal() and len(token.text) < 10:
+        if is_number(token.text):
             return True
-        what = f"{name} must be a whole number, got {shown(token.text)}."
+        what = f"{name} must be a whole number, got {clip(token.text)}."
         log.error(token, what, _form(keyword))
         return False
     types = _ENTITLEMENT_TYPES if keyword.endswith("_ENTITLEMENT") else _TYPES
     valid = types if name == "TYPE" else name.split("|")
     if len(valid) == 1 or token.upper in valid:
         return True
-    what = f"Unexpected {shown(token.text)} on the {keyword} line."
+    what = f"Unexpected {clip(token.text)} on the {keyword} line."
     if name == "TYPE":
-        what = f"Unknown type {shown(token.text)}."
+        what = f"Unknown type {clip(token.text)}."
     log.error(token, what, f"Valid are {', '.join(valid)}.")
     return False
 
@@ -377,13 +371,13 @@ def _report_length(
             form += ". For several names, define a GROUP."
         elif "FILE" in fields:
             form += ". Quote names that have blanks."
-        what = f"Unexpected {shown(extra[0].text)} on the {record.keyword} line."
+        what = f"Unexpected {clip(extra[0].text)} on the {record.keyword} line."
         log.error(extra[0], what, form)
         return
     at = len(fields) - 2
     if fields[-1] == "NAME" and len(tokens) == at + 1 and tokens[at].upper not in _TYPES:
         advice = f"Write one of {', '.join(_TYPES)} before the name. {form}"
-        log.error(tokens[at], f"{shown(tokens[at].text)} has no type.", advice)
+        log.error(tokens[at], f"{clip(tokens[at].text)} has no type.", advice)
         return
     missing = "argument" if "|" in fields[0] else fields[len(tokens)].lower()
     log.error(record.tokens[-1], f"{record.keyword} line without {missing}.", form)
@@ -405,7 +399,7 @@ def _check_groups(
         kind = fields["TYPE"].upper if "TYPE" in fields else ""
         if kind not in _GROUPS or (kind, fields["NAME"].text) in groups:
             continue
-        other, name = _GROUPS[1 - _GROUPS.index(kind)], shown(fields["NAME"].text)
+        other, name = _GROUPS[1 - _GROUPS.index(kind)], clip(fields["NAME"].text)
         if (other, fields["NAME"].text) in groups:
             log.error(
                 fields["TYPE"], f"{name} is a {other}, not a {kind}.", f"Write {other} {name}."
@@ -415,21 +409,17 @@ def _check_groups(
             log.error(fields["NAME"], what, f"Add: {kind} {name} NAME...")
 
 
-def _is_about_borrowing(rule: OptionRule) -> bool:
-    return rule.keyword.endswith("_BORROW")
+def _get_scope(rule: OptionRule) -> tuple[object, ...]:
+    return rule.keyword.endswith("_BORROW"), rule.feature, rule.qualifier, rule.type, rule.name
 
 
 def _check_conflicts(rules: Iterable[tuple[Record, OptionRule]], log: DiagnosticLog) -> None:
-    excluded = {
-        (_is_about_borrowing(rule), rule.feature, rule.qualifier, rule.type, rule.name)
-        for _, rule in rules
-        if rule.keyword.startswith("EXCLUDE")
-    }
+    excluded = {_get_scope(rule) for _, rule in rules if rule.keyword.startswith("EXCLUDE")}
     for record, rule in rules:
-        own = (_is_about_borrowing(rule), rule.feature, rule.qualifier, rule.type, rule.name)
+        own = _get_scope(rule)
         everywhere = (False, None, None, rule.type, rule.name)
         if rule.keyword.startswith("INCLUDE") and {own, everywhere} & excluded:
-            what = f"{shown(rule.name or '')} is both included and excluded."
+            what = f"{clip(rule.name or '')} is both included and excluded."
             log.warning(record.tokens[0], what, "EXCLUDE takes precedence.")
 
 
@@ -453,7 +443,8 @@ def options_problems(
     for rule in [*options.rules, *map(_as_rule, options.others)]:
         at, name = Token(line=rule.line), rule.feature
         if name is not None and name not in known:
-            log.warning(at, f"The license has no feature {shown(name)}.", _suggestion(name, known))
+            advice = suggest(name, known, _NO_EFFECT)
+            log.warning(at, f"The license has no feature {clip(name)}.", advice)
         elif (
             name is not None
             and name in seats
@@ -461,12 +452,12 @@ def options_problems(
             and rule.qualifier[0] == "VERSION"
             and (name, rule.qualifier[1]) not in versions
         ):
-            what = f"No line of {shown(name)} has the version {shown(rule.qualifier[1])}."
+            what = f"No line of {clip(name)} has the version {clip(rule.qualifier[1])}."
             log.warning(at, what, "The option has no effect.")
         elif rule.keyword == "RESERVE" and name and rule.count:
             reserved[name] += rule.count
             kept, total = reserved[name], seats[name]
             if total and kept > total:
-                what = f"{kept} seats of {shown(name)} are reserved, but only {total} exist."
+                what = f"{kept} seats of {clip(name)} are reserved, but only {total} exist."
                 log.warning(at, what, "Reserve fewer; no seat is left for others.")
     return sorted_diagnostics(log)

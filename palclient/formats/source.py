@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 
+from palclient.errors import explain
 from palclient.formats.lexical import LINE_END
 from palclient.values import Value
 
@@ -46,11 +47,10 @@ def read_source(source: Source, kind: FileKind) -> tuple[bytes, str | None, int 
         try:
             raw, status = _read(path, kind.limit_bytes)
         except (OSError, ValueError) as error:  # ValueError: a NUL in the path
-            reason = (error.strerror if isinstance(error, OSError) else None) or str(error)
             advice = "Check the path and the file's permissions."
             if not os.path.isabs(path):
                 advice += " The path is relative to the working directory of the program."
-            message = f"{path}: cannot be read: {reason}."
+            message = f"{path}: cannot be read: {explain(error)}."
             raise kind.error(message, path=path, advice=advice) from error
         mtime_ns = status.st_mtime_ns
     if len(raw) > kind.limit_bytes:

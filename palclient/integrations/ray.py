@@ -151,7 +151,7 @@ class Lender:
     async def begin(self, feature: str, seats: int, arguments: dict[str, Any]) -> None:
         """Take the first seats.  Raises what ``checkout`` raises."""
         self._held = await asyncio.to_thread(
-            HeldSeats, feature, seats, on_change=_nothing, **arguments
+            HeldSeats, feature, seats, on_change=lambda: None, **arguments
         )
 
     async def borrow(self) -> int | None:
@@ -214,7 +214,3 @@ def kill(actor: Any, *, timeout: float = 10.0) -> None:
     except GetTimeoutError:
         pass
     ray.kill(actor)
-
-
-def _nothing() -> None:
-    """Do nothing: those who wait look at the seats themselves."""

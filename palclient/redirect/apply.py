@@ -10,6 +10,7 @@ from palclient.formats.ini import SIZE_LIMIT_BYTES, read_ini
 from palclient.formats.source import read_limited
 from palclient.redirect.atomic_write import (
     KEEP,
+    SCRATCH_PREFIX,
     WriteOptions,
     create_file,
     discard,
@@ -159,7 +160,7 @@ def clean_up(change: FileChange, run: str) -> bool | None:
 
 def scratch_name(change: FileChange, run: str) -> str:
     """Return the name of the scratch file: the same for a run and for undoing it."""
-    return f".palclient-{run}-{sha256(os.fsencode(change.target))[:12]}.tmp"
+    return f"{SCRATCH_PREFIX}{run}-{sha256(os.fsencode(change.target))[:12]}.tmp"
 
 
 def _create(change: FileChange, run: str) -> None:

@@ -21,6 +21,8 @@ from time import sleep
 # Seconds before each new attempt at a file that another program holds open: 2.5 in all (R4).
 PAUSES_S = (0.05, 0.1, 0.2, 0.4, 0.75, 1.0)
 
+SCRATCH_PREFIX = ".palclient-"
+
 _HELD_ERRNOS = frozenset({errno.EBUSY, errno.ETXTBSY})
 _ACCESS_DENIED = 5
 # The others: sharing violation, lock violation, unable to remove the replaced file.
@@ -200,7 +202,8 @@ def _not_kept(status: os.stat_result, user: int, can: str) -> str:
 
 def _scratch_path(target: str, scratch: str | None) -> str:
     # The name is short, since that of the target may have the greatest length already.
-    return os.path.join(os.path.dirname(target), scratch or f".palclient-{os.urandom(8).hex()}.tmp")
+    name = scratch or f"{SCRATCH_PREFIX}{os.urandom(8).hex()}.tmp"
+    return os.path.join(os.path.dirname(target), name)
 
 
 def _write_new(
@@ -235,13 +238,10 @@ if sys.platform == "win32":
     # From Microsoft's page on ReplaceFileW.
     _IGNORE_MERGE_ERRORS, _IGNORE_ACL_ERRORS = 2, 4
 
-    def _swap(temporary: str, target: str) -> None:
-        _replace_file_w(temporary, target, 0)
-
     def _swap_without_access_list(temporary: str, target: str) -> None:
-        _replace_file_w(temporary, target, _IGNORE_MERGE_ERRORS | _IGNORE_ACL_ERRORS)
+        _swap(temporary, target, _IGNORE_MERGE_ERRORS | _IGNORE_ACL_ERRORS)
 
-    def _replace_file_w(temporary: str, target: str, flags: int) -> None:
+    def _swap(temporary: str, target: str, flags: int = 0) -> None:
         import ctypes
 
         replace = ctypes.WinDLL("kernel32", use_last_error=True).ReplaceFileW

@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from fnmatch import fnmatch
 from itertools import chain
 
+from palclient.redirect.atomic_write import SCRATCH_PREFIX
 from palclient.redirect.edit import EditRequest, folder_outcome, plan_edit, plan_new_file
 from palclient.redirect.results import FileChange, FileOutcome, Status, Why, failure
 
@@ -23,7 +24,6 @@ _NAME = re.compile(rb"[^\0]+")
 _INI_FILES = ("**", "*.[iI][nN][iI]")  # the pattern that a folder stands for
 _LONG_DRIVE = re.compile(r"[\\/]{2}[?.][\\/](?!UNC[\\/])", re.IGNORECASE)  # \\?\C:\...
 _JUNCTION = 0xA0000003  # IO_REPARSE_TAG_MOUNT_POINT
-_SCRATCH = ".palclient-"  # names of scratch files start so
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,7 +147,8 @@ def _match_folder(candidate: Candidate) -> Found:
     folders, others = bytearray(), bytearray()
     with os.scandir(candidate.path or ".") as entries:
         for entry in entries:
-            if not entry.name.startswith(_SCRATCH) and (head == "**" or fnmatch(entry.name, head)):
+            matches = head == "**" or fnmatch(entry.name, head)
+            if matches and not entry.name.startswith(SCRATCH_PREFIX):
                 # Links to folders are not followed, since they may lead back.
                 names = folders if sets_folders_apart and _is_real_folder(entry) else others
                 names += os.fsencode(entry.name) + b"\0"

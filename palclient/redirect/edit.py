@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 
-from palclient.errors import IniError, ServerNameError
-from palclient.formats.ini import IniDocument, IniEntry, IniWarning, read_ini
+from palclient.errors import ServerNameError
+from palclient.formats.ini import IniDocument, IniEntry, IniWarning, explain_missing, read_ini
 from palclient.formats.lexical import BLANKS, QUOTES
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
@@ -232,14 +232,11 @@ def _checked_change(
 
 
 def _no_servername(path: str, document: IniDocument) -> FileOutcome:
-    reason = "the file is empty"
-    outcome = FileOutcome(path=path, status=Status.SKIPPED, why=Why.NO_SERVERNAME, reason=reason)
-    if document.raw:
-        try:
-            document.servername_entry()
-        except IniError as error:
-            return replace(outcome, reason=reason_of(error), line=error.line)
-    return outcome
+    error = explain_missing(document)
+    reason = reason_of(error) if document.raw else "the file is empty"
+    return FileOutcome(
+        path=path, status=Status.SKIPPED, why=Why.NO_SERVERNAME, reason=reason, line=error.line
+    )
 
 
 @lru_cache(maxsize=64)  # most clients of a fleet have the same value

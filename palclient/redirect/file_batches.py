@@ -12,11 +12,9 @@ from palclient.redirect.discovery import host_or_folder
 from palclient.redirect.job_limit import MOST
 from palclient.redirect.results import FileChange, FileOutcome, Status, Why
 from palclient.redirect.spool import Items
-from palclient.redirect.worker_pool import THREADS_LIMIT, TimedOut, WorkerPool
+from palclient.redirect.worker_pool import THREADS_LIMIT, Result, Task, TimedOut, WorkerPool
 from palclient.values import as_float, as_int, quoted
 
-Task = TypeVar("Task")
-Result = TypeVar("Result")
 Progress = Callable[[int, int], None]
 NumberedChange = tuple[int, FileChange]
 ChangeTask = TypeVar("ChangeTask", bound=tuple[int, FileChange, *tuple[Any, ...]])

@@ -7,24 +7,15 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
 from palclient.formats.lexical import PORT_LIMIT
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.redirect.atomic_write import KEEP, WriteOptions, create_file
 from palclient.redirect.edit import EditRequest, source_values
-from palclient.redirect.file_batches import (
-    PATH_TIMEOUT_S,
-    Limits,
-    Progress,
-)
+from palclient.redirect.file_batches import PATH_TIMEOUT_S, Limits, Progress
 from palclient.redirect.hosts import host_pattern
-from palclient.redirect.results import (
-    FileChange,
-    FileOutcome,
-    RedirectInterrupted,
-    RedirectReport,
-)
+from palclient.redirect.results import FileChange, FileOutcome, RedirectInterrupted, RedirectReport
 from palclient.redirect.spooled_plan import (
     SpooledPlan,
     SpooledReport,
@@ -121,8 +112,9 @@ def make_ini(path: Path, to: str | ServerName, *, section: str = "License") -> N
     try:
         create_file(os.path.abspath(name), content)
     except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or error
-        raise ConfigError(f"{name}: cannot create the INI file: {reason}.", path=name) from error
+        raise ConfigError(
+            f"{name}: cannot create the INI file: {explain(error)}.", path=name
+        ) from error
 
 
 def plan_undo(

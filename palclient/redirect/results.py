@@ -9,7 +9,7 @@ from enum import Enum
 from functools import lru_cache
 from typing import TypeVar, cast
 
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
 from palclient.formats.excerpt import printable
 from palclient.formats.ini import IniWarning
 
@@ -177,17 +177,17 @@ class RedirectInterrupted(KeyboardInterrupt):
         self.report = report
 
 
+@lru_cache(_KNOWN_PARTS)
+def _cache(part: Hashable) -> Hashable:
+    return part
+
+
 def shared(part: Part) -> Part:
     """Return an equal part of an earlier change: most files of a fleet are alike.
 
     So the plan for 100,000 files takes half the memory.
     """
-    return cast("Part", _known_part(part))
-
-
-@lru_cache(_KNOWN_PARTS)
-def _known_part(part: Hashable) -> Hashable:
-    return part
+    return cast("Part", _cache(part))
 
 
 def spliced(raw: bytes, splices: Sequence[Splice]) -> bytes:
@@ -235,7 +235,7 @@ def reason_of(error: OSError | ValueError) -> str:
         return error.message.removeprefix(f"{error.path}: ").removeprefix(f"{error.path}, ")
     if isinstance(error, FileNotFoundError):
         return "there is no such file (or the symbolic link is broken)"
-    return getattr(error, "strerror", None) or str(error) or type(error).__name__
+    return explain(error)
 
 
 def sha256(content: bytes) -> str:

@@ -13,9 +13,11 @@ from typing import BinaryIO
 from palclient.errors import ConfigError
 from palclient.redirect.apply import clean_up
 from palclient.redirect.file_batches import Limits, NumberedChange, run_changes
+from palclient.redirect.job_limit import MOST
 from palclient.redirect.results import FileOutcome
 from palclient.redirect.spool import Items, Spool
 from palclient.redirect.undo_journal import (
+    UNDO_EVENTS,
     ChangeState,
     JournalContent,
     append_lines,
@@ -25,13 +27,13 @@ from palclient.redirect.undo_journal import (
     journal_directory,
     lock,
     outcome_line,
-    read_content,
+    read_journal,
 )
 from palclient.redirect.worker_pool import WorkerPool
 
 _RUNS_LIMIT = 1000  # the newest ones
 _SETTLED = b'"unsure": []}\n'  # the end of a journal whose run left no scratch file
-_CLEANING = Limits(jobs=64, path_timeout=2.0)
+_CLEANING = Limits(jobs=MOST, path_timeout=2.0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,7 +70,7 @@ def past_runs() -> tuple[PastRun, ...]:
     runs = []
     for path in _journals():
         with suppress(ConfigError):
-            runs.append(_past_run(path, read_content(path)))
+            runs.append(_past_run(path, read_journal(path)))
     return tuple(runs)
 
 
@@ -82,14 +84,13 @@ def clean_up_killed_runs() -> tuple[PastRun, ...]:
     pool: WorkerPool[str, bool] = _CLEANING.pool(lambda path, _: _is_settled(path), str)
     # The folder may belong to somebody else: `sudo` with the user's HOME creates it so.
     with suppress(OSError):
-        for path in _journals():
-            pool.add(path)
+        pool.add_all(_journals())
     killed = []
     for path in sorted(path for path, is_settled in pool.results() if is_settled is False):
         with suppress(ConfigError, OSError), open(path, "r+b") as file:
             # Others must not undo the run meanwhile.
             if lock(file):
-                content = read_content(path)
+                content = read_journal(path)
                 was_killed = content.event.get("unsure") is None
                 run = _past_run(path, _cleaned_up(file, content))
                 killed += [run] if was_killed else []
@@ -99,7 +100,7 @@ def clean_up_killed_runs() -> tuple[PastRun, ...]:
 def _cleaned_up(file: BinaryIO, content: JournalContent) -> JournalContent:
     """Remove what a run has left, and note in its journal what it had done."""
     event = content.event.get("event", "interrupted")
-    is_undo = event in {"undoing", "undone"}
+    is_undo = event in UNDO_EVENTS
     changes = _restored(content) if is_undo else content.changes
     is_first_try = content.event.get("unsure") is None
     listed = set(content.event.get("unsure") or ())

@@ -190,8 +190,8 @@ def plan_restores(
 ) -> SpooledPlan:
     """Return what undoing the run of ``journal`` changes.  Raises as `read_journal` does."""
     path = os.path.abspath(journal)
-    run, changes = read_journal(path)
-    files = by_file(changes)
+    content = read_journal(path)
+    files = by_file(content.changes)
     tasks = View(len(files), lambda: ((at, each[-1], each) for at, (_, each) in enumerate(files)))
     ended = run_changes(
         tasks,
@@ -204,7 +204,7 @@ def plan_restores(
     return SpooledPlan(
         results=results,
         counts=counts,
-        run=run,
+        run=content.run,
         keeping=keeping,
         undone=View(len(files), lambda: ((number, history[-1]) for number, history in files)),
         journal=path,

@@ -25,9 +25,11 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
 from palclient.redirect.results import FileChange, FileOutcome, Splice, Status, shared
 from palclient.redirect.spool import Items, Spool, View
+
+UNDO_EVENTS = frozenset({"undoing", "undone"})
 
 _FORMAT = 1
 _LINE_LIMIT_BYTES = 8 << 20  # an INI file has at most 1 MiB, which may be here twice, in base64
@@ -227,11 +229,11 @@ def _content_to_continue(path: str, file: BinaryIO) -> JournalContent | None:
         file.truncate()
         return None
     try:
-        content = read_content(path, with_changes=False)
+        content = read_journal(path, with_changes=False)
         reason = f"{path}: the run of this journal was undone."
     except ConfigError as error:
         content, reason = None, error.message
-    if content is None or content.event.get("event") in {"undoing", "undone"}:
+    if content is None or content.event.get("event") in UNDO_EVENTS:
         advice = "Name a new file with --journal."
         raise ConfigError(f"{reason} No INI file was changed.", path=path, advice=advice)
     seek_end(file)
@@ -345,16 +347,6 @@ class JournalContent:
     event: Mapping[str, Any]
 
 
-def read_journal(path: str) -> tuple[str, Items[tuple[int, FileChange]]]:
-    """Return the name of the run and the changes that it may have written, with their numbers.
-
-    Raises:
-        ConfigError: the file cannot be read, or is no journal.
-    """
-    content = read_content(path)
-    return content.run, content.changes
-
-
 def by_file(changes: Iterable[tuple[int, FileChange]]) -> Items[tuple[int, list[FileChange]]]:
     """Return the changes of each file in their order, with the number of the last one.
 
@@ -378,7 +370,7 @@ def by_file(changes: Iterable[tuple[int, FileChange]]) -> Items[tuple[int, list[
     return View(len(files), lambda: (each[1:] for each in files))
 
 
-def read_content(path: str, *, with_changes: bool = True) -> JournalContent:
+def read_journal(path: str, *, with_changes: bool = True) -> JournalContent:
     """Read a journal; ``with_changes=False`` leaves ``changes`` and ``targets`` empty.
 
     An incomplete last line is ignored: the run was killed before it used that line.
@@ -469,17 +461,14 @@ def _no_journal(path: str, line: int) -> ConfigError:
 
 
 def _unreadable(path: str, error: OSError) -> ConfigError:
-    return ConfigError(
-        f"{path}: cannot read the journal: {error.strerror or error}.",
-        path=path,
-        advice="Check the name; each run prints where its journal is.",
-    )
+    advice = "Check the name; each run prints where its journal is."
+    message = f"{path}: cannot read the journal: {explain(error)}."
+    return ConfigError(message, path=path, advice=advice)
 
 
 def _unwritable(path: str, error: OSError | ValueError) -> ConfigError:
-    reason = getattr(error, "strerror", None) or error
     return ConfigError(
-        f"{path}: cannot write the journal: {reason}. No INI file was changed.",
+        f"{path}: cannot write the journal: {explain(error)}. No INI file was changed.",
         path=path,
         advice="Name a new file with --journal, on a disk with free space.",
     )

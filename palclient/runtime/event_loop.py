@@ -14,11 +14,10 @@ from typing import Any
 from palclient.core.flow import Flow, Result
 from palclient.errors import PalError
 from palclient.lazy_typing import Generic
+from palclient.runtime.thread_loop import LONG_SLICE_S
 from palclient.runtime.threads import NOTHING, NUDGED, CanCall, FlowRun, Stoppable
 from palclient.transport.system import monotonic
 
-# The longest wait: the timers of a loop do not include the time that the machine sleeps.
-SLICE_S = 5.0
 # The shortest wait: a timer of the loop may be early by the resolution of its clock.
 LEAST_WAIT_S = 0.001
 # Stands for a timeout in the set of ready descriptors, as NUDGED for a nudge.
@@ -110,7 +109,7 @@ class LoopRun(Generic[Result]):
         """Wait for a descriptor or a nudge, for ``timeout_s`` at most; return what is ready."""
         loop, reading, writing = self._loop, [], []
         self._waiter = loop.create_future()
-        delay_s = max(LEAST_WAIT_S, min(timeout_s, SLICE_S)) if timeout_s > 0 else 0.0
+        delay_s = max(LEAST_WAIT_S, min(timeout_s, LONG_SLICE_S)) if timeout_s > 0 else 0.0
         timer = loop.call_later(delay_s, self._note, TIMED_OUT)
         try:
             for exchange in self._run.exchanges:

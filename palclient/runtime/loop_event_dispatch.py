@@ -9,25 +9,22 @@ from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from palclient.events import Event, Listener
-from palclient.runtime.event_dispatch import call_listener, distinct, listener_key
+from palclient.runtime.event_dispatch import MAX_EVENTS, call_listener, distinct, listener_key
 
-# The capacity of the queue of a relay.
-MAX_WAITING = 1000
-
-Value = TypeVar("Value")
+Item = TypeVar("Item")
 
 
-class Relay(Generic[Value]):
+class Relay(Generic[Item]):
     """Passes values from any thread to one function, in order, on the current loop of the relay.
 
     While there is no running loop, values are queued for the next one. When the queue is full, the
     oldest value is dropped, and ``on_drop`` is called.
     """
 
-    def __init__(self, take: Callable[[Value], None], on_drop: Callable[[], None]) -> None:
+    def __init__(self, take: Callable[[Item], None], on_drop: Callable[[], None]) -> None:
         self._take = take
         self._on_drop = on_drop
-        self._queue: deque[Value] = deque(maxlen=MAX_WAITING)
+        self._queue: deque[Item] = deque(maxlen=MAX_EVENTS)
         self._is_scheduled = False
         self._loop: asyncio.AbstractEventLoop | None = None
 
@@ -37,9 +34,9 @@ class Relay(Generic[Value]):
             self._loop, self._is_scheduled = loop, False
             self._schedule()
 
-    def __call__(self, value: Value) -> None:
+    def __call__(self, value: Item) -> None:
         """Queue a value; never blocks."""
-        if len(self._queue) == MAX_WAITING:
+        if len(self._queue) == MAX_EVENTS:
             self._on_drop()
         self._queue.append(value)
         self._schedule()

@@ -81,7 +81,7 @@ class LoopTransport:
         if kind not in self._can_watch:
             try:
                 with socket.socket() as probe:
-                    loop.add_reader(probe.fileno(), _nothing)
+                    loop.add_reader(probe.fileno(), lambda: None)
                     loop.remove_reader(probe.fileno())
             except NotImplementedError:
                 self._can_watch[kind] = False
@@ -129,7 +129,3 @@ def _single(call: Call) -> Flow[Event]:
 
 def _pause() -> Flow[Event]:
     return (yield Step(wake_at=monotonic() + PAUSE_S))
-
-
-def _nothing() -> None:
-    """Do nothing: the callback of the tested descriptor."""

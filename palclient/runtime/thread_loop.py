@@ -12,7 +12,8 @@ from palclient.lazy_typing import Any
 from palclient.runtime.threads import NEVER, NOTHING, SLICE_S, CanCall, FlowRun, Wakeup, wait
 from palclient.transport.system import monotonic, new_lock
 
-LONG_SLICE_S = 5.0  # waits do not count the time that the machine sleeps
+# The longest wait: timers do not count the time that the machine sleeps.
+LONG_SLICE_S = 5.0
 # Waking so much later than asked for means that the machine slept, or the process was stopped.
 LATE_S = 2.0
 OnDone = Callable[[Any, BaseException | None], None]

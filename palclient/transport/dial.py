@@ -17,9 +17,9 @@ from palclient.values import Value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from palclient.transport.pool import Connection, ConnectionPool, NodeKey
+    from palclient.transport.pool import Connection, ConnectionPool
     from palclient.transport.resolver import Address, Resolver
-    from palclient.transport.system import Nudged
+    from palclient.transport.system import NodeKey, Nudged
 
 # How long an address has before the next is tried, unless many are left for the time.
 NEXT_S = 0.25

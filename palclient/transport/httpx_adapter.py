@@ -88,7 +88,7 @@ def library_of(transport: object, *, is_async: bool = False) -> Any:
         if isinstance(transport, tuple(getattr(library, kind) for kind in kinds)):
             return library
     raise ConfigError(
-        f"transport must be an httpx.{kinds[0]} or an httpx.{kinds[1]}, and is {transport!r}."
+        f"transport must be an httpx.{kinds[0]} or an httpx.{kinds[1]}, got {transport!r}."
     )
 
 
@@ -99,24 +99,22 @@ def _libraries() -> list[Any]:
     return [library for library in found if hasattr(library, "BaseTransport")]
 
 
-class HttpxTransport:
-    """A ``Transport`` that sends calls through a blocking httpx transport or client.
+class BaseAdapter:
+    """The common part of the blocking and the asynchronous adapter."""
 
-    That must be thread-safe, as those of httpx are. A supplied transport is closed with this one;
-    an ``httpx.Client`` is not, since its owner may use it elsewhere.
-    """
+    _is_async = False
 
     def __init__(self, transport: Any, trust: Trust | None = None) -> None:
         self._scheme = "http" if trust is None else "https"
-        library = library_of(transport)
-        is_client = isinstance(transport, library.Client)
+        library = library_of(transport, is_async=self._is_async)
         self._request = library.Request
-        self._owned = None if is_client else transport
-        self._call = (
-            partial(transport.send, stream=True, follow_redirects=False)
-            if is_client
-            else transport.handle_request
-        )
+        self._owned: Any = None
+        if isinstance(transport, (library.Client, library.AsyncClient)):
+            self._call = partial(transport.send, stream=True, follow_redirects=False)
+        elif self._is_async:
+            self._owned, self._call = transport, transport.handle_async_request
+        else:
+            self._owned, self._call = transport, transport.handle_request
 
     @property
     def last_sent(self) -> object:
@@ -132,6 +130,17 @@ class HttpxTransport:
 
     def forget(self) -> None:
         """Do nothing: the connections belong to the user."""
+
+    def _send(self, call: Call, sent_at: float, on_end: OnEnd) -> Cancel:
+        raise NotImplementedError
+
+
+class HttpxTransport(BaseAdapter):
+    """A ``Transport`` that sends calls through a blocking httpx transport or client.
+
+    That must be thread-safe, as those of httpx are. A supplied transport is closed with this one;
+    an ``httpx.Client`` is not, since its owner may use it elsewhere.
+    """
 
     def close(self) -> None:
         """Close the supplied transport."""
@@ -160,40 +169,15 @@ class HttpxTransport:
         return answer(call, response, bytes(body), sent_at)
 
 
-class AsyncHttpxTransport:
+class AsyncHttpxTransport(BaseAdapter):
     """A ``Transport`` that sends calls through an asynchronous httpx transport or client.
 
     Calls run on the event loop that is running. Those of the renewal thread run on the loop that
     was used last, so with this transport a blocked loop delays renewals.
     """
 
-    def __init__(self, transport: Any, trust: Trust | None = None) -> None:
-        self._scheme = "http" if trust is None else "https"
-        library = library_of(transport, is_async=True)
-        is_client = isinstance(transport, library.AsyncClient)
-        self._request = library.Request
-        self._owned = None if is_client else transport
-        self._call = (
-            partial(transport.send, stream=True, follow_redirects=False)
-            if is_client
-            else transport.handle_async_request
-        )
-        self._loop: asyncio.AbstractEventLoop | None = None
-
-    @property
-    def last_sent(self) -> object:
-        """Another object each time: what httpx has sent is not known."""
-        return object()
-
-    def exchange(self, call: Call, wakeup: Nudged) -> RemoteExchange:
-        """Create a call; the first ``advance`` sends it."""
-        return RemoteExchange(call, wakeup, self._send)
-
-    def drop_connections(self) -> None:
-        """Do nothing: the connections belong to the user."""
-
-    def forget(self) -> None:
-        """Do nothing: the connections belong to the user."""
+    _is_async = True
+    _loop: asyncio.AbstractEventLoop | None = None
 
     def close(self) -> None:
         """Do nothing: see ``aclose``."""

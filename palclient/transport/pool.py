@@ -8,6 +8,7 @@ from contextlib import suppress
 from weakref import WeakSet
 
 from palclient.transport.system import (
+    NodeKey,
     close_socket,
     new_lock,
     socket_creation,
@@ -29,8 +30,6 @@ KEEP_ALIVE = [
     if hasattr(socket, name)
 ]
 """Probes of idle connections, in seconds: firewalls forget connections that say nothing."""
-
-NodeKey = tuple[str, int]
 
 
 class Connection:

@@ -13,6 +13,7 @@ import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
+from palclient.errors import explain
 from palclient.lazy_typing import Any
 from palclient.transport.system import Nudged, monotonic, new_lock
 
@@ -119,7 +120,7 @@ class Resolver:
         try:
             addresses = self._resolve(host, family)
         except OSError as problem:
-            error = problem.strerror or str(problem)
+            error = explain(problem)
         except ValueError as problem:
             # A label is empty or too long.
             error = str(problem)

@@ -18,6 +18,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+NodeKey = tuple[str, int]  # host and port
+
 # The clock of all flows, in seconds. It must include the time that the machine sleeps, since leases
 # expire meanwhile. On Linux CLOCK_BOOTTIME does. On macOS CLOCK_MONOTONIC does, unlike
 # time.monotonic(). On Windows time.monotonic() does.

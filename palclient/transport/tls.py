@@ -12,9 +12,8 @@ from contextlib import suppress
 from palclient.core.flow import Outcome
 from palclient.errors import ConfigError
 from palclient.formats.excerpt import printable
-from palclient.transport.system import TransportError
-
-NodeKey = tuple[str, int]
+from palclient.transport.system import NodeKey, TransportError
+from palclient.values import quoted
 
 # The most that one record contains (RFC 8446, 5.1).
 RECORD_BYTES = 16384
@@ -45,7 +44,7 @@ class Trust:
             given = os.fsdecode(given)
         if not (given and isinstance(given, bool | str | ssl.SSLContext)):
             raise ConfigError(
-                f"tls must be True, False, a path or an ssl.SSLContext, got {given!r:.40}."
+                f"tls must be True, False, a path or an ssl.SSLContext, got {quoted(given)}."
             )
         # ``ssl`` checks names only if it verifies certificates.
         if isinstance(given, ssl.SSLContext) and not given.check_hostname:

@@ -29,7 +29,7 @@ from fakeserver.node.node import Node
 from palclient.core import protocol, reports
 from palclient.core.error_messages import ADVICE, OUR_FAULT
 from palclient.core.flow import Answered, HttpRequest, Outcome
-from palclient.core.protocol import NOT_SERVING, SAID_BY_ANY
+from palclient.core.protocol import NOT_SERVING, ROLE_INDEPENDENT
 from palclient.models import Grant, Holder, Role
 
 REFERENCE = Path(__file__).resolve().parents[2] / "docs" / "reference"
@@ -483,7 +483,7 @@ def test_the_client_reads_every_problem_of_the_table(name: str) -> None:
     reply = protocol.decode(CHECKOUT, _answered(min(statuses), body, "application/problem+json"))
     assert isinstance(reply, protocol.Problem)
     assert (reply.name, reply.code, reply.retry_after_s, reply.words) == (name, code, 2.5, "Words")
-    assert name in NOT_SERVING | SAID_BY_ANY | OUR_FAULT | ADVICE.keys()
+    assert name in NOT_SERVING | ROLE_INDEPENDENT | OUR_FAULT | ADVICE.keys()
 
 
 def test_each_failure_outcome_is_on_the_page() -> None:

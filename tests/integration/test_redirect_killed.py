@@ -15,7 +15,7 @@ import pytest
 from palclient.redirect.apply import scratch_name
 from palclient.redirect.plan import plan_redirect, undo_redirect
 from palclient.redirect.results import Status
-from palclient.redirect.undo_journal import read_content
+from palclient.redirect.undo_journal import read_journal
 from tests.children import clean_environment
 
 pytestmark = [
@@ -142,7 +142,7 @@ def test_the_run_after_an_interrupted_one_cleans_up_and_names_the_journal(
         assert f" {changed} changed, " in first.stdout
         assert undo in first.stdout
         assert not scratch_files(folders)
-    content = read_content(str(journal))
+    content = read_journal(str(journal))
     open_ = [each for number, each in content.changes if not content.became[number]]
     if how is KILL:
         # Where it may be left by a kill that comes at the right moment.

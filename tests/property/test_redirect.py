@@ -124,8 +124,8 @@ def test_a_damaged_journal_is_read_partly_or_refused(at: int, cut: int, put: byt
         path = Path(folder, "journal")
         path.write_bytes(JOURNAL[:at] + put + JOURNAL[at + cut :])
         try:
-            run, changes = read_journal(str(path))
+            journal = read_journal(str(path))
         except ConfigError:
             return
-    assert run.isalnum()
-    assert all(isinstance(change, FileChange) for _, change in changes)
+    assert journal.run.isalnum()
+    assert all(isinstance(change, FileChange) for _, change in journal.changes)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import argparse
 from collections import Counter
+from dataclasses import asdict
 from datetime import date, datetime
 from typing import TYPE_CHECKING, Any
 
 from palclient.cli.arguments import file_name
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.license.arguments import iso_or_license_date, public_key
-from palclient.cli.output import print_json, print_message, print_result
+from palclient.cli.output import pluralize, print_json, print_message, print_result
 from palclient.errors import ConfigError
 from palclient.formats.diagnostics import Diagnostic, format_diagnostic
 from palclient.formats.license.checks import expiry_problems, servername_problems
@@ -96,21 +97,14 @@ def count_problems(problems: Iterable[Diagnostic]) -> str:
     """Return how many errors and warnings there are, in words."""
     counts = Counter(problem.severity for problem in problems)
     return ", ".join(
-        f"{counts[severity] or 'no'} {severity}{'' if counts[severity] == 1 else 's'}"
+        f"{counts[severity] or 'no'} {pluralize(counts[severity], severity)}"
         for severity in ("error", "warning")
     )
 
 
 def problem_as_json(path: str, problem: Diagnostic) -> dict[str, object]:
     """Return a problem of the file ``path`` for JSON."""
-    return {
-        "path": path,
-        "line": problem.line,
-        "column": problem.column,
-        "severity": problem.severity,
-        "message": problem.message,
-        "advice": problem.advice,
-    }
+    return {"path": path, **asdict(problem)}
 
 
 def _problems_of_files(options: argparse.Namespace) -> list[tuple[str, list[str], Diagnostic]]:

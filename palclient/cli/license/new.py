@@ -10,7 +10,7 @@ from palclient.cli.arguments import file_name, integer
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.license.arguments import expiry_date
 from palclient.cli.output import print_result
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
 from palclient.formats.diagnostics import format_diagnostic
 from palclient.formats.license.feature_lines import date_text
 from palclient.formats.license.lexer import split_lines
@@ -110,7 +110,7 @@ def run(options: argparse.Namespace) -> int:
             file.write(text)
     except OSError as error:
         raise ConfigError(
-            f"{options.file}: cannot write the license: {error.strerror or error}.",
+            f"{options.file}: cannot write the license: {explain(error)}.",
             path=options.file,
             advice="Name a file that does not exist.",
         ) from error

@@ -11,12 +11,12 @@ from palclient.cli.exit_codes import ExitCode
 from palclient.cli.license.lint import count_problems, problem_as_json
 from palclient.cli.output import print_json, print_message, print_result, print_table
 from palclient.formats.license.reader import read_license_file
+from palclient.formats.license.server_lines import compute_silence_s
+from palclient.models import ROLES
 
 if TYPE_CHECKING:
     from palclient.formats.license.feature_lines import FeatureLine
     from palclient.formats.license.model import LicenseFile
-
-TRIAD_ROLES = ("primary", "secondary", "tertiary")
 
 
 def add_to(parts: Any) -> None:
@@ -44,7 +44,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _print_servers(license_file: LicenseFile) -> None:
     servers = license_file.servers
-    roles = TRIAD_ROLES if license_file.is_triad else ("server",) * len(servers)
+    roles = [role.value for role in ROLES] if license_file.is_triad else ["server"] * len(servers)
     print_table(
         [
             (
@@ -59,7 +59,7 @@ def _print_servers(license_file: LicenseFile) -> None:
         line="{:<10} {:<28} {:<20} port {}",
     )
     if license_file.is_triad:
-        silence_s = 4 * max(license_file.heartbeat_interval_s, 1) - 1
+        silence_s = compute_silence_s(license_file.heartbeat_interval_s)
         master = (
             "a returning primary becomes master again"
             if license_file.primary_is_master

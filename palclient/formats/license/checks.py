@@ -6,12 +6,13 @@ from collections.abc import Iterator
 from datetime import date
 
 from palclient.formats.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
+from palclient.formats.excerpt import clip
 from palclient.formats.lexical import comparable_host, find_duplicate
 from palclient.formats.license.feature_lines import FeatureLine, PackageLine, is_served
 from palclient.formats.license.hostid import comparable_hostid
-from palclient.formats.license.lexer import Record, shown
+from palclient.formats.license.lexer import Record
 from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.server_lines import ServerLine, VendorLine
+from palclient.formats.license.server_lines import INTERVAL_KEYS, ServerLine, VendorLine
 from palclient.models import DEFAULT_PORTS, Endpoint, ServerName
 
 _EXPIRES_SOON_DAYS = 30
@@ -57,9 +58,9 @@ def check_servers(draft: Draft, log: DiagnosticLog) -> None:
 def _check_option(token: Token, index: int, count: int, log: DiagnosticLog) -> None:
     """Check that the options of the triad are on its first SERVER line."""
     is_master = token.upper == "PRIMARY_IS_MASTER"
-    if not is_master and token.key.upper() not in {"HEARTBEAT_INTERVAL", "SERVER_TIMEOUT"}:
+    if not is_master and token.key.upper() not in INTERVAL_KEYS:
         return
-    name = shown(token.key or token.text)
+    name = clip(token.key or token.text)
     what = f"{name} on SERVER line {index + 1}."
     if count == 1:
         advice = "It applies to three SERVER lines; remove it."
@@ -73,7 +74,7 @@ def _check_option(token: Token, index: int, count: int, log: DiagnosticLog) -> N
 def _check_duplicates(servers: list[tuple[Record, ServerLine]], log: DiagnosticLog) -> None:
     copied = "The line was probably copied and not changed."
     for index, (record, server) in enumerate(servers):
-        at, host = record.tokens[0], shown(server.host)
+        at, host = record.tokens[0], clip(server.host)
         for _, other in servers[:index]:
             same_id = comparable_hostid(server.hostid) == comparable_hostid(other.hostid) != "any"
             if comparable_host(server.host) == comparable_host(other.host):
@@ -84,7 +85,7 @@ def _check_duplicates(servers: list[tuple[Record, ServerLine]], log: DiagnosticL
                     log.warning(at, f"Two servers are on {host}.", advice)
                 break
             if server.hostid and same_id:
-                log.warning(at, f"Two servers have the host ID {shown(server.hostid)}.", copied)
+                log.warning(at, f"Two servers have the host ID {clip(server.hostid)}.", copied)
                 break
 
 
@@ -93,7 +94,7 @@ def _check_ports(servers: list[tuple[Record, ServerLine]], log: DiagnosticLog) -
     for record, server in servers:
         if server.port is None and not any(token.text.isdecimal() for token in record.rest[2:]):
             advice = "It takes the first free port of 27000 to 27009. Set one for firewalls."
-            log.warning(record.tokens[0], f"Server {shown(server.host)} has no port.", advice)
+            log.warning(record.tokens[0], f"Server {clip(server.host)} has no port.", advice)
     ports = {server.port for _, server in servers}
     hosts = {comparable_host(server.host) for _, server in servers}
     if len(ports) > 1 and None not in ports and len(hosts) == 3:
@@ -106,7 +107,7 @@ def check_vendors(draft: Draft, log: DiagnosticLog) -> None:
     named: set[str] = set()
     for record, vendor in draft.vendors:
         if vendor is not None and vendor.name in named:
-            what = f"Vendor {shown(vendor.name)} is named twice."
+            what = f"Vendor {clip(vendor.name)} is named twice."
             log.warning(record.tokens[0], what, "Only the first line counts.")
         named |= {vendor.name} if vendor else set()
     served = list(draft.served())
@@ -120,8 +121,8 @@ def check_vendors(draft: Draft, log: DiagnosticLog) -> None:
     for record, line in served:
         if not is_served(line, named):
             named.add(line.vendor)
-            what = f"Vendor {shown(line.vendor)} of {shown(line.name)} has no VENDOR line."
-            log.error(record.tokens[2], what, f"Add: VENDOR {shown(line.vendor)}")
+            what = f"Vendor {clip(line.vendor)} of {clip(line.name)} has no VENDOR line."
+            log.error(record.tokens[2], what, f"Add: VENDOR {clip(line.vendor)}")
 
 
 def drop_copies(draft: Draft, log: DiagnosticLog) -> None:
@@ -131,7 +132,7 @@ def drop_copies(draft: Draft, log: DiagnosticLog) -> None:
         if line is None or not line.sign or not line.sign.startswith("ed25519:"):
             continue
         if first.setdefault(line.sign, line.line) != line.line:
-            what = f"{shown(line.name)} has the same signature as line {first[line.sign]}."
+            what = f"{clip(line.name)} has the same signature as line {first[line.sign]}."
             log.error(record.tokens[1], what, "A copy of a line licenses nothing. Delete it.")
             draft.features[index] = record, None
 
@@ -142,7 +143,7 @@ def check_features(draft: Draft, log: DiagnosticLog) -> None:
     for record, line in draft.features:
         if line is None:
             continue
-        at, name = record.tokens[1], shown(line.name)
+        at, name = record.tokens[1], clip(line.name)
         if line.superseded_by:
             advice = "SUPERSEDE replaces lines with an earlier date; this one licenses nothing."
             log.warning(at, f"{name} is superseded by line {line.superseded_by}.", advice)
@@ -168,7 +169,7 @@ def check_packages(draft: Draft, log: DiagnosticLog) -> None:
     licensed = {line.name for _, line in draft.features if line is not None}
     for record, package in draft.packages:
         if package is not None and package.name not in licensed:
-            what = f"Package {shown(package.name)} has no FEATURE line."
+            what = f"Package {clip(package.name)} has no FEATURE line."
             log.warning(record.tokens[1], what, "A PACKAGE line alone licenses nothing.")
 
 
@@ -181,12 +182,11 @@ def expiry_problems(license_file: LicenseFile, today: date) -> tuple[Diagnostic,
     for feature in license_file.features:
         if feature.expiry is None or feature.superseded_by:
             continue
-        if (feature.expiry - today).days > _EXPIRES_SOON_DAYS:
-            continue
         days = (feature.expiry - today).days
-        when = f"expired on {feature.expiry}" if days < 0 else f"expires in {days} days"
-        what = f"{shown(feature.name)} {when}{'' if days < 0 else f', on {feature.expiry}'}."
-        log.warning(Token(line=feature.line), what, "Ask the vendor for a new license file.")
+        if days <= _EXPIRES_SOON_DAYS:
+            when = "expired" if days < 0 else f"expires in {days} days,"
+            what = f"{clip(feature.name)} {when} on {feature.expiry}."
+            log.warning(Token(line=feature.line), what, "Ask the vendor for a new license file.")
     return sorted_diagnostics(log)
 
 
@@ -214,7 +214,7 @@ def servername_problems(
 
 
 def _compare(server: ServerLine, endpoint: Endpoint, value: str, log: DiagnosticLog) -> None:
-    at, host = Token(line=server.line), shown(server.host)
+    at, host = Token(line=server.line), clip(server.host)
     here, there = comparable_host(server.host), comparable_host(endpoint.host)
     if here.startswith(f"{there}.") or there.startswith(f"{here}."):
         what = f"{host} is {endpoint.host} in SERVERNAME."

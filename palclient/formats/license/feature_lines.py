@@ -6,13 +6,15 @@ A line with an invalid required field gives no value. `reader` also drops those 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import date
 
 from palclient.formats.diagnostics import DiagnosticLog, Token
+from palclient.formats.excerpt import clip
+from palclient.formats.lexical import is_number
 from palclient.formats.license.hostid import check_hostid, hostid_fault
-from palclient.formats.license.lexer import Record, shown
+from palclient.formats.license.lexer import Record
 
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 COUNT_LIMIT = 10**9  # seats; more is a typing error
@@ -22,7 +24,6 @@ _match_date = re.compile(r"([0-9]{1,2})-([A-Za-z]{3})-([0-9]{1,4})").fullmatch
 _match_iso_date = re.compile(r"([0-9]{4})-([0-9]{2})-([0-9]{2})").fullmatch
 _match_version = re.compile(r"[0-9]{1,10}(?:\.[0-9]{1,10})*").fullmatch
 _match_hours = re.compile(r"[1-9][0-9]{0,5}").fullmatch
-_match_number = re.compile(r"[0-9]{1,9}").fullmatch
 _match_duplicates = re.compile(r"NONE|SITE|[DHUV]{1,4}", re.IGNORECASE).fullmatch
 _match_key = re.compile(r"[0-9A-Fa-f]{12,}").fullmatch  # the signature of a line without SIGN=
 # Valid on a FEATURE line without a value.
@@ -32,13 +33,13 @@ _FLAGS = frozenset(
 )
 # The form of attributes with a documented value, and an example. Others are free text, or the
 # vendor's own.
-_ATTRIBUTES = {
+_ATTRIBUTES: dict[str, tuple[Callable[[str], object], str, str]] = {
     "BORROW": (_match_hours, "a number of hours", "72"),
     "DUP_GROUP": (_match_duplicates, "NONE, SITE or some of the letters U, H, D and V", "UH"),
-    "HOST_BASED": (_match_number, "a number of hosts", "5"),
-    "OVERDRAFT": (_match_number, "a number of seats", "5"),
+    "HOST_BASED": (is_number, "a number of hosts", "5"),
+    "OVERDRAFT": (is_number, "a number of seats", "5"),
     "SUITE_DUP_GROUP": (_match_duplicates, "NONE, SITE or some of the letters U, H, D and V", "UH"),
-    "USER_BASED": (_match_number, "a number of users", "5"),
+    "USER_BASED": (is_number, "a number of users", "5"),
 }
 # Without a value these say nothing; an empty text is valid.
 _NEED_VALUE = frozenset({*_ATTRIBUTES, "AUTH", "HOSTID", "ISSUED", "SIGN", "SIGN2", "START"})
@@ -144,7 +145,7 @@ def read_feature(record: Record, log: DiagnosticLog) -> FeatureLine | None:
     advice = f"Write: {record.keyword} {form} SIGN=..."
     for field, token in zip(fields, tokens, strict=False):
         if token.key and field != "name":
-            log.error(token, f"Expected the {field}, got {shown(token.text)}.", advice)
+            log.error(token, f"Expected the {field}, got {clip(token.text)}.", advice)
             return None
     if len(tokens) < len(fields):
         missing = " and ".join((", ".join(fields[len(tokens) :])).rsplit(", ", 1))
@@ -168,7 +169,7 @@ def read_feature(record: Record, log: DiagnosticLog) -> FeatureLine | None:
     )
     if feature.count is None and feature.hostid is None:
         advice = "An uncounted license needs HOSTID=, ANY for all machines. Ask the vendor for it."
-        log.error(tokens[-1], f"Uncounted feature {shown(feature.name)} has no HOSTID=.", advice)
+        log.error(tokens[-1], f"Uncounted feature {clip(feature.name)} has no HOSTID=.", advice)
     return feature
 
 
@@ -178,7 +179,7 @@ def _check_version(token: Token, log: DiagnosticLog) -> bool:
     number = f"{'0' * token.text.startswith('.')}{token.text}{'0' * token.text.endswith('.')}"
     example = number if _match_version(number) else "8.0"
     advice = f"A version consists of numbers separated by dots, such as {example}."
-    log.error(token, f"Invalid version '{shown(token.text)}'.", advice)
+    log.error(token, f"Invalid version '{clip(token.text)}'.", advice)
     return False
 
 
@@ -212,7 +213,7 @@ def _read_date(token: Token, log: DiagnosticLog) -> date | None:
     elif iso and 1 <= int(iso[2]) <= 12:
         right = f"{iso[3]}-{MONTHS[int(iso[2]) - 1]}-{iso[1]}"
         advice = f"The form is {right}. Changing a date by hand invalidates the signature."
-    log.error(token, f"Invalid date {shown(token.text)}.", advice)
+    log.error(token, f"Invalid date {clip(token.text)}.", advice)
     return None
 
 
@@ -221,9 +222,9 @@ def _read_count(token: Token, log: DiagnosticLog) -> int | None:
     text = token.text
     if token.upper == "UNCOUNTED":
         return 0
-    if text.isascii() and text.isdecimal() and len(text) <= 10 and int(text) <= COUNT_LIMIT:
+    if is_number(text, 10) and int(text) <= COUNT_LIMIT:
         return int(text)
-    log.error(token, f"Invalid count {shown(text)}.", "Write a whole number, or uncounted.")
+    log.error(token, f"Invalid count {clip(text)}.", "Write a whole number, or uncounted.")
     return None
 
 
@@ -247,7 +248,7 @@ def _read_attributes(tokens: tuple[Token, ...], log: DiagnosticLog) -> tuple[tup
             found.append(("HOSTID", token.text))
         else:
             advice = "Check for a missing quote, or a blank next to '='."
-            log.warning(token, f"Unexpected {shown(token.text)}.", advice)
+            log.warning(token, f"Unexpected {clip(token.text)}.", advice)
     return tuple(found)
 
 
@@ -265,12 +266,12 @@ def _join_braces(tokens: Iterable[Token], log: DiagnosticLog) -> Iterator[Token]
             yield replace(start, value=" ".join(parts))
             parts = []
     if parts:
-        log.error(start, f"{shown(start.key)}={{ has no closing brace.", "Request the file again.")
+        log.error(start, f"{clip(start.key)}={{ has no closing brace.", "Request the file again.")
         yield replace(start, value=" ".join(parts))
 
 
 def _check_attribute(token: Token, before: Iterable[tuple[str, str]], log: DiagnosticLog) -> None:
-    key, name = token.key.upper(), shown(token.key)
+    key, name = token.key.upper(), clip(token.key)
     if not token.value:
         advice = "Write the value right after '=', in quotes if it has blanks."
         report = log.error if key in _NEED_VALUE else log.warning
@@ -282,12 +283,12 @@ def _check_attribute(token: Token, before: Iterable[tuple[str, str]], log: Diagn
         at = replace(token, column=column)
         if parse_date(token.value) in {None, NEVER}:
             advice = "Write the date as 31-dec-2030, or request the file again."
-            log.error(at, f"Invalid date {shown(token.value)}.", advice)
+            log.error(at, f"Invalid date {clip(token.value)}.", advice)
     elif key in _ATTRIBUTES:
         is_valid, form, example = _ATTRIBUTES[key]
         if not is_valid(token.value):
             advice = f"Write {key}={example}, for example, or request the file again."
-            log.error(token, f"{name} must be {form}, got {shown(token.value)}.", advice)
+            log.error(token, f"{name} must be {form}, got {clip(token.value)}.", advice)
     if key in {"SIGN", "HOSTID"} and any(other.upper() == key for other, _ in before):
         log.warning(token, f"Second {name}= on the line.", "Only the first counts.")
 
@@ -307,7 +308,7 @@ def read_package(record: Record, log: DiagnosticLog) -> PackageLine | None:
     listed = next((token for token in tokens if token.key.upper() == "COMPONENTS"), None)
     if listed is None or not listed.value.split():
         advice = 'Write: COMPONENTS="FEATURE1 FEATURE2"'
-        log.error(listed or plain[0], f"Package {shown(name)} has no components.", advice)
+        log.error(listed or plain[0], f"Package {clip(name)} has no components.", advice)
         return None
     package = PackageLine(
         name=name,
@@ -319,16 +320,15 @@ def read_package(record: Record, log: DiagnosticLog) -> PackageLine | None:
     )
     if package.is_suite and any(component.count is not None for component in package.components):
         advice = "With OPTIONS=SUITE, only the FEATURE line has a count."
-        log.error(listed, f"A component of the suite {shown(name)} has a count.", advice)
+        log.error(listed, f"A component of the suite {clip(name)} has a count.", advice)
     return package
 
 
 def _read_component(at: Token, item: str, log: DiagnosticLog) -> Component:
     name, _, rest = item.partition(":")
     version, _, count = rest.partition(":")
-    is_count = count.isascii() and count.isdecimal() and len(count) < 10
-    if (version and not _match_version(version)) or (count and not is_count):
+    if (version and not _match_version(version)) or (count and not is_number(count)):
         advice = "Write NAME, NAME:VERSION or NAME:VERSION:COUNT."
-        log.error(at, f"Invalid component {shown(item)}.", advice)
+        log.error(at, f"Invalid component {clip(item)}.", advice)
         return Component(name=name)
     return Component(name=name, version=version or None, count=int(count) if count else None)

@@ -6,8 +6,8 @@ import re
 from collections.abc import Collection
 
 from palclient.formats.diagnostics import DiagnosticLog, Token
+from palclient.formats.excerpt import clip
 from palclient.formats.lexical import ipv6_bytes
-from palclient.formats.license.lexer import shown
 
 FORMS = (
     "A host ID is an Ethernet address without separators (12 hexadecimal digits), a number of up to"
@@ -25,9 +25,9 @@ def check_hostid(at: Token, text: str, log: DiagnosticLog, *, of_server: bool = 
     for hostid in text.split() or [""]:
         fault = hostid_fault(hostid)
         if fault is not None:
-            log.error(at, f"Invalid host ID '{shown(hostid)}': {fault}.", FORMS)
+            log.error(at, f"Invalid host ID '{clip(hostid)}': {fault}.", FORMS)
         elif _match_hex(hostid) and len(hostid) not in _HEX_LENGTHS:
-            what = f"Host ID {shown(hostid)} has {len(hostid)} digits."
+            what = f"Host ID {clip(hostid)} has {len(hostid)} digits."
             log.warning(at, what, "An Ethernet address has 12 digits, other numbers at most 8.")
         elif of_server and hostid.upper() == "DEMO":
             advice = "DEMO is for uncounted FEATURE lines; ANY matches every server."
@@ -50,9 +50,9 @@ def hostid_fault(text: str) -> str | None:
     if not value:
         return f"no value after {key}="
     if key.upper() == "INTERNET" and not _is_internet(value):
-        return f"{shown(value)} is not an IP address"
+        return f"{clip(value)} is not an IP address"
     if key.upper() == "DISK_SERIAL_NUM" and not _match_hex(value):
-        return f"{shown(value)} is not hexadecimal"
+        return f"{clip(value)} is not hexadecimal"
     return None
 
 

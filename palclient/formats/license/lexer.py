@@ -9,10 +9,11 @@ import re
 from bisect import bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import accumulate
 
 from palclient.errors import LicenseFileError
 from palclient.formats.diagnostics import DiagnosticLog, Token
-from palclient.formats.excerpt import LINE_LIMIT, printable
+from palclient.formats.excerpt import clip
 from palclient.formats.lexical import LINE_END
 from palclient.formats.source import FileKind, Source, read_source, refuse_nul
 
@@ -27,7 +28,6 @@ _LICENSE = FileKind(
 
 _BLANKS = " \t\v\f"
 _TOKEN = re.compile(rf'(?:[^{_BLANKS}\n"]|"[^"]*+(?:"|\Z))+')
-_BACKSLASH = re.compile(rf"\\([{_BLANKS}]*)\Z")
 _match_comment = re.compile(rf"[{_BLANKS}]*+#").match
 # Inside a record, '#' and digits are a host ID.
 _match_decimal_id = re.compile(rf"[{_BLANKS}]*+#\d+(?:[{_BLANKS}]|\Z)").match
@@ -88,11 +88,6 @@ def split_lines(text: str) -> list[str]:
     return LINE_END.split(text)
 
 
-def shown(text: str) -> str:
-    """Return text from a file in the form in which messages quote it."""
-    return printable(text, limit=LINE_LIMIT)
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Line:
     """One line of the file, without the backslash that continues it."""
@@ -133,17 +128,16 @@ def read_records(text: str, keywords: frozenset[str], log: DiagnosticLog) -> Ite
 def _read_lines(text: str, log: DiagnosticLog) -> Iterator[_Line]:
     for number, line in enumerate(split_lines(text), start=1):
         body = line.rstrip(f"{_BLANKS}\x1a")  # Ctrl-Z: the end of a DOS file
-        match = _BACKSLASH.search(body)
-        if match is None:
+        if not body.endswith("\\"):
             yield _Line(text=body, number=number)
             continue
         if body != line.rstrip("\x1a") and not _match_comment(line):
             log.warning(
-                Token(line=number, column=match.start() + 1),
+                Token(line=number, column=len(body)),
                 "Blanks after the backslash.",
                 "Delete them: a backslash continues the line only as its last character.",
             )
-        yield _Line(text=body[: match.start()].rstrip(_BLANKS), number=number, is_continued=True)
+        yield _Line(text=body[:-1].rstrip(_BLANKS), number=number, is_continued=True)
 
 
 def _joins(
@@ -171,11 +165,7 @@ def _first_word(text: str) -> str:
 
 def _read_record(parts: list[_Line], log: DiagnosticLog) -> Iterator[Record]:
     """Yield the record that the lines form, if they have a token."""
-    offsets: list[int] = []
-    at = 0
-    for part in parts:
-        offsets.append(at)
-        at += len(part.text) + 1
+    offsets = list(accumulate((len(part.text) + 1 for part in parts), initial=0))
     tokens = []
     for match in _TOKEN.finditer("\n".join(part.text for part in parts)):
         index = bisect_right(offsets, match.start()) - 1
@@ -214,6 +204,6 @@ def _read_token(raw: str, line: int, column: int, log: DiagnosticLog) -> Token:
         log.error(token, "Unclosed quote.", 'Write the closing " after the text.')
     typographic = _TYPOGRAPHIC.search(raw) if '"' not in raw else None
     if typographic is not None:
-        what = f"Typographic character U+{ord(typographic[0]):04X} in {shown(text)}."
+        what = f"Typographic character U+{ord(typographic[0]):04X} in {clip(text)}."
         log.error(token, what, "Retype the blank, quote or hyphen as plain ASCII.")
     return token

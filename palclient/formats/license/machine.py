@@ -38,7 +38,7 @@ def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:
     it. Other systems report one address.
     """
     if sys.platform != "linux" and network is NETWORK:
-        return _by_uuid()
+        return read_uuid_ids()
     interfaces = [path for path in network.glob("*") if _is_ethernet(path)]
     adapters = [path for path in interfaces if (path / "device").exists()]
     chosen = adapters or [path for path in interfaces if _leads_out(path)] or interfaces
@@ -51,7 +51,8 @@ def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:
     return tuple(found.values())
 
 
-def _by_uuid() -> tuple[MachineId, ...]:
+def read_uuid_ids() -> tuple[MachineId, ...]:
+    """Return the one address that the module ``uuid`` finds, if any."""
     address = uuid.getnode()
     # A random number has the bit of multicast addresses (RFC 9562): no address was found.
     if address >> 40 & 1:

@@ -5,12 +5,12 @@ Any text gives a ``LicenseFile``; its invalid parts are reported in ``problems``
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Callable
 from typing import TypeVar
 
-from palclient.formats.diagnostics import DiagnosticLog, Token, sorted_diagnostics
+from palclient.formats.diagnostics import DiagnosticLog, Token, sorted_diagnostics, suggest
+from palclient.formats.excerpt import clip
 from palclient.formats.license.checks import (
     Draft,
     check_features,
@@ -20,7 +20,7 @@ from palclient.formats.license.checks import (
     drop_copies,
 )
 from palclient.formats.license.feature_lines import read_feature, read_package
-from palclient.formats.license.lexer import Record, read_records, read_text, shown
+from palclient.formats.license.lexer import Record, read_records, read_text
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.server_lines import read_server, read_vendor
 from palclient.formats.license.supersede import mark_superseded
@@ -69,7 +69,7 @@ def read_license_file(source: Source) -> LicenseFile:
     drop_copies(draft, log)
     # Otherwise lines are missing only because others were joined.
     if is_whole:
-        marked = iter(mark_superseded(line for _, line in draft.features if line))
+        marked = mark_superseded(line for _, line in draft.features if line)
         draft.features = [(record, line and next(marked)) for record, line in draft.features]
         check_servers(draft, server_log)
         check_vendors(draft, log)
@@ -152,16 +152,15 @@ def _if_valid(
 
 
 def _report_keyword(token: Token, log: DiagnosticLog) -> None:
-    what = f"Unknown keyword {shown(token.text)}."
+    what = f"Unknown keyword {clip(token.text)}."
     advice = (
         "A license file has SERVER, VENDOR, USE_SERVER, FEATURE, INCREMENT, UPGRADE and PACKAGE"
         " lines, and comments that start with '#'."
     )
-    similar = difflib.get_close_matches(token.upper[:40], sorted(_KEYWORDS), n=1)
     if token.key.upper() == "SERVERNAME":
         advice = "SERVERNAME belongs in an INI file."
         log.error(token, what, f"{advice} Write a line SERVER HOST HOSTID PORT per server.")
-    elif similar:
-        log.error(token, what, f"Did you mean {similar[0]}? {advice}")
+    elif suggestion := suggest(token.upper, _KEYWORDS):
+        log.error(token, what, f"{suggestion} {advice}")
     else:  # mostly a covering letter
         log.warning(token, f"{what[:-1]}; the line is ignored.", advice)

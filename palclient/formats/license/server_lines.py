@@ -7,9 +7,10 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 
 from palclient.formats.diagnostics import DiagnosticLog, Token
-from palclient.formats.lexical import PORT_LIMIT, PORT_RULE
+from palclient.formats.excerpt import clip
+from palclient.formats.lexical import PORT_LIMIT, PORT_RULE, is_number
 from palclient.formats.license.hostid import FORMS, check_hostid
-from palclient.formats.license.lexer import Record, shown
+from palclient.formats.license.lexer import Record
 
 # T10: more than the limit is an error, more than usual a warning.
 HEARTBEAT_LIMIT_S, HEARTBEAT_USUAL_S = 120, 30
@@ -21,7 +22,7 @@ _match_placeholder = re.compile(
     r"|your(?:host|server|computer)|\[[^:]*\]",
     re.IGNORECASE,
 ).fullmatch
-_INTERVAL_KEYS = frozenset({"HEARTBEAT_INTERVAL", "SERVER_TIMEOUT"})
+INTERVAL_KEYS = frozenset({"HEARTBEAT_INTERVAL", "SERVER_TIMEOUT"})
 _match_public_key = re.compile("[0-9a-f]{64}").fullmatch
 
 
@@ -63,14 +64,14 @@ def read_server(record: Record, log: DiagnosticLog) -> ServerLine | None:
     host, hostid, options = tokens[0], "", tokens[1:]
     if "@" in host.text or "," in host.text:
         advice = "PORT@HOST is for clients. Write a line SERVER HOST HOSTID PORT for each server."
-        log.error(host, f"{shown(host.text)} is not a host.", advice)
+        log.error(host, f"{clip(host.text)} is not a host.", advice)
     elif _match_placeholder(host.text):
         advice = "Replace it, brackets included, by the name of the license server."
-        log.error(host, f"{shown(host.text)} is a placeholder, not a host.", advice)
+        log.error(host, f"{clip(host.text)} is a placeholder, not a host.", advice)
     second = tokens[1] if len(tokens) > 1 else host
-    is_option = second.upper == "PRIMARY_IS_MASTER" or second.key.upper() in _INTERVAL_KEYS
+    is_option = second.upper == "PRIMARY_IS_MASTER" or second.key.upper() in INTERVAL_KEYS
     if second is host or is_option:
-        log.error(second, f"{shown(host.text)} has no host ID.", f"Add it after the host. {FORMS}")
+        log.error(second, f"{clip(host.text)} has no host ID.", f"Add it after the host. {FORMS}")
     else:
         hostid, options = second.text, tokens[2:]
         check_hostid(second, hostid, log, of_server=True)
@@ -97,7 +98,7 @@ def _take_key(
             if _match_public_key(token.value.lower()):
                 return token.value.lower(), others
             advice = "palclient license keygen prints it, 64 hexadecimal digits."
-            log.error(token, f"{shown(token.text)} is not a public key.", advice)
+            log.error(token, f"{clip(token.text)} is not a public key.", advice)
     return None, others
 
 
@@ -121,45 +122,51 @@ def _read_options(
         if token.text.isdecimal() and not has_port:
             has_port, port = True, _read_port(token, token.text, log)
             if early is not None:
-                advice = f"Write: SERVER HOST HOSTID {shown(token.text)} {shown(early.text)}"
-                log.error(early, f"{shown(early.key or early.text)} before the port.", advice)
+                advice = f"Write: SERVER HOST HOSTID {clip(token.text)} {clip(early.text)}"
+                log.error(early, f"{clip(early.key or early.text)} before the port.", advice)
             continue
         if token.upper == "PRIMARY_IS_MASTER":
             is_master = True
-        elif token.key.upper() in _INTERVAL_KEYS:
+        elif token.key.upper() in INTERVAL_KEYS:
             interval_s = _read_interval(token, log)
-        elif token.upper in _INTERVAL_KEYS:
-            advice = f"Write it without blanks: {shown(token.text)}=20"
-            log.error(token, f"{shown(token.text)} has no value.", advice)
+        elif token.upper in INTERVAL_KEYS:
+            advice = f"Write it without blanks: {clip(token.text)}=20"
+            log.error(token, f"{clip(token.text)} has no value.", advice)
             break
         else:
             advice = "Valid are the port, PRIMARY_IS_MASTER and HEARTBEAT_INTERVAL=SECONDS."
-            log.error(token, f"Unexpected {shown(token.text)} on a SERVER line.", advice)
+            log.error(token, f"Unexpected {clip(token.text)} on a SERVER line.", advice)
             continue
         early = early or (None if has_port else token)
     return port, is_master, interval_s
 
 
+def compute_silence_s(interval_s: int) -> int:
+    """Return after how many seconds without a heartbeat a server counts as lost (T10)."""
+    return 4 * max(interval_s, 1) - 1
+
+
 def _read_interval(token: Token, log: DiagnosticLog) -> int | None:
     """Read a heartbeat interval: 0 to 120 s, and more than 30 s is a warning (T10)."""
-    if not (token.value.isascii() and token.value.isdecimal()) or len(token.value) > 9:
-        what = f"{shown(token.key)} must be a number of seconds, got '{shown(token.value)}'."
+    if not is_number(token.value):
+        what = f"{clip(token.key)} must be a number of seconds, got '{clip(token.value)}'."
         log.error(token, what, f"Write {token.key}=20, for example.")
         return None
     interval_s = int(token.value)
-    effect = f"A server would count as lost after {4 * interval_s - 1} s without a heartbeat."
+    silence_s = compute_silence_s(interval_s)
+    effect = f"A server would count as lost after {silence_s} s without a heartbeat."
     if interval_s > HEARTBEAT_LIMIT_S:
-        what = f"{shown(token.key)} must be at most {HEARTBEAT_LIMIT_S}, got {interval_s}."
+        what = f"{clip(token.key)} must be at most {HEARTBEAT_LIMIT_S}, got {interval_s}."
         log.error(token, what, f"{effect} Write {token.key}=20, or omit it.")
     elif interval_s > HEARTBEAT_USUAL_S:
-        log.warning(token, f"{shown(token.key)} of {interval_s} s is long.", f"{effect} Use 20.")
+        log.warning(token, f"{clip(token.key)} of {interval_s} s is long.", f"{effect} Use 20.")
     return interval_s
 
 
 def _read_port(at: Token, text: str, log: DiagnosticLog) -> int | None:
-    if text.isascii() and text.isdecimal() and len(text) <= 9 and 0 < int(text) <= PORT_LIMIT:
+    if is_number(text) and 0 < int(text) <= PORT_LIMIT:
         return int(text)
-    log.error(at, f"Invalid port {shown(text)}.", PORT_RULE)
+    log.error(at, f"Invalid port {clip(text)}.", PORT_RULE)
     return None
 
 
@@ -174,14 +181,14 @@ def read_vendor(record: Record, log: DiagnosticLog) -> VendorLine | None:
     for token in record.rest[1:]:
         name, value = _vendor_field(token, fields)
         if name in fields:
-            what = f"Unexpected {shown(token.text)} on a {record.keyword} line."
+            what = f"Unexpected {clip(token.text)} on a {record.keyword} line."
             log.warning(token, what, "Valid are a path, OPTIONS=FILE and PORT=NUMBER.")
         else:
             fields[name] = token, value
     for name, (token, value) in fields.items():
         if name != "PORT" and re.search("[<>]", value):
             advice = "Replace it, brackets included, by the path on the license server."
-            log.error(token, f"{shown(value)} is a placeholder, not a file.", advice)
+            log.error(token, f"{clip(value)} is a placeholder, not a file.", advice)
     path, options = (fields[name][1] if name in fields else None for name in ("PATH", "OPTIONS"))
     port = _read_port(*fields["PORT"], log) if "PORT" in fields else None
     name = record.rest[0].text

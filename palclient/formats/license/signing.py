@@ -14,7 +14,7 @@ from enum import Enum
 from functools import lru_cache
 from pathlib import Path
 
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
 from palclient.formats.license.feature_lines import FeatureLine, PackageLine
 from palclient.formats.license.hostid import comparable_hostid
 from palclient.formats.license.model import LicenseFile
@@ -95,7 +95,7 @@ def write_key(path: str, key: SigningKey) -> None:
             file.write(content)
     except OSError as error:
         raise ConfigError(
-            f"{path}: the key cannot be written: {error.strerror or error}.",
+            f"{path}: the key cannot be written: {explain(error)}.",
             path=path,
             advice="Choose a new file in a directory that you can write to.",
         ) from error
@@ -117,7 +117,7 @@ def read_key(path: str) -> SigningKey:
         private = load_pem_private_key(Path(path).read_bytes(), None)
     except OSError as error:
         raise ConfigError(
-            f"{path}: the key cannot be read: {error.strerror or error}.", path=path
+            f"{path}: the key cannot be read: {explain(error)}.", path=path
         ) from error
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:  # TypeError: it has a password
         raise ConfigError(
@@ -147,7 +147,6 @@ def look_at_signature(
 @lru_cache(maxsize=64)
 def _read_public(public_key: bytes) -> Ed25519PublicKey:
     """Return the key as an object.  Kept, since that takes a third of the time of a check."""
-    require_cryptography()
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
     return Ed25519PublicKey.from_public_bytes(public_key)

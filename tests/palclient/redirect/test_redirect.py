@@ -1354,8 +1354,8 @@ def journal_line(**changed: object) -> bytes:
 
 def test_the_journal_line_of_these_tests_is_valid(tmp_path: Path) -> None:
     """Otherwise the next test would prove nothing."""
-    _, changes = read_journal(str(ini(tmp_path, "journal", HEADER + journal_line())))
-    assert len(changes) == 1
+    content = read_journal(str(ini(tmp_path, "journal", HEADER + journal_line())))
+    assert len(content.changes) == 1
 
 
 @pytest.mark.parametrize(
