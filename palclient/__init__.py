@@ -208,9 +208,9 @@ def seat(
     See ``checkout`` for arguments and exceptions. ``timeout`` and the arguments after it matter to
     the use that checks out.
     """
-    from palclient.client.shared_seat import shared_lease
+    from palclient.client.shared_seat import share_lease
 
-    return shared_lease(
+    return share_lease(
         feature,
         version=version,
         count=count,
@@ -252,9 +252,9 @@ def acheckout(
     ConfigError is raised at once, all other exceptions when the result is awaited.
     """
     from palclient.client.async_client import AsyncClient
-    from palclient.client.client import default_of
+    from palclient.client.client import get_default
 
-    client = default_of(AsyncClient, servers=servers, ini=ini, publisher_keys=publisher_keys)
+    client = get_default(AsyncClient, servers=servers, ini=ini, publisher_keys=publisher_keys)
     return client.checkout(
         feature,
         version=version,
@@ -268,7 +268,7 @@ def acheckout(
     )
 
 
-def _module_of(name: str) -> object:  # noqa: C901, PLR0912 - a table: one import for each module
+def _import_for(name: str) -> object:  # noqa: C901, PLR0912 - a table: one import for each module
     """Import the module that defines a public name.
 
     Each import is a plain statement, so that tools that freeze or compile an application find it.
@@ -322,7 +322,7 @@ def _module_of(name: str) -> object:  # noqa: C901, PLR0912 - a table: one impor
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        module = _module_of(name)
+        module = _import_for(name)
         if module is None:
             raise AttributeError(f"module 'palclient' has no attribute {name!r}")
         value = getattr(module, name)

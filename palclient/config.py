@@ -139,9 +139,9 @@ def find_servername(
             or has conflicting values (I2).
         ConfigError: No place sets SERVERNAME; the advice lists the places.
     """
-    environment = environment or current_environment()
+    environment = environment or get_environment()
     config, document = _find(servers, ini, app or APP, ini_names or INI_NAMES, environment)
-    tls = _tls_settings(environment, document)
+    tls = _read_tls_settings(environment, document)
     return replace(config, tls=tls) if tls.source or tls.ca_source else config
 
 
@@ -158,7 +158,7 @@ def find_overridden(
     """
     if not found.source.startswith("variable "):
         return None
-    environment = environment or current_environment()
+    environment = environment or get_environment()
     variable = found.source.split()[1]
     environ = {name: value for name, value in environment.environ.items() if name != variable}
     try:
@@ -170,7 +170,7 @@ def find_overridden(
     return other if other.servername != found.servername else None
 
 
-Found = tuple[Config, IniDocument | None]
+SearchResult = tuple[Config, IniDocument | None]
 
 
 def _find(
@@ -179,7 +179,7 @@ def _find(
     app: str,
     ini_names: Iterable[str],
     environment: Environment,
-) -> Found:
+) -> SearchResult:
     trail: list[SearchStep] = []
     if servers is not None:
         return _from_argument(servers), None
@@ -188,17 +188,17 @@ def _find(
     value = _read_variable(_SERVERNAME_VARIABLE, environment, trail)
     if value:
         servername = parse_servername(value, source=_SERVERNAME_VARIABLE)
-        return _config(servername, f"variable {_SERVERNAME_VARIABLE}", value, trail), None
+        return _make_config(servername, f"variable {_SERVERNAME_VARIABLE}", value, trail), None
     path = _read_variable(_INI_VARIABLE, environment, trail)
     if path:
         return _from_named_file(path, f"variable {_INI_VARIABLE}", trail)
     return _from_directories(app, tuple(ini_names), environment, trail)
 
 
-def _tls_settings(environment: Environment, document: IniDocument | None) -> TlsSettings:
+def _read_tls_settings(environment: Environment, document: IniDocument | None) -> TlsSettings:
     """Return the settings of TLS: variables come before the INI file that has SERVERNAME."""
-    wanted, source = _setting(_TLS_VARIABLE, "TLS", environment, document)
-    ca_file, ca_source = _setting(_CA_VARIABLE, "CAFILE", environment, document)
+    wanted, source = _read_setting(_TLS_VARIABLE, "TLS", environment, document)
+    ca_file, ca_source = _read_setting(_CA_VARIABLE, "CAFILE", environment, document)
     if wanted and wanted.lower() not in _YES | _NO:
         raise ConfigError(f"TLS must be yes or no, got {printable(wanted)} ({source}).")
     if ca_file and document is not None and document.path and ca_source == document.path:
@@ -213,7 +213,7 @@ def _tls_settings(environment: Environment, document: IniDocument | None) -> Tls
     )
 
 
-def _setting(
+def _read_setting(
     variable: str, key: str, environment: Environment, document: IniDocument | None
 ) -> tuple[str, str]:
     """Return a value and its source, both empty if nothing sets it."""
@@ -229,9 +229,9 @@ def _setting(
 def _from_argument(servers: object) -> Config:
     place = "argument servers="
     if isinstance(servers, str):
-        return _config(parse_servername(servers, source=place), place, servers, [])
+        return _make_config(parse_servername(servers, source=place), place, servers, [])
     if isinstance(servers, ServerName):
-        return _config(servers, place, str(servers), [])
+        return _make_config(servers, place, str(servers), [])
     raise ConfigError(
         f"servers must be a str, not {type(servers).__name__}.",
         advice='Write servers="27000@lic1,27000@lic2,27000@lic3", or servers="27000@lic1".',
@@ -260,7 +260,7 @@ def _read_variable(name: str, environment: Environment, trail: list[SearchStep])
     return ""
 
 
-def _from_named_file(path: str, named_by: str, trail: list[SearchStep]) -> Found:
+def _from_named_file(path: str, named_by: str, trail: list[SearchStep]) -> SearchResult:
     place = f"{named_by} names {path}"
     try:
         document = read_ini(path)
@@ -272,9 +272,9 @@ def _from_named_file(path: str, named_by: str, trail: list[SearchStep]) -> Found
 
 def _from_directories(
     app: str, names: tuple[str, ...], environment: Environment, trail: list[SearchStep]
-) -> Found:
+) -> SearchResult:
     skipped: IniError | None = None
-    for what, directory in _directories(app, environment, trail):
+    for what, directory in _list_directories(app, environment, trail):
         for name in names:
             path = os.path.join(directory, name)
             place = f"{what}: {path}"
@@ -298,7 +298,7 @@ def _from_directories(
     )
 
 
-def _directories(
+def _list_directories(
     app: str, environment: Environment, trail: list[SearchStep]
 ) -> Iterator[tuple[str, str]]:
     """Yield the directories to search; each is determined only when it is needed."""
@@ -322,16 +322,16 @@ def _read_if_exists(path: str, place: str, trail: list[SearchStep]) -> IniDocume
         raise
 
 
-def _from_document(document: IniDocument, place: str, trail: list[SearchStep]) -> Found:
+def _from_document(document: IniDocument, place: str, trail: list[SearchStep]) -> SearchResult:
     try:
         servername = document.servername()
     except (IniError, ServerNameError) as error:
         _add_trail(error, place, trail)
         raise
-    return _config(servername, place, str(servername), trail, document), document
+    return _make_config(servername, place, str(servername), trail, document), document
 
 
-def _config(
+def _make_config(
     servername: ServerName,
     source: str,
     value: str,
@@ -382,7 +382,7 @@ def find_outranking(*, environment: Environment | None = None) -> tuple[Outranki
     These are ``LM_LICENSE_FILE``, variables that end in ``_LICENSE_FILE``, and the registry.
     palclient never reads them as SERVERNAME.
     """
-    environment = environment or current_environment()
+    environment = environment or get_environment()
     variables = [
         Outranking(name=name, value=value, place="environment")
         for name, value in sorted(environment.environ.items())
@@ -398,13 +398,13 @@ def find_outranking(*, environment: Environment | None = None) -> tuple[Outranki
 # ----------------------------------------------------------------------------- the real environment
 
 
-def current_environment() -> Environment:
+def get_environment() -> Environment:
     """Return the environment of this process."""
     return Environment(
         environ=os.environ,
-        application_directory=_application_directory,
-        config_directories=_config_directories,
-        registry=_registry,
+        application_directory=_find_application_directory,
+        config_directories=_list_config_directories,
+        registry=_read_registry,
     )
 
 
@@ -415,7 +415,7 @@ def is_frozen() -> bool:
     return bool(getattr(sys, "frozen", False) or getattr(compiled, "standalone", False))
 
 
-def _application_directory() -> str | None:
+def _find_application_directory() -> str | None:
     main = sys.modules.get("__main__")
     compiled = getattr(main, "__compiled__", None)
     if compiled is not None and (compiled.onefile or not compiled.standalone):
@@ -431,7 +431,7 @@ def _application_directory() -> str | None:
     return os.path.dirname(folder) if os.path.isfile(folder) else folder
 
 
-def _config_directories(app: str) -> tuple[tuple[str, str], ...]:
+def _list_config_directories(app: str) -> tuple[tuple[str, str], ...]:
     try:
         # Imported late: an INI file beside the application does not need it.
         from platformdirs import PlatformDirs
@@ -439,7 +439,7 @@ def _config_directories(app: str) -> tuple[tuple[str, str], ...]:
         directories = PlatformDirs(app, appauthor=False, multipath=True)
         user, sites = directories.user_config_dir, directories.site_config_dir.split(os.pathsep)
     except ImportError:
-        user, *sites = (os.path.join(parent, app) for parent in _config_parents())
+        user, *sites = (os.path.join(parent, app) for parent in _list_config_parents())
     except ValueError as error:
         raise ConfigError(
             f"app must be valid as a directory name, got {app!r}: {error}."
@@ -451,7 +451,7 @@ def _config_directories(app: str) -> tuple[tuple[str, str], ...]:
     )
 
 
-def _config_parents() -> list[str]:
+def _list_config_parents() -> list[str]:
     """Return the directories that `platformdirs` would, which the one-file tool lacks (R9)."""
     if sys.platform == "win32":
         user = os.environ.get("LOCALAPPDATA") or r"~\AppData\Local"
@@ -464,7 +464,7 @@ def _config_parents() -> list[str]:
     return [os.path.expanduser(user), *sites.split(os.pathsep)]
 
 
-def _registry() -> tuple[tuple[str, str], ...]:
+def _read_registry() -> tuple[tuple[str, str], ...]:
     """Return the FLEXlm values of the user and of the machine, each with its full path."""
     found: list[tuple[str, str]] = []
     if sys.platform == "win32":

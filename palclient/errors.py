@@ -38,10 +38,10 @@ class PalError(Exception):
         return f"{self.message}\n{self.advice}" if self.advice else self.message
 
     def __reduce__(self) -> tuple[object, ...]:
-        return (_unpickled, (type(self), self.args), self.__dict__)
+        return (_unpickle, (type(self), self.args), self.__dict__)
 
 
-def _unpickled(cls: type[PalError], args: tuple[object, ...]) -> PalError:
+def _unpickle(cls: type[PalError], args: tuple[object, ...]) -> PalError:
     error = cls.__new__(cls, *args)
     # OSError, the base of TimeoutError, sets args only in its own __init__.
     error.args = args

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 
-def _unpickled(lease_id: str, grant: Grant) -> Acquired:
+def _unpickle(lease_id: str, grant: Grant) -> Acquired:
     return Acquired(lease_id=lease_id, grant=grant)
 
 
@@ -36,7 +36,7 @@ class Acquired(Value):
 
     def __reduce__(self) -> tuple[object, ...]:
         # A lease belongs to its process.
-        return _unpickled, (self.lease_id, self.grant)
+        return _unpickle, (self.lease_id, self.grant)
 
 
 class Waiting(Value):

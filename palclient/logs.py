@@ -23,7 +23,7 @@ LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40, "critical": 50}
 
 # By the number of a thread that must not wait for a handler: calls a function with a record, on
 # another thread.
-carriers: dict[int, Callable[[Any, Any], None]] = {}
+forwarders: dict[int, Callable[[Any, Any], None]] = {}
 
 
 def register() -> None:
@@ -40,7 +40,7 @@ def register() -> None:
             found.addHandler(NullHandler())
 
 
-def _logger() -> Logger | None:
+def _get_logger() -> Logger | None:
     """Return the logger ``palclient``, or None if no handler would show its records.
 
     This function, ``is_shown`` and ``write`` do not take the lock of all loggers, so that it cannot
@@ -58,10 +58,10 @@ def _logger() -> Logger | None:
     else:
         found = logging.Logger("palclient")
         found.parent = logging.root
-    return found if _has_reader(found, logging.NullHandler) else None
+    return found if _has_handler(found, logging.NullHandler) else None
 
 
-def _has_reader(found: Logger | None, silent: type[Handler]) -> bool:
+def _has_handler(found: Logger | None, silent: type[Handler]) -> bool:
     """Return whether a handler would get the records of a logger, apart from ``silent`` ones."""
     while found is not None:
         # Not any(): KeyboardInterrupt in a generator is reported, not raised.
@@ -98,7 +98,7 @@ def show_if_asked() -> None:
 
 def is_shown(level: str) -> bool:
     """Return whether a handler would get a record of this level."""
-    found = _logger()
+    found = _get_logger()
     return found is not None and _is_enabled(found, LEVELS[level])
 
 
@@ -112,7 +112,7 @@ def write(level: str, message: str, *values: object, error: BaseException | None
 
     Returns whether any handler could show it.
     """
-    found = _logger()
+    found = _get_logger()
     if found is None:
         return False
     if _is_enabled(found, LEVELS[level]):
@@ -125,7 +125,7 @@ def write(level: str, message: str, *values: object, error: BaseException | None
         except Exception as failure:  # noqa: BLE001 - see ``_handle``
             sys.excepthook(type(failure), failure, failure.__traceback__)
             return True
-        carry = carriers.get(record.thread or 0)
+        carry = forwarders.get(record.thread or 0)
         if carry is None:
             _handle(found, record)
         else:

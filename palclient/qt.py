@@ -53,13 +53,14 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
     def __init__(self, watched: BaseClient[Any] | BaseLease, parent: Any = None) -> None:
         super().__init__(parent)
         self._watched = watched
-        self._session = (
-            watched._session if isinstance(watched, BaseLease) else watched._shared.open()  # noqa: SLF001 - the same package
-        )
+        if isinstance(watched, BaseLease):
+            self._session = watched._session  # noqa: SLF001 - the same package
+        else:
+            self._session = watched._shared.open()  # noqa: SLF001 - the same package
         self._states: dict[str, LeaseState] = {}
         # Queued: the client reports on its own threads.
         self._changed.connect(self._report, QtCore.Qt.ConnectionType.QueuedConnection)
-        self._session.watchers.add(_Nudge(self, self._session.watchers))
+        self._session.watchers.add(_WeakWatcher(self, self._session.watchers))
         self._changed.emit()
 
     @Slot()  # type: ignore[untyped-decorator]
@@ -75,14 +76,14 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
             run(session.close_flow(0.0, is_followed=True), session.transport)
             session.close_later()
 
-    def _current(self) -> dict[str, LeaseState]:
+    def _read_states(self) -> dict[str, LeaseState]:
         if isinstance(self._watched, BaseLease):
             return {self._watched.id: self._watched.state}
         return self._session.leases.states(monotonic())
 
     def _report(self) -> None:
         """Emit what has changed since the last call."""
-        before, self._states = self._states, self._current()
+        before, self._states = self._states, self._read_states()
         for lease_id in {**before, **self._states}:
             old = before.get(lease_id)
             new = self._states.get(lease_id, LeaseState.RETURNED)
@@ -95,7 +96,7 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
             signal.emit(lease_id)
 
 
-class _Nudge:
+class _WeakWatcher:
     """Called by the client at every event; does not keep the monitor alive."""
 
     def __init__(self, monitor: LeaseMonitor, watchers: set[Any]) -> None:

@@ -23,7 +23,7 @@ else:
 
 _NO_DEFAULT = object()
 _QUOTED_LIMIT = 200
-_TRUTHS = ("bool", "bool_")  # also those of NumPy
+_BOOLEANS = ("bool", "bool_")  # also those of NumPy
 
 
 def as_float(number: object) -> float | None:
@@ -31,7 +31,7 @@ def as_float(number: object) -> float | None:
 
     A number that is too large for a float is infinite. True and False are no numbers.
     """
-    if not hasattr(type(number), "__float__") or type(number).__name__ in _TRUTHS:
+    if not hasattr(type(number), "__float__") or type(number).__name__ in _BOOLEANS:
         return None
     try:
         return float(number)  # type: ignore[arg-type]
@@ -44,7 +44,7 @@ def as_float(number: object) -> float | None:
 
 def as_int(number: object) -> int | None:
     """Return an integer of any type, such as that of NumPy, as an int; None for anything else."""
-    if not hasattr(type(number), "__index__") or type(number).__name__ in _TRUTHS:
+    if not hasattr(type(number), "__index__") or type(number).__name__ in _BOOLEANS:
         return None
     try:
         return int(number.__index__())  # type: ignore[attr-defined]
@@ -70,7 +70,12 @@ class Field:
         self.repr = repr
 
 
-def field(*, default: Any = _NO_DEFAULT, compare: bool = True, repr: bool = True) -> Any:  # noqa: A002
+def field(
+    *,
+    default: Any = _NO_DEFAULT,
+    compare: bool = True,
+    repr: bool = True,  # noqa: A002 - as in dataclasses
+) -> Any:
     """Describe a member that ``==`` or ``repr()`` leaves out; required without ``default``."""
     return Field(default=default, compare=compare, repr=repr)
 
@@ -151,9 +156,9 @@ class Value(metaclass=ValueType):
                 for name, value in members.items():
                     setters[name](self, value)
             except KeyError:
-                raise TypeError(_describe_misfit(type(self), members)) from None
+                raise TypeError(_describe_mismatch(type(self), members)) from None
             if len(members) != len(setters):
-                raise TypeError(_describe_misfit(type(self), members))
+                raise TypeError(_describe_mismatch(type(self), members))
             self.__post_init__()
 
     def __post_init__(self) -> None:
@@ -178,14 +183,14 @@ class Value(metaclass=ValueType):
         return f"{type(self).__name__}({', '.join(members)})"
 
     def __reduce__(self) -> tuple[object, ...]:
-        return _rebuilt, (type(self), {name: getattr(self, name) for name in self._setters})
+        return _unpickle, (type(self), {name: getattr(self, name) for name in self._setters})
 
 
-def _rebuilt(cls: type[Value], members: Mapping[str, object]) -> Value:
+def _unpickle(cls: type[Value], members: Mapping[str, object]) -> Value:
     return cls(**members)
 
 
-def _describe_misfit(cls: ValueType, members: Mapping[str, object]) -> str:
+def _describe_mismatch(cls: ValueType, members: Mapping[str, object]) -> str:
     missing = ", ".join(name for name in cls._setters if name not in members)
     unknown = ", ".join(name for name in members if name not in cls._setters)
     return f"{cls.__name__}: missing arguments: {missing or 'none'}; unknown: {unknown or 'none'}"

@@ -14,7 +14,7 @@ from pathlib import Path
 import palclient
 from fakeserver.model.problems import PROBLEMS
 from palclient.cli.exit_codes import ExitCode
-from palclient.diagnosis.checks import JUDGES
+from palclient.diagnosis.checks import CHECKS
 
 SEARCH = Path(__file__).with_name("search_site.js")
 SEARCH_LIMIT_S = 60
@@ -36,7 +36,7 @@ def pages_by_query() -> dict[str, str]:
         for code in ExitCode
     }
     expected |= {error.__name__: f"reference/failures/{error.__name__}" for error in errors}
-    return expected | {kind.code: "reference/doctor" for kind, _ in JUDGES}
+    return expected | {kind.code: "reference/doctor" for kind, _ in CHECKS}
 
 
 def main(site: str) -> int:

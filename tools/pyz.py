@@ -34,7 +34,7 @@ def check_imports() -> None:
     import palclient.diagnosis.doctor
     import palclient.redirect.run_history
 
-    palclient.cli.commands()
+    palclient.cli.import_commands()
 
 
 def build(target: Path) -> None:

@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from palclient import __version__, errors, logs
 from palclient.cli.arguments import json_if_interrupted, parse_arguments
-from palclient.cli.exit_codes import ExitCode, exit_code_of
+from palclient.cli.exit_codes import ExitCode, get_exit_code
 from palclient.cli.output import as_argument, print_error_json, print_message, print_result
 
 TYPE_CHECKING = False
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 COMMANDS = ("demo", "exec", "borrow", "status", "doctor", "config", "redirect", "license", "triad")
 
 
-def commands(names: Collection[str] = COMMANDS) -> tuple[ModuleType, ...]:
+def import_commands(names: Collection[str] = COMMANDS) -> tuple[ModuleType, ...]:
     """Import and return the modules of all commands, or of these."""
-    found = (_module_of(name) for name in COMMANDS if name in names)
+    found = (_import_command(name) for name in COMMANDS if name in names)
     return tuple(module for module in found if module is not None)
 
 
-def _module_of(name: str) -> ModuleType | None:
+def _import_command(name: str) -> ModuleType | None:
     """Import a command.  Each import is a plain statement, for tools that freeze programs."""
     module: ModuleType | None = None
     match name:
@@ -61,7 +61,7 @@ def _module_of(name: str) -> ModuleType | None:
     return module
 
 
-def program_name() -> str:
+def get_program_name() -> str:
     """Return how the user calls this program: installed, or as the one-file tool."""
     file = sys.argv[0]
     python = "py -3" if sys.platform == "win32" else "python3"
@@ -76,7 +76,7 @@ def main(argv: list[str] | None = None) -> int:
 def new_parser(names: Collection[str] = COMMANDS) -> argparse.ArgumentParser:
     """Return the parser of all commands, or of these."""
     parser = argparse.ArgumentParser(
-        prog=program_name(), description="Floating licenses from three redundant servers."
+        prog=get_program_name(), description="Floating licenses from three redundant servers."
     )
     parser.add_argument("--version", action="version", version=f"palclient {__version__}")
     parser.add_argument(
@@ -85,7 +85,7 @@ def new_parser(names: Collection[str] = COMMANDS) -> argparse.ArgumentParser:
         help="print the completions for this shell",
     )
     subparsers = parser.add_subparsers(metavar="COMMAND")
-    for command in commands(names):
+    for command in import_commands(names):
         command.add_to(subparsers)
     return parser
 
@@ -118,10 +118,10 @@ def _run_command(started: argparse.Namespace) -> int:
 
 
 def _print_completion(parser: argparse.ArgumentParser, shell: str) -> int:
-    from palclient.cli.completion import completion_script
+    from palclient.cli.completion import build_completion_script
     from palclient.cli.parsers import describe
 
-    print_result(completion_script(shell, tuple(describe(parser))))
+    print_result(build_completion_script(shell, tuple(describe(parser))))
     return ExitCode.OK
 
 
@@ -137,7 +137,7 @@ def run_guarded(run: Callable[[argparse.Namespace], int], options: argparse.Name
             sys.stdout.flush()
     except errors.PalError as error:
         print_message(str(error))
-        return exit_code_of(error)
+        return get_exit_code(error)
     except KeyboardInterrupt:
         print_message("Interrupted.")
         return ExitCode.INTERRUPTED

@@ -11,7 +11,7 @@ from palclient.cli.parsers import Argument, Command
 _HEAD = "# Completions of palclient for {shell}, from: palclient --print-completion {shell}"
 
 
-def completion_script(shell: str, commands: Sequence[Command]) -> str:
+def build_completion_script(shell: str, commands: Sequence[Command]) -> str:
     """Return the script for one of `SHELLS`."""
     lines = list(SHELLS[shell](commands))
     # The first line tells zsh what the file completes.
@@ -19,11 +19,11 @@ def completion_script(shell: str, commands: Sequence[Command]) -> str:
     return "\n".join(lines)
 
 
-def _flags(command: Command) -> list[str]:
+def _get_flags(command: Command) -> list[str]:
     return [flag for option in command.options for flag in option.flags]
 
 
-def _valued(commands: Sequence[Command]) -> Iterator[tuple[str, Argument]]:
+def _list_value_options(commands: Sequence[Command]) -> Iterator[tuple[str, Argument]]:
     """Yield each option that takes a value, after the words of its command."""
     for command in commands:
         for option in command.options:
@@ -31,7 +31,7 @@ def _valued(commands: Sequence[Command]) -> Iterator[tuple[str, Argument]]:
                 yield f"{command.words} {flag}", option
 
 
-def _bash(commands: Sequence[Command]) -> Iterator[str]:
+def _write_bash(commands: Sequence[Command]) -> Iterator[str]:
     yield "_palclient() {"
     yield "    local word command='' words='' current=${COMP_WORDS[COMP_CWORD]}"
     yield '    for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do'
@@ -43,7 +43,7 @@ def _bash(commands: Sequence[Command]) -> Iterator[str]:
     yield "        esac"
     yield "    done"
     yield '    case "$command ${COMP_WORDS[COMP_CWORD-1]}" in'
-    valued = list(_valued(commands))
+    valued = list(_list_value_options(commands))
     for place, option in valued:
         if option.choices:
             yield f"        {shlex.quote(place)}) words={shlex.quote(' '.join(option.choices))} ;;"
@@ -51,7 +51,7 @@ def _bash(commands: Sequence[Command]) -> Iterator[str]:
     yield f"        {' | '.join(others)}) ;;"
     yield '        *) case "$command" in'
     for command in commands:
-        words = " ".join([*command.parts, *_flags(command)])
+        words = " ".join([*command.parts, *_get_flags(command)])
         yield f"            {shlex.quote(command.words)}) words={shlex.quote(words)} ;;"
     yield "        esac ;;"
     yield "    esac"
@@ -61,17 +61,17 @@ def _bash(commands: Sequence[Command]) -> Iterator[str]:
     yield "complete -o bashdefault -o default -F _palclient palclient"
 
 
-def _zsh(commands: Sequence[Command]) -> Iterator[str]:
+def _write_zsh(commands: Sequence[Command]) -> Iterator[str]:
     yield "#compdef palclient"
     for command in reversed(commands):
-        yield f"{_zsh_name(command.words)}() {{"
-        specs = [_zsh_option(flag, each) for each in command.options for flag in each.flags]
+        yield f"{_format_zsh_name(command.words)}() {{"
+        specs = [_format_zsh_option(flag, each) for each in command.options for flag in each.flags]
         if command.parts:
             yield "    local state line"
-            yield from _zsh_arguments(["-C", *specs, "1: :->part", "*:: :->rest"])
+            yield from _write_zsh_arguments(["-C", *specs, "1: :->part", "*:: :->rest"])
             yield "    case $state in"
             parts = [
-                f"{each.words.rpartition(' ')[2]}:{_zsh_text(each.help)}"
+                f"{each.words.rpartition(' ')[2]}:{_escape_zsh(each.help)}"
                 for each in commands[1:]
                 if each.words.rpartition(" ")[0] == command.words
             ]
@@ -79,62 +79,64 @@ def _zsh(commands: Sequence[Command]) -> Iterator[str]:
             yield "            _describe command parts ;;"
             yield "        rest) case $words[1] in"
             for part in command.parts:
-                name = _zsh_name(f"{command.words} {part}".strip())
+                name = _format_zsh_name(f"{command.words} {part}".strip())
                 yield f"            {part}) {name} ;;"
             yield "        esac ;;"
             yield "    esac"
         else:
-            yield from _zsh_arguments([*specs, *(["*: :_files"] if command.takes_files else [])])
+            yield from _write_zsh_arguments(
+                [*specs, *(["*: :_files"] if command.takes_files else [])]
+            )
         yield "}"
     yield "compdef _palclient palclient"
     # The completion system loads the file as the function itself.
     yield 'if [ "$funcstack[1]" = _palclient ]; then _palclient; fi'
 
 
-def _zsh_name(words: str) -> str:
+def _format_zsh_name(words: str) -> str:
     return "_".join(["_palclient", *words.split()])
 
 
-def _zsh_arguments(specs: Iterable[str]) -> Iterator[str]:
+def _write_zsh_arguments(specs: Iterable[str]) -> Iterator[str]:
     yield " \\\n        ".join(["    _arguments", *map(shlex.quote, specs)])
 
 
-def _zsh_option(flag: str, option: Argument) -> str:
+def _format_zsh_option(flag: str, option: Argument) -> str:
     values = (
         "_files" if option.is_file else f"({' '.join(option.choices)})" if option.choices else ""
     )
-    value = f":{_zsh_text(option.value)}:{values}" if option.value else ""
-    return f"{flag}[{_zsh_text(option.help)}]{value}"
+    value = f":{_escape_zsh(option.value)}:{values}" if option.value else ""
+    return f"{flag}[{_escape_zsh(option.help)}]{value}"
 
 
-def _zsh_text(text: str) -> str:
+def _escape_zsh(text: str) -> str:
     return re.sub(r"([\[\]:\\])", r"\\\1", text)
 
 
-def _fish(commands: Sequence[Command]) -> Iterator[str]:
+def _write_fish(commands: Sequence[Command]) -> Iterator[str]:
     yield "complete -c palclient -f"
     for command in commands:
-        condition = _fish_condition(command)
-        start = f"complete -c palclient -n {_fish_quote(condition)}"
+        condition = _format_fish_condition(command)
+        start = f"complete -c palclient -n {_quote_fish(condition)}"
         if command.takes_files:
             yield f"{start} -F"
         for each in commands[1:]:
             parent, _, name = each.words.rpartition(" ")
             if parent == command.words:
-                yield f"{start} -a {name} -d {_fish_quote(each.help)}"
+                yield f"{start} -a {name} -d {_quote_fish(each.help)}"
         for option in command.options:
             names = [
                 f"-l {flag[2:]}" if flag[:2] == "--" else f"-s {flag[1:]}" for flag in option.flags
             ]
             value = ""
             if option.choices:
-                value = f" -x -a {_fish_quote(' '.join(option.choices))}"
+                value = f" -x -a {_quote_fish(' '.join(option.choices))}"
             elif option.value:
                 value = " -r -F" if option.is_file else " -x"
-            yield f"{start} {' '.join(names)}{value} -d {_fish_quote(option.help)}"
+            yield f"{start} {' '.join(names)}{value} -d {_quote_fish(option.help)}"
 
 
-def _fish_condition(command: Command) -> str:
+def _format_fish_condition(command: Command) -> str:
     """Return the test for a command line that has these words, and no part yet."""
     tests = [f"__fish_seen_subcommand_from {word}" for word in command.words.split()]
     if command.parts:
@@ -142,20 +144,20 @@ def _fish_condition(command: Command) -> str:
     return "; and ".join(tests)
 
 
-def _fish_quote(text: str) -> str:
+def _quote_fish(text: str) -> str:
     return "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'"
 
 
-def _powershell(commands: Sequence[Command]) -> Iterator[str]:
+def _write_powershell(commands: Sequence[Command]) -> Iterator[str]:
     yield "Register-ArgumentCompleter -Native -CommandName palclient -ScriptBlock {"
     yield "    param($wordToComplete, $commandAst, $cursorPosition)"
     yield "    $words = @{"
     for command in commands:
-        yield f"        '{command.words}' = {_powershell_list([*command.parts, *_flags(command)])}"
+        yield f"        '{command.words}' = {_format_array([*command.parts, *_get_flags(command)])}"
     yield "    }"
     yield "    $values = @{"
-    for place, option in _valued(commands):
-        yield f"        '{place}' = {_powershell_list(option.choices)}"
+    for place, option in _list_value_options(commands):
+        yield f"        '{place}' = {_format_array(option.choices)}"
     yield "    }"
     yield "    $command = ''; $previous = ''"
     yield "    foreach ($element in $commandAst.CommandElements | Select-Object -Skip 1) {"
@@ -173,15 +175,15 @@ def _powershell(commands: Sequence[Command]) -> Iterator[str]:
     yield "}"
 
 
-def _powershell_list(words: Iterable[str]) -> str:
+def _format_array(words: Iterable[str]) -> str:
     quoted = (f"'{word}'" for word in words)
     return f"@({', '.join(quoted)})"
 
 
 SHELLS: dict[str, Callable[[Sequence[Command]], Iterator[str]]] = {
-    "bash": _bash,
-    "zsh": _zsh,
-    "fish": _fish,
-    "powershell": _powershell,
+    "bash": _write_bash,
+    "zsh": _write_zsh,
+    "fish": _write_fish,
+    "powershell": _write_powershell,
 }
 """The shells, each with what writes its script."""

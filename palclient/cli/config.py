@@ -26,7 +26,7 @@ def add_to(commands: Any) -> None:
     parser.add_argument(
         "--program-dir",
         metavar="DIR",
-        type=_directory,
+        type=_parse_directory,
         help="show what an application in this directory finds (also: the path of its program)",
     )
     parser.add_argument(
@@ -40,7 +40,7 @@ def add_to(commands: Any) -> None:
     parser.set_defaults(run=run, parser=parser)
 
 
-def _directory(text: str) -> str:
+def _parse_directory(text: str) -> str:
     path = Path(text).resolve()
     if path.is_file():
         return str(path.parent)
@@ -49,29 +49,29 @@ def _directory(text: str) -> str:
     return str(path)
 
 
-def run(options: argparse.Namespace, *, surroundings: Environment | None = None) -> int:
+def run(options: argparse.Namespace, *, environment: Environment | None = None) -> int:
     """Return 0 if there is a SERVERNAME, else 2.
 
     What outranks it is reported in both cases: other programs may find their servers there.
     """
     from palclient.config import (
-        current_environment,
         find_outranking,
         find_overridden,
         find_servername,
+        get_environment,
     )
 
-    surroundings = surroundings or current_environment()
+    environment = environment or get_environment()
     if options.program_dir is not None:
-        surroundings = replace(surroundings, application_directory=lambda: options.program_dir)
-    outranking = find_outranking(environment=surroundings)
+        environment = replace(environment, application_directory=lambda: options.program_dir)
+    outranking = find_outranking(environment=environment)
     try:
         found = find_servername(
             servers=options.servers,
             ini=options.ini,
             app=options.app,
             ini_names=options.ini_name,
-            environment=surroundings,
+            environment=environment,
         )
     except ConfigError as error:
         if options.json:
@@ -81,7 +81,7 @@ def run(options: argparse.Namespace, *, surroundings: Environment | None = None)
         report_outranking(outranking)
         return ExitCode.USAGE
     overridden = find_overridden(
-        found, app=options.app, ini_names=options.ini_name, environment=surroundings
+        found, app=options.app, ini_names=options.ini_name, environment=environment
     )
     if options.json:
         print_json(_as_json(found, overridden, outranking))
@@ -125,11 +125,11 @@ def _as_json(
         "warnings": [f"line {warning.line}: {warning.message}" for warning in found.warnings],
         "overridden": overridden
         and {"path": overridden.path, "servername": str(overridden.servername)},
-        "outranking": outranking_as_json(outranking),
+        "outranking": encode_outranking(outranking),
     }
 
 
-def outranking_as_json(outranking: tuple[Outranking, ...]) -> list[dict[str, str]]:
+def encode_outranking(outranking: tuple[Outranking, ...]) -> list[dict[str, str]]:
     """Return the settings as members of a JSON document."""
     return [{"name": one.name, "value": one.value, "place": one.place} for one in outranking]
 

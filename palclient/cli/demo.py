@@ -59,7 +59,7 @@ def run(options: argparse.Namespace) -> int:
         timeline.add_step("three server processes started on loopback", monotonic() - began_s)
         if options.page:
             _show(stack.enter_context(Control(triad)))
-        _play(timeline, triad, Path(folder) / "Palisade_NetworkClient.ini")
+        _run_steps(timeline, triad, Path(folder) / "Palisade_NetworkClient.ini")
         if options.json:
             print_json({"kept": timeline.all_kept, "steps": timeline.entries})
         else:
@@ -101,14 +101,14 @@ class Timeline:
     @property
     def all_kept(self) -> bool:
         """Whether every promise was checked and held."""
-        return self._kept() == PROMISES
+        return self._count_kept() == PROMISES
 
     def print_total(self) -> None:
         """Print how many promises held."""
         style = "green" if self.all_kept else "red"
-        self._print(styled(f"{self._kept()} of {PROMISES} promises held.", style, sys.stdout))
+        self._print(styled(f"{self._count_kept()} of {PROMISES} promises held.", style, sys.stdout))
 
-    def _kept(self) -> int:
+    def _count_kept(self) -> int:
         return sum(entry.get("kept") is True for entry in self.entries)
 
     def _add(self, **facts: object) -> float:
@@ -121,7 +121,7 @@ class Timeline:
             print_result(line)
 
 
-def _play(timeline: Timeline, triad: FakeTriad, ini: Path) -> None:
+def _run_steps(timeline: Timeline, triad: FakeTriad, ini: Path) -> None:
     from palclient.client.client import Client
 
     triad.wait_for_master(timeout=WAIT_S)

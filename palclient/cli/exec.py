@@ -90,11 +90,11 @@ def run(options: argparse.Namespace) -> int:
 
     must_stop = options.on_loss == "stop"
     with (
-        Command(options.command) as command,
+        ChildProcess(options.command) as command,
         Client(
             options.servers,
             ini=options.ini,
-            on_event=loss_listener(options.feature, command.stop if must_stop else None),
+            on_event=make_loss_listener(options.feature, command.stop if must_stop else None),
             reacquire="never" if must_stop else "auto",
         ) as client,
     ):
@@ -109,7 +109,7 @@ def run(options: argparse.Namespace) -> int:
         return command.run()
 
 
-def loss_listener(feature: str, stop: Callable[[], None] | None) -> Callable[[Event], None]:
+def make_loss_listener(feature: str, stop: Callable[[], None] | None) -> Callable[[Event], None]:
     """Return a listener that reports the loss of the seat, and then calls ``stop``."""
 
     def on_event(event: Event) -> None:
@@ -124,7 +124,7 @@ def loss_listener(feature: str, stop: Callable[[], None] | None) -> Callable[[Ev
     return on_event
 
 
-class Command:
+class ChildProcess:
     """A child process that gets the signals sent to this process.
 
     Use it as a context manager. Until the child is started, a signal ends this process in an

@@ -36,6 +36,6 @@ _BY_ERROR: tuple[tuple[type[errors.PalError], ExitCode], ...] = (
 )
 
 
-def exit_code_of(error: errors.PalError) -> ExitCode:
+def get_exit_code(error: errors.PalError) -> ExitCode:
     """Return the exit code of a command that ``error`` ended."""
     return next((code for kind, code in _BY_ERROR if isinstance(error, kind)), ExitCode.FAILED)

@@ -15,7 +15,7 @@ _IN_STRING = re.compile(r'[^"\\]*(?:\\.[^"\\]*)*')
 _DECODER = json.JSONDecoder()
 
 
-def member_parts(name: str, brackets: str, batches: Iterable[object]) -> Iterator[str]:
+def encode_member(name: str, brackets: str, batches: Iterable[object]) -> Iterator[str]:
     """Yield a further member of the outermost object, as ``json.dumps(indent=2)`` writes it.
 
     Its value is all ``batches`` in one: lists for the ``brackets`` ``[]``, dicts for ``{}``.

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from palclient.cli.output import pluralize
 from palclient.formats.excerpt import as_word
 from palclient.formats.lexical import comparable_host
-from palclient.formats.license.feature_lines import date_text
+from palclient.formats.license.feature_lines import format_date
 from palclient.models import DEFAULT_PORTS, ROLES, Reservation
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ VENDOR = "palisade"
 PORT = DEFAULT_PORTS[0]
 
 
-def lines(
+def format_report(
     triad: TriadStatus, usage: tuple[FeatureUsage, ...], *, source: str = "", at: datetime
 ) -> Iterator[str]:
     """Return the lines of a report; times are local.
@@ -39,7 +39,7 @@ def lines(
         source: Where SERVERNAME comes from.
         at: The time of the report.
     """
-    names = _names(triad.nodes)
+    names = _name_servers(triad.nodes)
     listed = (
         f"{node.endpoint.port or ''}@{name}" for name, node in zip(names, triad.nodes, strict=True)
     )
@@ -51,7 +51,7 @@ def lines(
     yield f"    License file(s) on {names[0]}: {' '.join(source.split()) or 'none'}:"
     yield ""
     for name, node in zip(names, triad.nodes, strict=True):
-        yield f"{name}: {_state(node, triad)}"
+        yield f"{name}: {_format_state(node, triad)}"
     yield ""
     if triad.master is None:
         # Not "license server": a monitoring plugin would count it as a further server.
@@ -68,26 +68,26 @@ def lines(
     # A list of features for each vendor daemon; also without any feature.
     for vendor in dict.fromkeys(pool.vendor or known for pool in usage) or (known,):
         yield ""
-        yield f"  {as_word(vendor)}: UP v{_number(triad.master.software)}"
+        yield f"  {as_word(vendor)}: UP v{_find_version(triad.master.software)}"
         yield "Feature usage info:"
         for pool in usage:
             if (pool.vendor or known) == vendor:
                 yield ""
-                yield from _pool(pool, f"{master}/{triad.master.endpoint.port or PORT}")
+                yield from _format_pool(pool, f"{master}/{triad.master.endpoint.port or PORT}")
 
 
-def _names(nodes: Sequence[NodeStatus]) -> list[str]:
+def _name_servers(nodes: Sequence[NodeStatus]) -> list[str]:
     """Return the hosts; or the roles if hosts repeat, since tools tell servers apart by name."""
     hosts = [node.endpoint.host for node in nodes]
     is_unique = len(set(map(comparable_host, hosts))) == len(hosts)
     return hosts if is_unique or len(hosts) != len(ROLES) else [role.value for role in ROLES]
 
 
-def _state(node: NodeStatus, triad: TriadStatus) -> str:
+def _format_state(node: NodeStatus, triad: TriadStatus) -> str:
     if node is triad.master:
-        return f"license server UP (MASTER) v{_number(node.software)}"
+        return f"license server UP (MASTER) v{_find_version(node.software)}"
     if node.state == "standby" and triad.master is not None:
-        return f"license server UP v{_number(node.software)}"
+        return f"license server UP v{_find_version(node.software)}"
     # Tools read the name of a server up to the last colon.
     detail = re.sub(r"\s*:\s*", ", ", " ".join(node.detail.split())).replace('"', "'")
     if node.reachable:
@@ -97,53 +97,54 @@ def _state(node: NodeStatus, triad: TriadStatus) -> str:
     return f'Cannot connect to license server system. (-15,570 "{detail}")'
 
 
-def _pool(pool: FeatureUsage, server: str) -> Iterator[str]:
+def _format_pool(pool: FeatureUsage, server: str) -> Iterator[str]:
     """Return the lines of a feature. Free seats that are reserved count as in use."""
     name, used = as_word(pool.feature), pool.in_use + pool.reserved
-    count = f"Total of {_licenses(pool.total)} issued;  Total of {_licenses(used)} in use"
+    count = f"Total of {_count(pool.total)} issued;  Total of {_count(used)} in use"
     yield f"Users of {name}:  ({pool.note or count})"
     users = (*pool.holders, *pool.lingering, *pool.queue)
     if not (users or pool.reserved):
         return
-    about = f"vendor: {as_word(pool.vendor or VENDOR)}, expiry: {_expiry(pool.expires)}"
+    about = f"vendor: {as_word(pool.vendor or VENDOR)}, expiry: {_format_expiry(pool.expires)}"
     yield ""
-    yield f'  "{name}" v{_number(pool.version)}, {about}'
+    yield f'  "{name}" v{_find_version(pool.version)}, {about}'
     yield "  floating license"
     yield ""
-    for kept in (*pool.reservations, *_unnamed(pool)):
-        noun = pluralize(kept.count, "RESERVATION")
-        yield f"    {kept.count} {noun} for {kept.type} {as_word(kept.name)} ({server})"
+    for entry in (*pool.reservations, *_find_unnamed(pool)):
+        noun = pluralize(entry.count, "RESERVATION")
+        yield f"    {entry.count} {noun} for {entry.type} {as_word(entry.name)} ({server})"
     for each in (*pool.holders, *pool.lingering):
-        yield f"    {_user(each, server)}, start {_start(each.since)}{_extras(each)}"
+        start = _format_start(each.since)
+        yield f"    {_format_user(each, server)}, start {start}{_format_extras(each)}"
     for each in pool.queue:
-        yield f"    {_user(each, server)} queued for {_licenses(each.count)}"
+        yield f"    {_format_user(each, server)} queued for {_count(each.count)}"
 
 
-def _expiry(expires: str) -> str:
+def _format_expiry(expires: str) -> str:
     """Return the date as in license files; or the server's text if it is no date."""
     try:
-        return date_text(date.fromisoformat(expires))
+        return format_date(date.fromisoformat(expires))
     except ValueError:
         return {"": "unknown", "permanent": "permanent(no expiration date)"}.get(expires, expires)
 
 
-def _unnamed(pool: FeatureUsage) -> tuple[Reservation, ...]:
+def _find_unnamed(pool: FeatureUsage) -> tuple[Reservation, ...]:
     """Return the reservations of which the server reported only the number."""
-    count = pool.reserved - sum(kept.count for kept in pool.reservations)
+    count = pool.reserved - sum(entry.count for entry in pool.reservations)
     return (Reservation(type="GROUP", name="unknown", count=count),) if count > 0 else ()
 
 
-def _user(each: SeatHolder, server: str) -> str:
+def _format_user(each: SeatHolder, server: str) -> str:
     who = each.holder
     # Without a display, programs on Windows report their host, and that is what all tools can read.
     names = " ".join(map(as_word, (who.user, who.host, who.display or who.host)))
     handle = who.pid or (each.id if each.id.isdecimal() else 0)
-    return f"{names} (v{_number(each.version)}) ({server} {handle})"
+    return f"{names} (v{_find_version(each.version)}) ({server} {handle})"
 
 
-def _extras(each: SeatHolder) -> str:
+def _format_extras(each: SeatHolder) -> str:
     """Return the count if it is above one, and how long a returned seat stays taken."""
-    count = f", {_licenses(each.count)}" if each.count > 1 else ""
+    count = f", {_count(each.count)}" if each.count > 1 else ""
     if not each.linger_s:
         return count
     # Tools expect both numbers, also from a server that tells only what is left.
@@ -151,7 +152,7 @@ def _extras(each: SeatHolder) -> str:
     return f"{count}  (linger: {each.linger_s:.0f} / {total_s:.0f})"
 
 
-def _number(text: str) -> str:
+def _find_version(text: str) -> str:
     """Return the version number in ``text``, such as 0.1.0 in ``fakeserver/0.1.0``.
 
     An unknown one is 0.0, because tools expect a dot. Clients that need no version ask for 0.
@@ -160,11 +161,11 @@ def _number(text: str) -> str:
     return found[0] if found and found[0] != "0" else "0.0"
 
 
-def _licenses(number: int) -> str:
+def _count(number: int) -> str:
     return f"{number} {pluralize(number, 'license')}"
 
 
-def _start(since: str) -> str:
+def _format_start(since: str) -> str:
     """Return day, month/day and hour:minute; or the server's text if it is no date."""
     try:
         at = datetime.fromisoformat(since).astimezone()

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from time import monotonic
 from typing import TYPE_CHECKING, TextIO
 
-from palclient.cli.exit_codes import ExitCode, exit_code_of
+from palclient.cli.exit_codes import ExitCode, get_exit_code
 from palclient.errors import PalError
 from palclient.formats.excerpt import printable
 
@@ -61,14 +61,14 @@ def print_json(value: object) -> None:
 
 def print_json_parts(parts: Iterable[str]) -> None:
     """Print a document as `print_json` does, from the parts of its text."""
-    with _ignored_interrupts():
+    with _ignore_interrupts():
         for part in parts:
             _print(part, sys.stdout, end="")
         _print("", sys.stdout)
 
 
 @contextmanager
-def _ignored_interrupts() -> Iterator[None]:
+def _ignore_interrupts() -> Iterator[None]:
     before = None
     # Only the main thread may do so, and only it is interrupted.
     with suppress(ValueError):
@@ -85,7 +85,7 @@ def print_error_json(error: BaseException) -> None:
     """Print why a command failed as JSON to stdout."""
     code, message, advice = ExitCode.FAILED, str(error) or type(error).__name__, ""
     if isinstance(error, PalError):
-        code, message, advice = exit_code_of(error), error.message, error.advice
+        code, message, advice = get_exit_code(error), error.message, error.advice
     elif isinstance(error, KeyboardInterrupt):
         code, message = ExitCode.INTERRUPTED, "Interrupted."
     print_json({"error": message, "advice": advice, "exit_code": code})
@@ -135,7 +135,7 @@ def print_table(
         ]
         for row in rows
     ]
-    console = _console(stream)
+    console = _open_console(stream)
     if console is None or stream is None:
         for row in cells:
             _print(line.format(*row).rstrip(), stream)
@@ -149,7 +149,7 @@ def print_table(
             table.add_column(column, overflow="fold")
         for row in cells:
             table.add_row(
-                *(Text(_encodable(cell, stream), style=styles.get(cell, "")) for cell in row)
+                *(Text(_make_encodable(cell, stream), style=styles.get(cell, "")) for cell in row)
             )
         console.print(table)
 
@@ -175,7 +175,7 @@ def progress_bar(description: str) -> Iterator[Progress]:
 
     Gives a function to call with the number of items that are done and the number of all.
     """
-    console = _console(sys.stderr)
+    console = _open_console(sys.stderr)
     if console is not None:
         from rich import progress
 
@@ -191,19 +191,19 @@ def progress_bar(description: str) -> Iterator[Progress]:
             redirect_stderr=False,
         ) as bar:
             task = bar.add_task(description, total=None)
-            yield _throttled(
+            yield _throttle(
                 lambda done, total: bar.update(task, completed=done, total=total, refresh=True)
             )
     elif is_terminal(sys.stderr):
         try:
-            yield _throttled(lambda done, total: _overwrite(f"{description} {done}/{total}"))
+            yield _throttle(lambda done, total: _overwrite(f"{description} {done}/{total}"))
         finally:
             _overwrite("")
     else:
         yield lambda *_: None
 
 
-def _throttled(draw: Progress) -> Progress:
+def _throttle(draw: Progress) -> Progress:
     """Return ``draw``, called every `_REDRAW_S` seconds at most, and always at the end."""
     next_at_s = 0.0
 
@@ -221,7 +221,7 @@ def _overwrite(text: str) -> None:
     print(f"\r{text:<{_COUNTER_COLUMNS}}\r", end="", file=sys.stderr, flush=True)
 
 
-def _console(stream: TextIO | None) -> Console | None:
+def _open_console(stream: TextIO | None) -> Console | None:
     """Return a console of `rich` for a terminal; None for other streams and without `rich`."""
     if not is_terminal(stream):
         return None
@@ -243,7 +243,7 @@ def _console(stream: TextIO | None) -> Console | None:
 def _print(text: str, stream: TextIO | None, end: str = "\n") -> None:
     # A stream is None if whoever started this process closed it.
     if stream is not None:
-        print(_encodable(_with_options(text), stream), end=end, file=stream, flush=bool(end))
+        print(_make_encodable(_with_options(text), stream), end=end, file=stream, flush=bool(end))
 
 
 def _with_options(text: str) -> str:
@@ -252,7 +252,7 @@ def _with_options(text: str) -> str:
     return _API_ARGUMENT.sub(lambda match: f"--{match[1] or f'{match[2]} '}", text)
 
 
-def _encodable(text: str, stream: TextIO) -> str:
+def _make_encodable(text: str, stream: TextIO) -> str:
     """Replace characters that the encoding of ``stream`` lacks."""
     encoding = stream.encoding or "ascii"
     return text.encode(encoding, "replace").decode(encoding)

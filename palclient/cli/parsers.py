@@ -64,12 +64,13 @@ def describe(
     for action in actions:
         if isinstance(action, argparse._SubParsersAction):  # noqa: SLF001
             parts = dict(action.choices)
-            summaries = {each.dest: each.help or "" for each in action._choices_actions}  # noqa: SLF001
+            choices = action._choices_actions  # noqa: SLF001
+            summaries = {each.dest: each.help or "" for each in choices}
     yield Command(
         words=words,
         help=summary or parser.description or "",
         arguments=tuple(
-            _argument(action)
+            _describe_argument(action)
             for action in actions
             if not isinstance(action, argparse._SubParsersAction)  # noqa: SLF001
         ),
@@ -79,7 +80,7 @@ def describe(
         yield from describe(part, f"{words} {name}".strip(), summaries[name])
 
 
-def _argument(action: argparse.Action) -> Argument:
+def _describe_argument(action: argparse.Action) -> Argument:
     choices = tuple(map(str, action.choices or ()))
     # The value of ``--verify=master`` cannot be a word of its own.
     is_flag = action.nargs == 0 or (action.nargs == "?" and bool(action.option_strings))

@@ -30,19 +30,19 @@ from palclient.cli.output import (
 )
 from palclient.cli.redirect_input import read_path_list
 from palclient.cli.redirect_output import (
+    format_undo,
+    name_statuses,
     open_table,
     print_diff,
     print_journals,
     print_machines,
     print_report_json,
     print_summary,
-    status_words,
-    undo_command,
     write_table,
 )
 from palclient.errors import ConfigError, TriadUnavailable
 from palclient.formats.lexical import PORT_LIMIT
-from palclient.redirect.job_limit import MOST
+from palclient.redirect.job_limit import MAX_JOBS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -190,8 +190,8 @@ def _add_output(group: Any) -> None:
     group.add_argument(
         "--jobs",
         metavar="N",
-        type=integer(1, MOST),
-        help=f"files at a time, 1 to {MOST} (default: as many as speed it up)",
+        type=integer(1, MAX_JOBS),
+        help=f"files at a time, 1 to {MAX_JOBS} (default: as many as speed it up)",
     )
     group.add_argument(
         "--path-timeout",
@@ -211,12 +211,12 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _run_tool(started: argparse.Namespace) -> int:
-    from palclient.cli import commands
+    from palclient.cli import import_commands
     from palclient.cli import main as run_any
 
     words: list[str] = started.words
     with json_if_interrupted(words):
-        others = [module.__name__.rpartition(".")[2] for module in commands()]
+        others = [module.__name__.rpartition(".")[2] for module in import_commands()]
         others.remove("redirect")
         # A path may have the name of a command.
         command = words[0] if words and not os.path.lexists(words[0]) else ""
@@ -226,9 +226,9 @@ def _run_tool(started: argparse.Namespace) -> int:
 
 def _parse(words: list[str], command: str, others: list[str]) -> argparse.Namespace:
     from palclient import __version__
-    from palclient.cli import program_name
+    from palclient.cli import get_program_name
 
-    prog = program_name()
+    prog = get_program_name()
     parser = argparse.ArgumentParser(
         prog="palclient redirect" if prog == "palclient" else prog,
         description="Write new license servers into many INI files.",
@@ -262,10 +262,10 @@ def _run(options: argparse.Namespace) -> int:
         print_message(
             f"note: the run of {past.began} was interrupted: {past.written} of {past.files} files"
             f" were {'restored' if past.state == 'partly undone' else 'changed'}."
-            f" To undo it: {undo_command(options.parser.prog, past.journal)}"
+            f" To undo it: {format_undo(options.parser.prog, past.journal)}"
         )
     if options.journals:
-        print_journals(_past_runs(), as_json=options.json)
+        print_journals(_list_past_runs(), as_json=options.json)
         return ExitCode.OK
     if options.make_ini is not None:
         return _make_ini(options)
@@ -273,7 +273,7 @@ def _run(options: argparse.Namespace) -> int:
         plan = _plan(paths, options)
         if options.verify:
             _verify((change.new for change in plan.changes), options)
-        words = status_words(
+        words = name_statuses(
             is_undo=options.undo is not None, is_trial=options.dry_run or options.check
         )
         report = _apply(plan, options)
@@ -286,14 +286,14 @@ def _run(options: argparse.Namespace) -> int:
     if report.is_interrupted:
         print_message("Interrupted.")
         return ExitCode.INTERRUPTED
-    return _exit_code(report, options, has_failed=bool(failure))
+    return _choose_exit_code(report, options, has_failed=bool(failure))
 
 
-def _past_runs() -> tuple[PastRun, ...]:
-    from palclient.redirect.run_history import past_runs
+def _list_past_runs() -> tuple[PastRun, ...]:
+    from palclient.redirect.run_history import list_runs
 
     try:
-        return past_runs()
+        return list_runs()
     except OSError as error:
         raise ConfigError(
             f"{error.filename}: cannot list the journals of earlier runs: {error.strerror}.",
@@ -337,19 +337,21 @@ def _read_paths(options: argparse.Namespace) -> Iterable[str]:
 def _plan(paths: Iterable[str], options: argparse.Namespace) -> SpooledPlan:
     from palclient.redirect.atomic_write import WriteOptions
     from palclient.redirect.file_batches import Limits
-    from palclient.redirect.plan import edit_request
+    from palclient.redirect.plan import make_request
     from palclient.redirect.spooled_plan import plan_files, plan_restores
 
     with progress_bar("reading") as on_progress, _unchanged_if_interrupted():
         limits = Limits(jobs=options.jobs, path_timeout=options.path_timeout)
-        keeping = WriteOptions(
+        write_options = WriteOptions(
             allow_group_change=options.allow_group_change, preserve_mtime=options.preserve_mtime
         )
         with_diff = options.dry_run
         if options.undo is not None:
-            return plan_restores(options.undo, keeping, limits, on_progress, with_diff=with_diff)
+            return plan_restores(
+                options.undo, write_options, limits, on_progress, with_diff=with_diff
+            )
         edit = options.to, options.port, options.only_from, options.from_host
-        request = edit_request(*edit, add=options.add, with_diff=with_diff, keeping=keeping)
+        request = make_request(*edit, add=options.add, with_diff=with_diff, options=write_options)
         return plan_files(paths, request, limits, on_progress)
 
 
@@ -396,13 +398,13 @@ def _apply(plan: SpooledPlan, options: argparse.Namespace) -> SpooledReport:
     """Write the plan unless this is a trial; return the report, also after Ctrl-C."""
     from palclient.redirect.file_batches import Limits
     from palclient.redirect.run_history import remember_run
-    from palclient.redirect.spooled_plan import SpooledReport, foresee
-    from palclient.redirect.undo_journal import default_path
+    from palclient.redirect.spooled_plan import SpooledReport, predict
+    from palclient.redirect.undo_journal import choose_path
 
     if options.dry_run or options.check:
-        return SpooledReport.collect(foresee(plan.results))
+        return SpooledReport.collect(predict(plan.results))
     is_undo = options.undo is not None
-    journal = options.journal or default_path(plan.run)
+    journal = options.journal or choose_path(plan.run)
     if plan.changes and not is_undo:
         # Printed before the first file is changed: the run may be killed.
         print_message(f"Journal: {journal}")
@@ -435,7 +437,9 @@ def _print_report(
     print_summary(report, words, command=options.parser.prog, to_stderr=options.dry_run)
 
 
-def _exit_code(report: SpooledReport, options: argparse.Namespace, *, has_failed: bool) -> int:
+def _choose_exit_code(
+    report: SpooledReport, options: argparse.Namespace, *, has_failed: bool
+) -> int:
     from palclient.redirect.results import Status
 
     # Files that failed must not hide that others need changing.

@@ -11,7 +11,7 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from palclient.cli.json_stream import JsonReader
-from palclient.cli.redirect_output import unescaped_cell
+from palclient.cli.redirect_output import unescape_cell
 from palclient.errors import ConfigError, explain
 from palclient.redirect.results import Status, Why
 from palclient.redirect.spool import Spool
@@ -45,13 +45,13 @@ def read_path_list(name: str, *, only_failed: bool = False) -> Spool[str]:
     if not only_failed and any("\0" in chunk for chunk in text):
         return Spool(path for path in _split(text, "\0") if path)
     with suppress(KeyError, TypeError, ValueError, RecursionError):
-        rows = _report_rows(text)
+        rows = _read_rows(text)
         return Spool(str(row["path"]) for row in rows if not only_failed or _has_failed(row))
     if only_failed:
         message = f"{name}: this is no report of palclient redirect."
         raise ConfigError(message, path=name, advice="Name a file of --report, or saved --json.")
     lines = (line.strip() for line in _split(text, "[\r\n]+"))
-    return Spool(_unquoted(line) for line in lines if line and line[0] not in "#;")
+    return Spool(_unquote(line) for line in lines if line and line[0] not in "#;")
 
 
 def _split(text: Iterable[str], separator: str) -> Iterator[str]:
@@ -99,11 +99,11 @@ def _read(name: str) -> Iterator[bytes]:
         )
 
 
-def _report_rows(text: Spool[str]) -> Iterator[Mapping[str, object]]:
+def _read_rows(text: Spool[str]) -> Iterator[Mapping[str, object]]:
     """Yield the files of a report; raise what `read_path_list` expects if ``text`` is none."""
     if head := _REPORT_HEAD.match(next(iter(text), "")):
         for row in csv.DictReader(_split(text, "(?<=[\r\n])"), delimiter=head[1]):
-            yield {name: unescaped_cell(row.get(name) or "") for name in _COLUMNS}
+            yield {name: unescape_cell(row.get(name) or "") for name in _COLUMNS}
         return
     reader, has_files = JsonReader(text), False
     for member in reader.members("{}"):
@@ -125,5 +125,5 @@ def _has_failed(row: Mapping[str, object]) -> bool:
     return row["status"] == Status.FAILED.value or row["why"] == Why.CHANGED_SINCE.value
 
 
-def _unquoted(path: str) -> str:
+def _unquote(path: str) -> str:
     return path[1:-1] if len(path) > 1 and path[0] == path[-1] == '"' else path

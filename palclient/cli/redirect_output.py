@@ -14,7 +14,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from palclient.cli.json_stream import member_parts
+from palclient.cli.json_stream import encode_member
 from palclient.cli.output import (
     as_argument,
     pluralize,
@@ -54,7 +54,7 @@ _COMMON = {
 }
 
 
-def status_words(*, is_undo: bool, is_trial: bool) -> dict[Status, str]:
+def name_statuses(*, is_undo: bool, is_trial: bool) -> dict[Status, str]:
     """Return what a run calls each status: a trial changes nothing, an undo restores."""
     words = {status: status.value for status in Status}
     if is_undo:
@@ -65,7 +65,7 @@ def status_words(*, is_undo: bool, is_trial: bool) -> dict[Status, str]:
     return words
 
 
-def undo_command(command: str, journal: str) -> str:
+def format_undo(command: str, journal: str) -> str:
     """Return the command line that undoes a run; ``command`` is how the user calls the tool."""
     return printable(f"{command} --undo {as_argument(journal)}")
 
@@ -81,22 +81,26 @@ def print_summary(
         command: how the user calls the tool, for the line that explains how to undo the run.
         to_stderr: print the counts to stderr, too.
     """
-    rows = [*_warnings(report), *_files(report, Status.SKIPPED), *_files(report, Status.FAILED)]
+    rows = [
+        *_list_warnings(report),
+        *_list_files(report, Status.SKIPPED),
+        *_list_files(report, Status.FAILED),
+    ]
     print_table(rows, columns=("", "file", "reason"), line="{}: {}: {}", to_stderr=True)
     for note in report.notes:
         print_message(f"note: {note}")
     print_line = print_message if to_stderr else print_result
-    print_line(_counts(report, words))
+    print_line(_format_counts(report, words))
     if report.journal is not None and any(
         outcome.status is Status.CHANGED or outcome.why is Why.SILENT
         for outcome in report.sample.outcomes
     ):
-        print_line(f"To undo: {undo_command(command, report.journal)}")
+        print_line(f"To undo: {format_undo(command, report.journal)}")
 
 
 def print_machines(report: SpooledReport, words: Mapping[Status, str]) -> None:
     """Print the counts of each machine."""
-    machines = _count_machines(report, _machines(report))
+    machines = _count_machines(report, _map_machines(report))
     rows = ((name, *counts.values()) for name, counts in machines)
     line = "{}: " + ", ".join(f"{{}} {word}" for word in words.values())
     # A table is in memory as a whole.
@@ -106,11 +110,11 @@ def print_machines(report: SpooledReport, words: Mapping[Status, str]) -> None:
 
 def print_diff(changes: Iterable[FileChange]) -> None:
     """Print the changes as a unified diff."""
-    for part in _diff_parts(changes):
+    for part in _format_diff(changes):
         print_result(part.removesuffix("\n"))
 
 
-def _diff_parts(changes: Iterable[FileChange]) -> Iterator[str]:
+def _format_diff(changes: Iterable[FileChange]) -> Iterator[str]:
     return map("".join, batched((change.hunk for change in changes), _PRINTED))
 
 
@@ -128,16 +132,16 @@ def print_journals(runs: Sequence[PastRun], *, as_json: bool) -> None:
         )
 
 
-def _warnings(report: SpooledReport) -> Iterator[tuple[str, str, str]]:
+def _list_warnings(report: SpooledReport) -> Iterator[tuple[str, str, str]]:
     warnings = (
         (f"{outcome.path}, line {warning.line}", warning.message)
         for outcome in report.outcomes
         for warning in outcome.warnings
     )
-    return _first("warning", warnings)
+    return _list_first("warning", warnings)
 
 
-def _files(report: SpooledReport, status: Status) -> Iterator[tuple[str, str, str]]:
+def _list_files(report: SpooledReport, status: Status) -> Iterator[tuple[str, str, str]]:
     """Return the files of ``status``, except those skipped for a common reason among others."""
     files = (
         (
@@ -149,17 +153,17 @@ def _files(report: SpooledReport, status: Status) -> Iterator[tuple[str, str, st
         for outcome in report.of(status)
         if outcome.why not in _COMMON or len(report.outcomes) == 1
     )
-    return _first(status.value, files)
+    return _list_first(status.value, files)
 
 
-def _first(kind: str, found: Iterator[tuple[str, str]]) -> Iterator[tuple[str, str, str]]:
+def _list_first(kind: str, found: Iterator[tuple[str, str]]) -> Iterator[tuple[str, str, str]]:
     for place, reason in islice(found, _SHOWN):
         yield kind, place, reason
     if more := sum(1 for _ in found):
         yield kind, f"{more} more", "--report FILE.csv or --json lists all"
 
 
-def _counts(report: SpooledReport, words: Mapping[Status, str]) -> str:
+def _format_counts(report: SpooledReport, words: Mapping[Status, str]) -> str:
     skipped = report.counts[Status.SKIPPED]
     reasons = Counter(
         _COMMON.get(outcome.why, outcome.reason) if outcome.why else outcome.reason
@@ -215,21 +219,21 @@ def write_table(file: TextIO, report: SpooledReport, words: Mapping[Status, str]
                 file.truncate(0)
             table = csv.writer(file)
             table.writerow(_COLUMNS)
-            machine_of = _machines(report)
-            rows = (_row(outcome, words, machine_of) for outcome in report.outcomes)
+            machine_of = _map_machines(report)
+            rows = (_make_row(outcome, words, machine_of) for outcome in report.outcomes)
             table.writerows(
-                [_escaped_cell(str(cell or "")) for cell in row.values()] for row in rows
+                [_escape_cell(str(cell or "")) for cell in row.values()] for row in rows
             )
     except OSError as error:
         return explain(error)
     return ""
 
 
-def _escaped_cell(text: str) -> str:
+def _escape_cell(text: str) -> str:
     return _FORMULA.sub(r"\1'", text)
 
 
-def unescaped_cell(text: str) -> str:
+def unescape_cell(text: str) -> str:
     """Return the text of a cell of a report."""
     return _ESCAPED.sub(r"\1", text)
 
@@ -238,28 +242,29 @@ def print_report_json(
     report: SpooledReport, words: Mapping[Status, str], *, changes: Iterable[FileChange] | None
 ) -> None:
     """Print the whole report as JSON, with the diff of the ``changes`` of a dry run."""
-    print_json_parts(_json_parts(report, words, changes))
+    print_json_parts(_encode_report(report, words, changes))
 
 
-def _json_parts(
+def _encode_report(
     report: SpooledReport, words: Mapping[Status, str], changes: Iterable[FileChange] | None
 ) -> Iterator[str]:
     counts = {status.name.lower(): report.counts[status] for status in Status}
     head = {**_as_members(counts, words), "journal": report.journal, "notes": report.notes}
-    machine_of = _machines(report)
+    machine_of = _map_machines(report)
     machines = (
         (name, _as_members(each, words)) for name, each in _count_machines(report, machine_of)
     )
     files = (
-        _row(outcome, words, machine_of) | {"warnings": [each.message for each in outcome.warnings]}
+        _make_row(outcome, words, machine_of)
+        | {"warnings": [each.message for each in outcome.warnings]}
         for outcome in report.outcomes
     )
     yield json.dumps(head, indent=2).removesuffix("\n}")
-    yield from member_parts("machines", "{}", map(dict, batched(machines, _PRINTED)))
-    yield from member_parts("files", "[]", batched(files, _PRINTED))
+    yield from encode_member("machines", "{}", map(dict, batched(machines, _PRINTED)))
+    yield from encode_member("files", "[]", batched(files, _PRINTED))
     if changes is not None:
         yield ',\n  "diff": "'
-        yield from (json.dumps(part)[1:-1] for part in _diff_parts(changes))
+        yield from (json.dumps(part)[1:-1] for part in _format_diff(changes))
         yield '"'
     yield "\n}"
 
@@ -270,7 +275,7 @@ def _as_members(counts: dict[str, int], words: Mapping[Status, str]) -> dict[str
     return {**counts, "changed": 0, changed: counts["changed"]}
 
 
-def _row(
+def _make_row(
     outcome: FileOutcome, words: Mapping[Status, str], machine_of: Callable[[str], str]
 ) -> dict[str, object]:
     values = (
@@ -306,7 +311,7 @@ def _count_machines(
     return (each[1:] for each in machines)
 
 
-def _machines(report: SpooledReport) -> Callable[[str], str]:
+def _map_machines(report: SpooledReport) -> Callable[[str], str]:
     r"""Return a function that names the machine of a path.
 
     That is the host of a UNC path (``\\pc7\c$\...``). Of other paths it is the first folder in

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from palclient.cli import lmstat
 from palclient.cli.arguments import add_server_arguments, file_name, number_of_seconds, seconds
-from palclient.cli.config import outranking_as_json, report_outranking
+from palclient.cli.config import encode_outranking, report_outranking
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import new_screen, print_json, print_message, print_result, print_table
 from palclient.errors import TriadUnavailable
@@ -121,7 +121,7 @@ def _show(report: Report, options: argparse.Namespace) -> int:
         print_json(_as_json(report))
     elif options.lmstat:
         at = datetime.now().astimezone()
-        for line in lmstat.lines(triad, tuple(report.usage), source=report.source, at=at):
+        for line in lmstat.format_report(triad, tuple(report.usage), source=report.source, at=at):
             print_result(line)
     else:
         print_result(f"{'Report' if options.report else 'SERVERNAME'} from {report.source}")
@@ -139,14 +139,14 @@ def _show(report: Report, options: argparse.Namespace) -> int:
 
 
 def _ask(client: Client, options: argparse.Namespace) -> Report:
-    from palclient.client.client import usage_parts
+    from palclient.client.client import stream_usage
     from palclient.config import find_outranking
     from palclient.core.identity import compare_configuration, compare_identity, compare_links
 
     triad = client.status(timeout=options.timeout)
     has_usage = (options.usage or options.lmstat) and triad.master is not None
     # Read page by page while it is shown.
-    usage = usage_parts(client, timeout_s=options.timeout) if has_usage else ()
+    usage = stream_usage(client, timeout_s=options.timeout) if has_usage else ()
     findings = (
         *compare_identity(client.config.servername, triad.nodes),
         *compare_configuration(triad.nodes),
@@ -183,10 +183,10 @@ def _print_status(triad: TriadStatus) -> None:
         line="  {:<28} {:<10} {}",
     )
     if triad.master is None:
-        print_result(_why_none_serves(triad))
+        print_result(_explain_no_master(triad))
 
 
-def _why_none_serves(triad: TriadStatus) -> str:
+def _explain_no_master(triad: TriadStatus) -> str:
     if sum(node.state == "master" for node in triad.nodes) > 1:
         return "Two servers report to be master of one term: neither is trusted until a later term."
     named = next((node.master for node in triad.nodes if node.master is not None), None)
@@ -212,16 +212,16 @@ def _print_usage(usage: Iterable[FeatureUsage], *, is_in_parts: bool) -> None:
         shown = pool.feature
         print_table(
             [
-                *(_user_row(seat, f"since {seat.since}") for seat in pool.holders),
-                *(_user_row(seat, _lingers(seat)) for seat in pool.lingering),
-                *(_user_row(seat, "queued") for seat in pool.queue),
+                *(_make_row(seat, f"since {seat.since}") for seat in pool.holders),
+                *(_make_row(seat, _format_linger(seat)) for seat in pool.lingering),
+                *(_make_row(seat, "queued") for seat in pool.queue),
             ],
             columns=("user", "seats", "state", "application"),
             line="  {}: {} {}  {}",
         )
 
 
-def _lingers(seat: SeatHolder) -> str:
+def _format_linger(seat: SeatHolder) -> str:
     total = f" of {seat.linger_total_s:.0f}" if seat.linger_total_s else ""
     return f"lingers for {seat.linger_s:.0f}{total} s"
 
@@ -231,11 +231,11 @@ def _print_pool(pool: FeatureUsage) -> None:
     counts = "".join(f", {count} {word}" for word, count in more.items() if count)
     seats = pool.note or f"{pool.in_use} of {pool.total} in use{counts}"
     print_result(printable(f"{pool.feature}: {seats}"))
-    for kept in pool.reservations:
-        print_result(printable(f"  {kept.count} reserved for {kept.type} {kept.name}"))
+    for entry in pool.reservations:
+        print_result(printable(f"  {entry.count} reserved for {entry.type} {entry.name}"))
 
 
-def _user_row(seat: SeatHolder, state: str) -> tuple[object, ...]:
+def _make_row(seat: SeatHolder, state: str) -> tuple[object, ...]:
     who = seat.holder
     application = (
         who.app,
@@ -249,7 +249,7 @@ def _user_row(seat: SeatHolder, state: str) -> tuple[object, ...]:
 def _as_json(report: Report) -> dict[str, object]:
     return {
         "source": report.source,
-        "nodes": [_node_as_json(node) for node in report.triad.nodes],
+        "nodes": [_encode_node(node) for node in report.triad.nodes],
         "findings": [
             {
                 "code": finding.mismatch.value,
@@ -258,12 +258,12 @@ def _as_json(report: Report) -> dict[str, object]:
             }
             for finding in report.findings
         ],
-        "outranking": outranking_as_json(report.outranking),
-        "usage": [_usage_as_json(pool) for pool in report.usage],
+        "outranking": encode_outranking(report.outranking),
+        "usage": [_encode_usage(pool) for pool in report.usage],
     }
 
 
-def _node_as_json(node: NodeStatus) -> dict[str, object]:
+def _encode_node(node: NodeStatus) -> dict[str, object]:
     return {
         "endpoint": str(node.endpoint),
         "state": node.state,
@@ -280,7 +280,7 @@ def _node_as_json(node: NodeStatus) -> dict[str, object]:
     }
 
 
-def _usage_as_json(pool: FeatureUsage) -> dict[str, object]:
+def _encode_usage(pool: FeatureUsage) -> dict[str, object]:
     return {
         "feature": pool.feature,
         "version": pool.version,
@@ -291,17 +291,17 @@ def _usage_as_json(pool: FeatureUsage) -> dict[str, object]:
         "in_use": pool.in_use,
         "reserved": pool.reserved,
         "queued": pool.queued,
-        "holders": [_seat_as_json(seat) for seat in pool.holders],
-        "lingering": [_seat_as_json(seat) for seat in pool.lingering],
-        "queue": [_seat_as_json(seat) for seat in pool.queue],
+        "holders": [_encode_seat(seat) for seat in pool.holders],
+        "lingering": [_encode_seat(seat) for seat in pool.lingering],
+        "queue": [_encode_seat(seat) for seat in pool.queue],
         "reservations": [
-            {"type": kept.type, "name": kept.name, "count": kept.count}
-            for kept in pool.reservations
+            {"type": entry.type, "name": entry.name, "count": entry.count}
+            for entry in pool.reservations
         ],
     }
 
 
-def _seat_as_json(seat: SeatHolder) -> dict[str, object]:
+def _encode_seat(seat: SeatHolder) -> dict[str, object]:
     return {
         "id": seat.id,
         "user": seat.holder.user,

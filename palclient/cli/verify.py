@@ -19,7 +19,7 @@ from palclient.core.flow import Answered, Failed, Outcome
 from palclient.core.identity import Mismatch, compare_identity
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
-from palclient.core.topology import Knowledge, fresh
+from palclient.core.topology import Knowledge, new_topology
 from palclient.errors import ConfigError, NoQuorum, NoServerReachable, explain
 
 if TYPE_CHECKING:
@@ -75,16 +75,16 @@ def require_triad(
     what = "".join(f"\n    {finding.message}" for finding in findings)
     if any(finding.mismatch not in _SILENT for finding in findings):
         message = f"{servername}: these are not the three servers of a triad, in order.{what}"
-        raise ConfigError(message, advice=_correction(servername, nodes))
+        raise ConfigError(message, advice=_advise(servername, nodes))
     if not has_master:
         raise NoQuorum(f"{servername}: none of these servers is master.{states}", advice=_ADVICE)
     if findings:
         message = f"{servername}: not all of these servers answer.{what}"
-        advice = f"{_correction(servername, nodes)} If the value is right: {_START}"
+        advice = f"{_advise(servername, nodes)} If the value is right: {_START}"
         raise NoServerReachable(message, advice=f"{advice} --verify=master asks for a master only.")
 
 
-def _correction(servername: ServerName, nodes: Sequence[NodeStatus]) -> str:
+def _advise(servername: ServerName, nodes: Sequence[NodeStatus]) -> str:
     """Return the advice for a wrong SERVERNAME, with the right one if all answers agree on it."""
     triads = {node.triad for node in nodes if node.triad}
     names = ",".join(*triads) if len(triads) == 1 else ""
@@ -99,12 +99,12 @@ def _query(servername: ServerName, *, timeout_s: float) -> TriadStatus:
     thread of its own, which is abandoned then.
     """
     began = monotonic()
-    means = RequestContext(
-        knowledge=Knowledge(fresh(servername), nullcontext()),
+    context = RequestContext(
+        knowledge=Knowledge(new_topology(servername), nullcontext()),
         policy=RetryPolicy(),
         random=lambda: 0.0,
     )
-    flow = reports.status(means, now=began, timeout_s=timeout_s)
+    flow = reports.fetch_status(context, now=began, timeout_s=timeout_s)
     calls = {call.id: call for call in next(flow).start}
     inbox: SimpleQueue[Answered | Failed] = SimpleQueue()
     for call in calls.values():
@@ -115,7 +115,7 @@ def _query(servername: ServerName, *, timeout_s: float) -> TriadStatus:
         ).start()
     try:
         while True:
-            event = _next(inbox, calls, began + timeout_s)
+            event = _wait_for_event(inbox, calls, began + timeout_s)
             calls.pop(event.call_id)
             flow.send(event)
     except StopIteration as end:
@@ -123,7 +123,7 @@ def _query(servername: ServerName, *, timeout_s: float) -> TriadStatus:
         return triad
 
 
-def _next(
+def _wait_for_event(
     inbox: SimpleQueue[Answered | Failed], calls: dict[int, Call], until: float
 ) -> Answered | Failed:
     try:

@@ -49,7 +49,7 @@ class Defaults(Value):
 
     def limit_s(self, timeout: float | None) -> float:
         """Return the argument ``timeout`` in seconds, or its default.  Raises ConfigError."""
-        return self.timeout_s if timeout is None else checked_timeout(timeout)
+        return self.timeout_s if timeout is None else check_timeout(timeout)
 
     def changed(
         self,
@@ -66,8 +66,8 @@ class Defaults(Value):
             timeout_s=self.limit_s(timeout),
             retry=retry or self.retry,
             holder=holder or self.holder,
-            reacquire=checked_reacquire(reacquire or self.reacquire),
-            listener=checked_listener(on_event) or self.listener,
+            reacquire=check_reacquire(reacquire or self.reacquire),
+            listener=check_listener(on_event) or self.listener,
         )
 
 
@@ -101,7 +101,7 @@ def check_arguments(
 
     None stands for the default of the client, as ``holder`` does if it has none.
     """
-    seats = check_asked(feature, count, version)
+    seats = check_request(feature, count, version)
     if offline not in ("auto", "prefer", "never"):
         raise ConfigError(f'offline must be "auto", "prefer" or "never", got {offline!r}.')
     lease_id = new_id()
@@ -114,13 +114,13 @@ def check_arguments(
             holder=defaults.holder or holder,
             # As random as another text, without the memory of one for each lease.
             nonce=lease_id,
-            ttl_s=None if ttl is None else checked_ttl(ttl),
+            ttl_s=None if ttl is None else check_ttl(ttl),
         ),
         limits=WaitLimits(
             timeout_s=defaults.limit_s(timeout),
-            wait_s=float("inf") if wait is None else checked_timeout(wait),
+            wait_s=float("inf") if wait is None else check_timeout(wait),
         ),
-        reacquire=checked_reacquire(reacquire or defaults.reacquire) == "auto",
+        reacquire=check_reacquire(reacquire or defaults.reacquire) == "auto",
         offline=offline,
     )
 
@@ -132,7 +132,7 @@ def new_id() -> str:
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
 
 
-def check_asked(feature: str, count: int, version: str = "0") -> int:
+def check_request(feature: str, count: int, version: str = "0") -> int:
     """Return the count.  Raises ConfigError unless feature, count and version are valid."""
     if feature == "":
         raise ConfigError(
@@ -169,14 +169,14 @@ def _check_word(what: str, text: object, shape: str) -> None:
         )
 
 
-def checked_listener(on_event: Listener | None) -> Listener | None:
+def check_listener(on_event: Listener | None) -> Listener | None:
     """Return the listener.  Raises ConfigError unless it is callable or None."""
     if on_event is not None and not callable(on_event):
         raise ConfigError(f"on_event must be callable, got {on_event!r}.")
     return on_event
 
 
-def checked_keys(keys: Collection[str]) -> tuple[bytes, ...]:
+def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
     """Return public keys as bytes.  Raises ConfigError unless each has 64 hexadecimal digits."""
     if isinstance(keys, str):
         raise ConfigError("publisher_keys must be a list of keys, got a single text.")
@@ -189,7 +189,7 @@ def checked_keys(keys: Collection[str]) -> tuple[bytes, ...]:
     return tuple(bytes.fromhex(key) for key in keys)
 
 
-def checked_timeout(seconds: float) -> float:
+def check_timeout(seconds: float) -> float:
     """Return the time as a float.  Raises ConfigError unless it is a number from 0."""
     value = as_float(seconds)
     if value is None or not value >= 0:
@@ -197,17 +197,17 @@ def checked_timeout(seconds: float) -> float:
     return value
 
 
-def checked_ttl(seconds: float) -> float:
+def check_ttl(seconds: float) -> float:
     """Return the time as a float.  Raises ConfigError unless the protocol admits it."""
-    return _checked_period("ttl", seconds, MAX_TTL_S)
+    return _check_period("ttl", seconds, MAX_TTL_S)
 
 
-def checked_borrowing(seconds: float) -> float:
+def check_borrow_time(seconds: float) -> float:
     """Return the time of a borrowing as a float.  Raises ConfigError unless it is possible."""
-    return _checked_period("for_s", seconds, MAX_BORROW_S)
+    return _check_period("for_s", seconds, MAX_BORROW_S)
 
 
-def _checked_period(name: str, seconds: float, limit_s: int) -> float:
+def _check_period(name: str, seconds: float, limit_s: int) -> float:
     value = as_float(seconds)
     if value is None or not 0 < value <= limit_s:
         raise ConfigError(
@@ -216,14 +216,14 @@ def _checked_period(name: str, seconds: float, limit_s: int) -> float:
     return value
 
 
-def checked_reacquire(text: str) -> str:
+def check_reacquire(text: str) -> str:
     """Return the value.  Raises ConfigError unless it is "auto" or "never"."""
     if text not in ("auto", "never"):
         raise ConfigError(f'reacquire must be "auto" or "never", got {text!r}.')
     return text
 
 
-def closed() -> ClientClosed:
+def make_closed_error() -> ClientClosed:
     """Return the error that a closed client raises."""
     return ClientClosed(
         "This client is closed.",
@@ -231,22 +231,22 @@ def closed() -> ClientClosed:
     )
 
 
-def this_process() -> Holder:
+def describe_process() -> Holder:
     """Return the holder that describes this process."""
     names = map(os.environ.get, ("USERNAME", "USER", "LOGNAME"))
-    user = next(filter(None, names), None) or _account()
+    user = next(filter(None, names), None) or _get_account()
     # os.path avoids the import of pathlib.
     app = os.path.basename(sys.argv[0]) if sys.argv else ""  # noqa: PTH119
     return Holder(
-        user=_adapted(user),
-        host=_adapted(socket.gethostname() or UNKNOWN),
-        display=_adapted(os.environ.get("DISPLAY", "")),
+        user=_sanitize(user),
+        host=_sanitize(socket.gethostname() or UNKNOWN),
+        display=_sanitize(os.environ.get("DISPLAY", "")),
         pid=os.getpid(),
-        app=_adapted(app),
+        app=_sanitize(app),
     )
 
 
-def _account() -> str:
+def _get_account() -> str:
     """Return the name of this user's account. Services and containers have no variable for it."""
     try:
         import pwd
@@ -256,6 +256,6 @@ def _account() -> str:
         return UNKNOWN
 
 
-def _adapted(text: str) -> str:
+def _sanitize(text: str) -> str:
     """Return a text of the system in a form that the protocol admits, whatever it contains."""
     return FORBIDDEN.sub("?", text[:MAX_WORD])

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Self
 
 from palclient.client.arguments import (
     check_arguments,
-    checked_borrowing,
-    checked_listener,
-    checked_timeout,
+    check_borrow_time,
+    check_listener,
+    check_timeout,
 )
 from palclient.client.client import BaseLease
 from palclient.client.client_base import STATUS_S, BaseClient
@@ -24,11 +24,11 @@ from palclient.errors import PalError
 from palclient.events import Listener
 from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
 from palclient.runtime import threads
-from palclient.runtime.event_loop import LoopRun, run, running_loop
+from palclient.runtime.event_loop import LoopRun, require_loop, run
 from palclient.runtime.loop_event_dispatch import LoopEventDispatcher
 from palclient.runtime.loop_transport import LoopTransport
 from palclient.transport import AnyTransport, monotonic
-from palclient.transport.httpx_adapter import AsyncHttpxTransport, checked_kind
+from palclient.transport.httpx_adapter import AsyncHttpxTransport, check_transport
 
 if TYPE_CHECKING:
     from palclient.transport.httpx_adapter import AsyncHttpxClient, AsyncTransport
@@ -54,7 +54,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
     ) -> Callable[[Trust | None], AnyTransport]:
         if injected is None:
             return LoopTransport
-        return partial(AsyncHttpxTransport, checked_kind(injected, is_async=True))
+        return partial(AsyncHttpxTransport, check_transport(injected, is_async=True))
 
     def checkout(
         self,
@@ -76,7 +76,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         """
         return Acquiring(
             self._checkout(
-                checked_listener(on_event) or self._defaults.listener,
+                check_listener(on_event) or self._defaults.listener,
                 feature=feature,
                 version=version,
                 count=count,
@@ -103,7 +103,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
         Takes at most ``timeout`` seconds. A node that does not answer is ``unreachable``.
         """
-        timeout_s = checked_timeout(timeout)
+        timeout_s = check_timeout(timeout)
         session = self._shared.open()
         return await run(session.status_flow(timeout_s), session.transport, session.runs)
 
@@ -131,7 +131,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         arguments = check_arguments(
             defaults, session.holder, feature=feature, version=version, count=count, timeout=timeout
         )
-        flow = session.borrow_flow(arguments, defaults.retry, checked_borrowing(for_s))
+        flow = session.borrow_flow(arguments, defaults.retry, check_borrow_time(for_s))
         return await run(flow, session.transport, session.runs)
 
     async def borrowed(self) -> tuple[BorrowedSeat, ...]:
@@ -152,12 +152,12 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
         Checkouts under way fail with ClientClosed, as does all that is asked of a closed client.
         """
-        timeout_s = checked_timeout(timeout)
+        timeout_s = check_timeout(timeout)
         session = self._shared.close()
         if session is not None:
             close_injected = getattr(session.transport, "aclose", None)
             try:
-                running_loop()
+                require_loop()
             except PalError:
                 # This must not hide the error of the block that ends here.
                 threads.run(session.close_flow(timeout_s), session.transport)
@@ -224,8 +224,8 @@ class AsyncLease(BaseLease):
 
         Waits for at most ``timeout`` seconds; None means no limit.
         """
-        until = monotonic() + (float("inf") if timeout is None else checked_timeout(timeout))
-        waiting = LoopRun(self._while_held(until), self._session.transport)
+        until = monotonic() + (float("inf") if timeout is None else check_timeout(timeout))
+        waiting = LoopRun(self._wait_while_held(until), self._session.transport)
         self._session.watchers.add(waiting.wake)
         try:
             await waiting.result()
@@ -233,7 +233,7 @@ class AsyncLease(BaseLease):
             self._session.watchers.discard(waiting.wake)
         return not self.valid
 
-    def _while_held(self, until: float) -> Flow[None]:
+    def _wait_while_held(self, until: float) -> Flow[None]:
         """Wait until the seats are lost, or for ``until``; must be woken at every event."""
         now = monotonic()
         while self.valid and now < until:

@@ -14,7 +14,7 @@ from palclient.core.borrowing import Owner, SeatFile, read_seat_file
 from palclient.errors import ConfigError, explain
 from palclient.formats.license.machine import read_uuid_ids
 from palclient.redirect.atomic_write import create_file, discard, replace_file
-from palclient.redirect.undo_journal import lock
+from palclient.redirect.undo_journal import try_lock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,20 +26,20 @@ MAX_BYTES = 4 * 1024 * 1024
 MAX_FILES = 1000
 
 
-def directory() -> Path:
+def get_directory() -> Path:
     """Return where the files are."""
     from platformdirs import user_state_path
 
     return user_state_path("palclient", appauthor=False) / "borrowed"
 
 
-def this_owner() -> Owner:
+def get_owner() -> Owner:
     """Return this computer and this user."""
     user = str(os.getuid()) if sys.platform != "win32" else getpass.getuser().lower()
-    return Owner(machine=_machine(), user=user)
+    return Owner(machine=_read_machine_id(), user=user)
 
 
-def _machine() -> str:
+def _read_machine_id() -> str:
     """Return what names this computer: the id of its system, else its first network address."""
     if sys.platform == "win32":
         import winreg
@@ -95,7 +95,7 @@ class StoredSeat:
         except OSError:
             # A directory that cannot be written cannot be locked either.
             return True
-        if lock(file) is False:
+        if try_lock(file) is False:
             file.close()
             return False
         self._lock = file
@@ -110,14 +110,14 @@ class StoredSeat:
 
 def new_file(content: SeatFile) -> StoredSeat:
     """Write the file of a new seat.  Raises ConfigError."""
-    stored = StoredSeat(directory() / f"{content.id}.json", content)
+    stored = StoredSeat(get_directory() / f"{content.id}.json", content)
     stored.write(content)
     return stored
 
 
-def stored_seats() -> Iterator[StoredSeat]:
+def read_seats() -> Iterator[StoredSeat]:
     """Yield the borrowed seats of this user, by file name."""
-    for path in sorted(directory().glob("*.json"))[:MAX_FILES]:
+    for path in sorted(get_directory().glob("*.json"))[:MAX_FILES]:
         try:
             with open(path, "rb") as file:
                 content = file.read(MAX_BYTES + 1)

@@ -10,7 +10,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 
 from palclient.client.arguments import CheckoutArguments
-from palclient.client.borrowed_files import StoredSeat, new_file, stored_seats, this_owner
+from palclient.client.borrowed_files import StoredSeat, get_owner, new_file, read_seats
 from palclient.core import error_messages
 from palclient.core.borrowing import Borrowed, BorrowRequest, SeatFile
 from palclient.core.checkout import ask_within
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 NewLease = TypeVar("NewLease")
 
 
-class Session(Protocol):
+class BorrowingSession(Protocol):
     """What this module needs of a session."""
 
     verifier: Verifier | None
@@ -42,21 +42,21 @@ class Session(Protocol):
         """Return the request context for the flows of a caller."""
 
 
-def clock() -> float:
+def read_clock() -> float:
     """Return the seconds since 1970 by the clock of this computer."""
     return datetime.now(UTC).timestamp()
 
 
 def borrow_flow(
-    session: Session, arguments: CheckoutArguments, policy: RetryPolicy, for_s: float
+    session: BorrowingSession, arguments: CheckoutArguments, policy: RetryPolicy, for_s: float
 ) -> Flow[BorrowedSeat]:
     """Borrow seats, and keep them in a file.
 
     The file is written before the request: a seat that nobody knows of would be gone for days.
     """
     asked = arguments.request
-    asked = replace(asked, nonce=this_owner().nonce(asked.id))
-    sent_at = clock()
+    asked = replace(asked, nonce=get_owner().nonce(asked.id))
+    sent_at = read_clock()
     seat = SeatFile(
         id=asked.id,
         feature=asked.feature,
@@ -77,8 +77,8 @@ def borrow_flow(
             if seat.after_return(returned) is None:
                 stored.remove()
             raise
-        return _shown(session.verifier, stored)
-    error = error_messages.no_seat(asked, ended, master_answered=False)
+        return _describe(session.verifier, stored)
+    error = error_messages.explain_no_seat(asked, ended, master_answered=False)
     if ended.may_have_acted:
         error.advice += (
             f" The seat may be borrowed all the same: run palclient borrow --return {asked.feature}"
@@ -90,7 +90,7 @@ def borrow_flow(
 
 
 def return_flow(
-    session: Session, feature: str, policy: RetryPolicy, timeout_s: float
+    session: BorrowingSession, feature: str, policy: RetryPolicy, timeout_s: float
 ) -> Flow[tuple[BorrowedSeat, ...]]:
     """Return the borrowed seats of a feature before they end.
 
@@ -100,7 +100,7 @@ def return_flow(
     """
     found = [
         (stored, stored.content)
-        for stored in stored_seats()
+        for stored in read_seats()
         if isinstance(stored.content, SeatFile) and stored.content.feature == feature
     ]
     if not found:
@@ -110,9 +110,9 @@ def return_flow(
         )
     returned: list[BorrowedSeat] = []
     for stored, seat in found:
-        shown = _shown(session.verifier, stored)
+        shown = _describe(session.verifier, stored)
         if not _has_ended(stored):
-            problem = seat.foreign(this_owner())
+            problem = seat.foreign(get_owner())
             if not problem and not stored.take():
                 problem = "a program uses it; end that program first"
             if problem:
@@ -126,7 +126,7 @@ def return_flow(
                 left = seat.after_return(ended)
                 if left is not None:
                     stored.write(left)
-                    raise _not_returned(seat, ended)
+                    raise _explain_failed_return(seat, ended)
             finally:
                 stored.release()
         stored.remove()
@@ -135,14 +135,14 @@ def return_flow(
 
 
 def _return(
-    session: Session, seat: SeatFile, policy: RetryPolicy, timeout_s: float
+    session: BorrowingSession, seat: SeatFile, policy: RetryPolicy, timeout_s: float
 ) -> Flow[Served | Unanswered]:
     """Return a seat to the triad."""
     context = session.context_for(policy)
     return ask_within(seat.return_request(), context, now=monotonic(), timeout_s=timeout_s)
 
 
-def _not_returned(seat: SeatFile, ended: Served | Unanswered) -> PalError:
+def _explain_failed_return(seat: SeatFile, ended: Served | Unanswered) -> PalError:
     """Return the error for a seat whose return no master has confirmed."""
     request = seat.return_request()
     if isinstance(ended, Served):
@@ -152,30 +152,30 @@ def _not_returned(seat: SeatFile, ended: Served | Unanswered) -> PalError:
                 " another triad has lent it.",
                 advice="The seat stays borrowed. Name the servers from which it was borrowed.",
             )
-        return error_messages.unexpected(request, ended.reply)
-    error = error_messages.unavailable(request, ended)
+        return error_messages.explain_unexpected(request, ended.reply)
+    error = error_messages.explain_unavailable(request, ended)
     error.advice = f"The seat stays borrowed; try again later. {error.advice}"
     return error
 
 
-def borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
+def list_borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
     """Return the borrowed seats of this user, and remove the files of those that have ended.
 
     ``verifier`` checks the answers in their files, if only signed ones count.
     """
     shown = []
-    for stored in stored_seats():
-        shown.append(_shown(verifier, stored))
+    for stored in read_seats():
+        shown.append(_describe(verifier, stored))
         if _has_ended(stored):
             stored.remove()
     return tuple(shown)
 
 
 def _has_ended(stored: StoredSeat) -> bool:
-    return isinstance(stored.content, SeatFile) and clock() >= stored.content.until
+    return isinstance(stored.content, SeatFile) and read_clock() >= stored.content.until
 
 
-def _shown(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
+def _describe(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
     seat = stored.content
     if isinstance(seat, str):
         ended = datetime.fromtimestamp(0, UTC)
@@ -188,14 +188,14 @@ def _shown(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
         count=seat.count,
         until=datetime.fromtimestamp(seat.until, UTC),
         path=str(stored.path),
-        problem=_objection(verifier, seat),
+        problem=_find_problem(verifier, seat),
     )
 
 
-def _objection(verifier: Verifier | None, seat: SeatFile) -> str:
+def _find_problem(verifier: Verifier | None, seat: SeatFile) -> str:
     """Return why a seat cannot be used now; empty if it can."""
     check = None if verifier is None else verifier.objection
-    return seat.objection(this_owner(), clock(), check)
+    return seat.objection(get_owner(), read_clock(), check)
 
 
 # --- checkouts without a server -------------------------------------------------------------------
@@ -214,7 +214,7 @@ class BorrowedUse:
         if isinstance(seat, SeatFile):
             # Without room on the disk only the time is lost.
             with suppress(ConfigError):
-                self._stored.write(replace(seat, used_at=max(clock(), seat.used_at)))
+                self._stored.write(replace(seat, used_at=max(read_clock(), seat.used_at)))
         self._stored.release()
 
     def forget(self) -> None:
@@ -223,7 +223,7 @@ class BorrowedUse:
 
 
 def use_seat(
-    session: Session,
+    session: BorrowingSession,
     request: CheckoutRequest,
     new_lease: Callable[[LeaseRecord], NewLease],
     reasons: list[str],
@@ -232,14 +232,14 @@ def use_seat(
 
     ``reasons`` gets why each seat of the feature cannot be used.
     """
-    for stored, why in _candidates(session, request):
+    for stored, why in _find_candidates(session, request):
         if why:
             reasons.append(f"The borrowed seat in {stored.path} cannot be used: {why}.")
             continue
         seat = stored.content
         if not isinstance(seat, SeatFile):
             continue
-        now, at = monotonic(), clock()
+        now, at = monotonic(), read_clock()
         # Written again, so that a clock that is set back later is noticed (B5).
         try:
             stored.write(replace(seat, used_at=max(at, seat.used_at)))
@@ -257,16 +257,18 @@ def use_seat(
     return None
 
 
-def _candidates(session: Session, request: CheckoutRequest) -> Iterator[tuple[StoredSeat, str]]:
+def _find_candidates(
+    session: BorrowingSession, request: CheckoutRequest
+) -> Iterator[tuple[StoredSeat, str]]:
     """Yield the borrowed seats of a feature; those without an objection are taken."""
-    for stored in stored_seats():
+    for stored in read_seats():
         seat = stored.content
         if isinstance(seat, str):
             yield stored, seat
             continue
         if seat.feature != request.feature:
             continue
-        why = _objection(session.verifier, seat)
+        why = _find_problem(session.verifier, seat)
         if not why and seat.count < request.count:
             why = f"it has {seat.count} of the {request.count} seats that were requested"
         if not why:

@@ -12,9 +12,9 @@ from functools import partial
 
 from palclient.client.arguments import (
     check_arguments,
-    checked_borrowing,
-    checked_listener,
-    checked_timeout,
+    check_borrow_time,
+    check_listener,
+    check_timeout,
 )
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.session import CHECKIN_S, Session
@@ -74,9 +74,9 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     ) -> Callable[[Trust | None], AnyTransport]:
         if injected is None:
             return lambda trust: Transport(trust=trust)
-        from palclient.transport.httpx_adapter import HttpxTransport, checked_kind
+        from palclient.transport.httpx_adapter import HttpxTransport, check_transport
 
-        return partial(HttpxTransport, checked_kind(injected))
+        return partial(HttpxTransport, check_transport(injected))
 
     def checkout(
         self,
@@ -108,7 +108,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
             offline=offline,
             ttl=ttl,
         )
-        listener = checked_listener(on_event) or defaults.listener
+        listener = check_listener(on_event) or defaults.listener
         return run(
             session.checkout_flow(arguments, defaults.retry, listener, partial(Lease, session)),
             session.transport,
@@ -120,7 +120,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
 
         Blocks for at most ``timeout`` seconds. A node that does not answer is ``unreachable``.
         """
-        timeout_s = checked_timeout(timeout)
+        timeout_s = check_timeout(timeout)
         session = self._shared.open()
         return run(session.status_flow(timeout_s), session.transport, session.runs)
 
@@ -153,7 +153,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         arguments = check_arguments(
             defaults, session.holder, feature=feature, version=version, count=count, timeout=timeout
         )
-        flow = session.borrow_flow(arguments, defaults.retry, checked_borrowing(for_s))
+        flow = session.borrow_flow(arguments, defaults.retry, check_borrow_time(for_s))
         return run(flow, session.transport, session.runs)
 
     def borrowed(self) -> tuple[BorrowedSeat, ...]:
@@ -184,7 +184,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         for 2 s in all. Calls that other threads have under way raise ClientClosed within 50 ms, as
         does every later call.
         """
-        timeout_s = checked_timeout(timeout)
+        timeout_s = check_timeout(timeout)
         session, until = self._shared.close(), monotonic() + timeout_s
         if session is not None:
             run(session.close_flow(timeout_s, is_followed=True), session.transport)
@@ -323,7 +323,7 @@ class BaseLease:
         )
 
 
-def usage_parts(client: Client, *, timeout_s: float) -> Iterator[FeatureUsage]:
+def stream_usage(client: Client, *, timeout_s: float) -> Iterator[FeatureUsage]:
     """Return the usage report as it arrives, for reports of any size.
 
     A large pool comes in several parts. Each page may take ``timeout_s`` seconds.
@@ -349,7 +349,7 @@ class Lease(BaseLease):
 
         Blocks for at most ``timeout`` seconds; None means no limit.
         """
-        until = monotonic() + (float("inf") if timeout is None else checked_timeout(timeout))
+        until = monotonic() + (float("inf") if timeout is None else check_timeout(timeout))
         with self._session.changing:
             while self.valid and (now := monotonic()) < until:
                 left_s = min(until, self._record.valid_until) - now
@@ -396,10 +396,10 @@ def default_client(
 
     The INI file is read again when its time or size has changed. Raises ConfigError.
     """
-    return default_of(Client, servers=servers, ini=ini, publisher_keys=publisher_keys)
+    return get_default(Client, servers=servers, ini=ini, publisher_keys=publisher_keys)
 
 
-def default_of(
+def get_default(
     kind: Callable[..., Kind],
     *,
     servers: str | ServerName | None,

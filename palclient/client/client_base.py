@@ -7,11 +7,11 @@ from collections.abc import Callable, Collection
 
 from palclient.client.arguments import (
     Defaults,
-    checked_keys,
-    checked_listener,
-    checked_reacquire,
-    checked_timeout,
-    closed,
+    check_keys,
+    check_listener,
+    check_reacquire,
+    check_timeout,
+    make_closed_error,
 )
 from palclient.client.session import Session, SharedSession
 from palclient.core.retry import RetryPolicy
@@ -61,16 +61,16 @@ class BaseClient(Generic[Injected]):
         publisher_keys: Collection[str] = (),
     ) -> None:
         self._defaults = Defaults(
-            timeout_s=checked_timeout(timeout),
+            timeout_s=check_timeout(timeout),
             retry=retry,
             holder=holder,
-            reacquire=checked_reacquire(reacquire),
+            reacquire=check_reacquire(reacquire),
         )
-        listener, new_transport = checked_listener(on_event), self._transport_for(transport)
+        listener, new_transport = check_listener(on_event), self._transport_for(transport)
         if orphans not in ("return", "keep"):
             raise ConfigError(f'orphans must be "return" or "keep", got {orphans!r}.')
 
-        self._keys = keys = checked_keys(publisher_keys)
+        self._keys = keys = check_keys(publisher_keys)
 
         def new_session() -> Session:
             from palclient.config import find_servername
@@ -80,7 +80,7 @@ class BaseClient(Generic[Injected]):
                 config,
                 retry,
                 listener,
-                _signed(new_transport(_trust(tls, config.tls)), _verifier(keys)),
+                _wrap_signed(new_transport(_make_trust(tls, config.tls)), _make_verifier(keys)),
                 self._new_dispatcher,
                 keeps_orphans=orphans == "keep",
             )
@@ -135,11 +135,11 @@ class BaseClient(Generic[Injected]):
 
     def _borrowed_seats(self) -> tuple[BorrowedSeat, ...]:
         """Return the seats that this user has borrowed; no configuration is read."""
-        from palclient.client.borrowing import borrowed_seats
+        from palclient.client.borrowing import list_borrowed_seats
 
         if self.is_closed:
-            raise closed()
-        return borrowed_seats(_verifier(self._keys))
+            raise make_closed_error()
+        return list_borrowed_seats(_make_verifier(self._keys))
 
     def __reduce__(self) -> str:
         raise TypeError(
@@ -148,7 +148,7 @@ class BaseClient(Generic[Injected]):
         )
 
 
-def _trust(
+def _make_trust(
     given: bool | str | os.PathLike[str] | ssl.SSLContext | None,  # noqa: FBT001 - as in the API
     settings: TlsSettings,
 ) -> Trust | None:
@@ -162,7 +162,7 @@ def _trust(
     return Trust(given)
 
 
-def _verifier(publisher_keys: tuple[bytes, ...]) -> Verifier | None:
+def _make_verifier(publisher_keys: tuple[bytes, ...]) -> Verifier | None:
     """Return what checks signed answers; None if unsigned ones count."""
     if not publisher_keys:
         return None
@@ -173,7 +173,7 @@ def _verifier(publisher_keys: tuple[bytes, ...]) -> Verifier | None:
     return new_verifier(publisher_keys)
 
 
-def _signed(transport: AnyTransport, verifier: Verifier | None) -> AnyTransport:
+def _wrap_signed(transport: AnyTransport, verifier: Verifier | None) -> AnyTransport:
     """Return a transport that accepts signed answers only, if there is a verifier."""
     if verifier is None:
         return transport

@@ -14,7 +14,7 @@ from functools import partial
 from weakref import ref
 
 from palclient import logs
-from palclient.client.arguments import CheckoutArguments, closed, this_process
+from palclient.client.arguments import CheckoutArguments, describe_process, make_closed_error
 from palclient.core import checkout as flows
 from palclient.core import reports
 from palclient.core.flow import Flow, Result
@@ -23,7 +23,7 @@ from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import MAX_IDS, CheckoutRequest
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
-from palclient.core.topology import Knowledge, Topology, fresh
+from palclient.core.topology import Knowledge, Topology, new_topology
 from palclient.errors import PalError, TriadUnavailable
 from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned
 from palclient.lazy_typing import TypeVar
@@ -92,12 +92,12 @@ class Session:
         self.transport = transport
         self.verifier: Verifier | None = getattr(transport, "verifier", None)
         self.pid = os.getpid()
-        self.holder = this_process()
+        self.holder = describe_process()
         self._changing_dispatcher = new_lock()
         self._new_dispatcher = new_dispatcher
         # None until there is a listener.
         self._dispatcher: AnyDispatcher | None = None
-        self._on_event = None if on_event is None else self._dispatch().bind_client(on_event)
+        self._on_event = None if on_event is None else self._get_dispatcher().bind_client(on_event)
         # The listeners of leases, by lease id.
         self._listeners: dict[str, Listener] = {}
         self.is_closed = False
@@ -117,7 +117,11 @@ class Session:
         self.watchers: set[Callable[[], None]] = set()
         self._names = NameLog()
         self.knowledge = Knowledge(
-            fresh(config.servername), new_lock(), self._report, self._replaced, self._names.check
+            new_topology(config.servername),
+            new_lock(),
+            self._report,
+            self._on_new_cluster,
+            self._names.check,
         )
         self.leases = LeaseTable(new_lock(), _random, self._report, self._wake)
         self.context = RequestContext(knowledge=self.knowledge, policy=policy, random=_random)
@@ -159,7 +163,7 @@ class Session:
             ttl_s=ttl_s if ttl_s is not None and ttl_s >= MIN_TTL_S else None,
         )
 
-    def _report_context(self, context: RequestContext) -> RequestContext:
+    def _isolate_context(self, context: RequestContext) -> RequestContext:
         """Return the context for a report, which is about no feature.
 
         Each server that the publisher has licensed may answer it, for whatever feature. Until one
@@ -181,7 +185,7 @@ class Session:
         request, progress = arguments.request, flows.CheckoutProgress()
         last_sent = self.transport.last_sent
         try:
-            self._register(request.id, self._bound(on_event))
+            self._register(request.id, self._bind(on_event))
             if arguments.offline == "prefer":
                 lease = self._use_borrowed(request, new_lease, [])
                 if lease is not None:
@@ -190,8 +194,8 @@ class Session:
             flow = flows.checkout(
                 request, context, arguments.limits, progress, now=now, on_waiting=self._report
             )
-            result = yield from self._counted(self._explained(flow))
-            return self.keep(request, result, new_lease, reacquire=arguments.reacquire)
+            result = yield from self._time_flow(self._explain_errors(flow))
+            return self.start_lease(request, result, new_lease, reacquire=arguments.reacquire)
         except BaseException as error:
             # Else it may seem taken: an interrupted checkout does not know how far it came.
             progress.may_be_taken &= self.transport.last_sent is not last_sent
@@ -206,11 +210,11 @@ class Session:
                 error.advice = "\n".join([*reasons, error.advice])
             self._abandon(request.id, progress)
             if self._has_ended and progress.may_be_taken and not isinstance(error, GeneratorExit):
-                yield from self._returning(request.id)
+                yield from self._send_return(request.id)
                 self.transport.close()
             if self.is_closed and isinstance(error, PalError):
                 # The master refused the checkout because ``close_flow`` had returned its id.
-                raise closed() from error
+                raise make_closed_error() from error
             raise
 
     def _register(self, lease_id: str, on_event: Listener | None) -> None:
@@ -218,11 +222,11 @@ class Session:
         # Before the check, so that a concurrent ``close_flow`` either is noticed or sees the id.
         self._requested.add(lease_id)
         if self.is_closed:
-            raise closed()
+            raise make_closed_error()
         if on_event is not None:
             self._listeners[lease_id] = on_event
 
-    def keep(
+    def start_lease(
         self,
         request: CheckoutRequest,
         result: flows.CheckoutResult,
@@ -235,7 +239,7 @@ class Session:
         self.leases.add(record)
         self._requested.discard(request.id)
         if self.is_closed:
-            raise closed()
+            raise make_closed_error()
         self.renewal_thread.start()
         self._count(checkouts=1)
         lease = new_lease(record)
@@ -293,34 +297,34 @@ class Session:
 
     def return_flow(self, lease_id: str) -> Flow[None]:
         """Return one lease in at most 2 s; then the renewal thread repeats the request."""
-        self._bound(None)
+        self._bind(None)
         try:
             if self.leases.remove(lease_id) is not None:
                 # Wake the callers of ``wait_lost``.
                 self._wake_waiters()
-                result = yield from self._returning(lease_id)
-                self._returned(lease_id, result.ids)
+                result = yield from self._send_return(lease_id)
+                self._finish_return(lease_id, result.ids)
             else:
                 self._end_borrowed(lease_id)
         except BaseException:
             # KeyboardInterrupt, at any point. To return a seat twice is harmless.
-            self._returned(lease_id, frozenset())
+            self._finish_return(lease_id, frozenset())
             raise
 
     def return_later(self, lease_id: str) -> None:
         """Have the renewal thread return a lease. Does not block."""
         if self.leases.remove(lease_id) is not None:
             self._wake_waiters()
-            self._returned(lease_id, frozenset())
+            self._finish_return(lease_id, frozenset())
         else:
             self._end_borrowed(lease_id)
 
-    def _returning(self, lease_id: str) -> Flow[flows.ReturnResult]:
-        return self._counted(
+    def _send_return(self, lease_id: str) -> Flow[flows.ReturnResult]:
+        return self._time_flow(
             flows.give_back((lease_id,), self.context, now=monotonic(), timeout_s=CHECKIN_S)
         )
 
-    def _counted(self, flow: Flow[Result]) -> Flow[Result]:
+    def _time_flow(self, flow: Flow[Result]) -> Flow[Result]:
         """Run the flow, and add its duration to the counters."""
         began = monotonic()
         try:
@@ -328,7 +332,7 @@ class Session:
         finally:
             self._count(spent_s=monotonic() - began)
 
-    def _explained(self, flow: Flow[Result]) -> Flow[Result]:
+    def _explain_errors(self, flow: Flow[Result]) -> Flow[Result]:
         """Run the flow, and add to its error what is wrong with SERVERNAME."""
         try:
             return (yield from flow)
@@ -337,9 +341,9 @@ class Session:
             self._names.check_silent(findings)
             raise
 
-    def _returned(self, lease_id: str, taken_back: frozenset[str]) -> None:
+    def _finish_return(self, lease_id: str, confirmed: frozenset[str]) -> None:
         """Report the return of a lease; if no master confirmed it, have it repeated."""
-        is_confirmed = lease_id in taken_back
+        is_confirmed = lease_id in confirmed
         if not is_confirmed:
             self._give_up(lease_id)
         self._report(Returned(lease_id=lease_id, confirmed=is_confirmed))
@@ -354,11 +358,13 @@ class Session:
 
     def status_flow(self, timeout_s: float) -> Flow[TriadStatus]:
         """Return the state of every node."""
-        self._bound(None)
-        context = self._report_context(self.context)
-        return self._checked(reports.status(context, now=monotonic(), timeout_s=timeout_s))
+        self._bind(None)
+        context = self._isolate_context(self.context)
+        return self._check_names(
+            reports.fetch_status(context, now=monotonic(), timeout_s=timeout_s)
+        )
 
-    def _checked(self, flow: Flow[TriadStatus]) -> Flow[TriadStatus]:
+    def _check_names(self, flow: Flow[TriadStatus]) -> Flow[TriadStatus]:
         """Run the flow, and log what it shows to be wrong with SERVERNAME."""
         status = yield from flow
         self._names.check_silent(compare_identity(self.config.servername, status.nodes))
@@ -366,10 +372,10 @@ class Session:
 
     def usage_flow(self, policy: RetryPolicy, timeout_s: float) -> Flow[tuple[FeatureUsage, ...]]:
         """Return the usage report of the master."""
-        self._bound(None)
-        context = self._report_context(self.context_for(policy))
-        flow = reports.usage(context, now=monotonic(), timeout_s=timeout_s)
-        return self._explained(flow)
+        self._bind(None)
+        context = self._isolate_context(self.context_for(policy))
+        flow = reports.fetch_usage(context, now=monotonic(), timeout_s=timeout_s)
+        return self._explain_errors(flow)
 
     def borrow_flow(
         self, arguments: CheckoutArguments, policy: RetryPolicy, for_s: float
@@ -377,8 +383,8 @@ class Session:
         """Borrow seats, and keep them in a file."""
         from palclient.client import borrowing
 
-        self._bound(None)
-        return self._explained(borrowing.borrow_flow(self, arguments, policy, for_s))
+        self._bind(None)
+        return self._explain_errors(borrowing.borrow_flow(self, arguments, policy, for_s))
 
     def return_borrowed_flow(
         self, feature: str, policy: RetryPolicy, timeout_s: float
@@ -386,14 +392,14 @@ class Session:
         """Return the borrowed seats of a feature before they end."""
         from palclient.client import borrowing
 
-        self._bound(None)
-        return self._explained(borrowing.return_flow(self, feature, policy, timeout_s))
+        self._bind(None)
+        return self._explain_errors(borrowing.return_flow(self, feature, policy, timeout_s))
 
     def usage_page_flow(self, policy: RetryPolicy, timeout_s: float, after: int) -> Flow[UsagePage]:
         """Return a page of the usage report of the master."""
-        self._bound(None)
-        context, now = self._report_context(self.context_for(policy)), monotonic()
-        return reports.usage_page(
+        self._bind(None)
+        context, now = self._isolate_context(self.context_for(policy)), monotonic()
+        return reports.fetch_usage_page(
             context, after=after, now=now, deadline=now + timeout_s, once=timeout_s <= 0
         )
 
@@ -407,42 +413,42 @@ class Session:
         now = began = monotonic()
         if not self.is_closed:
             self.is_closed, self._returns_until = True, began + CHECKIN_S
-        self._bound(None)
+        self._bind(None)
         self.renewal_thread.stop()
         for lease_id in tuple(self.leases.borrowed):
             self._end_borrowed(lease_id)
         for run in tuple(self.runs):
-            run.stop(closed())
+            run.stop(make_closed_error())
         try:
             while self.runs and now < began + min(STOP_S, timeout_s):
                 # The seats of the stopped flows are returned together with the others.
                 now = yield from flows.sleep(now, now + STOP_POLL_S)
-            yield from self._returning_all(min(began + timeout_s, self._returns_until))
+            yield from self._return_all(min(began + timeout_s, self._returns_until))
         finally:
-            self._has_ended = not (is_followed and self._has_rest)
+            self._has_ended = not (is_followed and self._has_pending_returns)
             if self._dispatcher is not None:
                 self._dispatcher.stop()
             self.transport.close()
 
-    def _returning_all(self, until: float) -> Flow[None]:
+    def _return_all(self, until: float) -> Flow[None]:
         """Return all leases and the running checkouts, which masters refuse from then on."""
         ids = tuple({**dict.fromkeys(tuple(self._requested)), **dict.fromkeys(self.leases.ids())})
         # Only for these the event is still to be reported.
-        kept = [lease_id for lease_id in ids if self.leases.remove(lease_id) is not None]
-        for lease_id in kept:
+        removed = [lease_id for lease_id in ids if self.leases.remove(lease_id) is not None]
+        for lease_id in removed:
             # Known to the next call, if this one has too little time.
             self.leases.give_up(lease_id, now=monotonic())
         confirmed = frozenset[str]()
         while ids and (now := monotonic()) < until:
             batch, ids = ids[:MAX_IDS], ids[MAX_IDS:]
             result = yield from flows.give_back(batch, self.context, now=now, timeout_s=until - now)
-            self.leases.taken_back(result.ids)
+            self.leases.confirm_returns(result.ids)
             confirmed |= result.ids
-        for lease_id in kept:
+        for lease_id in removed:
             self._report(Returned(lease_id=lease_id, confirmed=lease_id in confirmed))
 
     @property
-    def _has_rest(self) -> bool:
+    def _has_pending_returns(self) -> bool:
         """Whether ``close_later`` has something to return, and the time for it.
 
         That includes what a master may have granted to checkouts that are just being stopped.
@@ -452,7 +458,7 @@ class Session:
 
     def close_later(self) -> None:
         """Return what ``close_flow`` had no time for, on a thread.  Does not block."""
-        if self._has_rest:
+        if self._has_pending_returns:
             # If the system has no thread left, the exit of the process returns the seats.
             with suppress(RuntimeError):
                 start_thread(
@@ -467,8 +473,8 @@ class Session:
         self.renewal_thread.forget()
         for borrowed in self.leases.borrowed.values():
             borrowed.forget()
-        under_way, self.runs = self.runs, set()
-        for run in under_way:
+        active, self.runs = self.runs, set()
+        for run in active:
             run.forget()
 
     def _count(self, *, checkouts: int = 0, failovers: int = 0, spent_s: float = 0.0) -> None:
@@ -477,18 +483,18 @@ class Session:
             self._failovers += failovers
             self._spent_s += spent_s
 
-    def _dispatch(self) -> AnyDispatcher:
+    def _get_dispatcher(self) -> AnyDispatcher:
         """Return the dispatcher, created with the first listener."""
         with self._changing_dispatcher:
             if self._dispatcher is None:
                 self._dispatcher = self._new_dispatcher()
             return self._dispatcher
 
-    def _bound(self, listener: Listener | None) -> Listener | None:
+    def _bind(self, listener: Listener | None) -> Listener | None:
         """Return the listener to notify for this one.  Called on the caller's thread or loop."""
         if listener is None and self._dispatcher is None:
             return None
-        return self._dispatch().bind(listener)
+        return self._get_dispatcher().bind(listener)
 
     def _report(self, event: Event) -> None:
         logs.write("warning" if isinstance(event, Lost) else "info", "%r", event)
@@ -509,9 +515,9 @@ class Session:
         for wake in tuple(self.watchers):
             wake()
 
-    def _replaced(self) -> None:
+    def _on_new_cluster(self) -> None:
         """Mark the leases of the old cluster as lost."""
-        self.leases.cluster_replaced(self.knowledge.topology.cluster, monotonic())
+        self.leases.replace_cluster(self.knowledge.topology.cluster, monotonic())
         self._wake()
 
     def _wake(self) -> None:
@@ -542,7 +548,7 @@ class SharedSession:
         """Return the session.  Raises ConfigError and ClientClosed."""
         with self._mutex.lock:
             if self.is_closed:
-                raise closed()
+                raise make_closed_error()
             if self._session is None or self._session.is_foreign:
                 self._session = self._new_session()
             return self._session

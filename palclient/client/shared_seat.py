@@ -28,7 +28,7 @@ _seats: dict[object, SharedSeat] = {}
 _user_numbers = count()
 
 
-def shared_lease(
+def share_lease(
     feature: str,
     *,
     servers: str | ServerName | None,
@@ -49,7 +49,7 @@ def shared_lease(
         return SharedLease(shared, user)
 
 
-class Sharing:
+class LeaseUsers:
     """A lease with its users."""
 
     def __init__(self, lease: Lease, user: int) -> None:
@@ -72,9 +72,9 @@ class SharedSeat:
         self.acquiring = Mutex()
         # Never held for long: the renewal thread takes it, too.
         self._changing = Mutex()
-        self._current: Sharing | None = None
+        self._current: LeaseUsers | None = None
 
-    def join(self, user: int) -> Sharing | None:
+    def join(self, user: int) -> LeaseUsers | None:
         """Add a user.  Returns the lease with its users, or None if there is none that is valid."""
         with self._changing.lock:
             shared = self._current
@@ -83,16 +83,16 @@ class SharedSeat:
             shared.users[user] = None
             return shared
 
-    def begin(self, lease: Lease, user: int) -> Sharing:
+    def begin(self, lease: Lease, user: int) -> LeaseUsers:
         """Share a new lease; a lost one stays with those who use it."""
-        shared = Sharing(lease, user)
+        shared = LeaseUsers(lease, user)
         with self._changing.lock:
             self._current = shared
         renewal_thread = lease._session.renewal_thread  # noqa: SLF001 - private to this package
         shared.wake = renewal_thread.submit(self._return_unused(shared)).wake
         return shared
 
-    def _return_unused(self, shared: Sharing) -> Flow[None]:
+    def _return_unused(self, shared: LeaseUsers) -> Flow[None]:
         """Return the lease when it has had no user for ``LINGER_S``."""
         unused_since: float | None = None
         while True:
@@ -117,7 +117,7 @@ class SharedLease(Lease):
 
     __slots__ = ("_shared", "_user")
 
-    def __init__(self, shared: Sharing, user: int) -> None:
+    def __init__(self, shared: LeaseUsers, user: int) -> None:
         super().__init__(shared.lease._session, shared.lease._record)  # noqa: SLF001
         self._shared = shared
         self._user = user

@@ -15,16 +15,16 @@ from palclient.core.flow import NO_FEATURES, Answered
 from palclient.core.protocol import (
     CheckoutRequest,
     Granted,
+    InvalidReplyError,
     NodeInfo,
-    NotOursError,
+    ReturnReply,
     ReturnRequest,
-    ReturnsTaken,
     as_object,
-    role,
-    shown,
-    text,
-    whole,
-    wrong,
+    read_int,
+    read_printable,
+    read_role,
+    read_text,
+    reject_member,
 )
 from palclient.core.server_selection import Served, Unanswered
 from palclient.models import Grant
@@ -75,19 +75,19 @@ class BorrowRequest(Value):
             return None
         mismatch = self.checkout.mismatch(reply.grant)
         if mismatch:
-            raise NotOursError(mismatch)
-        _instant(body, "borrowed_until")
-        _instant(body, "granted_at")
+            raise InvalidReplyError(mismatch)
+        _read_time(body, "borrowed_until")
+        _read_time(body, "granted_at")
         return Borrowed(sender=sender, grant=reply.grant, answer=answer)
 
 
-def _instant(body: Mapping[str, Any], name: str) -> float:
+def _read_time(body: Mapping[str, Any], name: str) -> float:
     """Return a date as seconds since 1970."""
-    text = shown(body, name)
+    text = read_printable(body, name)
     try:
         at = datetime.fromisoformat(text)
     except ValueError:
-        raise wrong(name, "a date as in RFC 3339", text) from None
+        raise reject_member(name, "a date as in RFC 3339", text) from None
     return (at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp()
 
 
@@ -135,7 +135,7 @@ class SeatFile(Value):
         return replace(
             self,
             version=borrowed.grant.version,
-            until=_own_end(json.loads(text), sent_at),
+            until=_compute_local_end(json.loads(text), sent_at),
             answer=text,
             status=answer.status,
             signature=answer.signature,
@@ -153,7 +153,7 @@ class SeatFile(Value):
         """Return what is left of the seat after a request to return it; None if nothing is."""
         if (
             isinstance(ended, Served)
-            and isinstance(ended.reply, ReturnsTaken)
+            and isinstance(ended.reply, ReturnReply)
             and self.is_from(ended.reply.sender)
         ):
             return None
@@ -194,13 +194,13 @@ class SeatFile(Value):
             return foreign
         if now < self.used_at - CLOCK_SLACK_S:
             return (
-                f"the clock of this computer was set back: it shows {_shown(now)}, but the seat was"
-                f" used at {_shown(self.used_at)}"
+                f"the clock of this computer was set back: it shows {_format_time(now)}, but the"
+                f" seat was used at {_format_time(self.used_at)}"
             )
         # The answer may be signed, the rest of the file is not.
-        end = min(self.until, _instant(json.loads(self.answer), "borrowed_until"))
+        end = min(self.until, _read_time(json.loads(self.answer), "borrowed_until"))
         if now >= end:
-            return f"it ended at {_shown(max(end, 0))}"
+            return f"it ended at {_format_time(max(end, 0))}"
         unsigned = "" if check is None else check(self.evidence(), self.id)
         return CHANGED if self.until > end else unsigned
 
@@ -233,7 +233,7 @@ class SeatFile(Value):
             granted_at=str(body["granted_at"]),
             nonce=request.nonce,
             node=str(body["node"]),
-            role=role(body, "role"),
+            role=read_role(body, "role"),
             cluster=str(body["cluster"]),
             term=int(body["term"]),
             borrowed_until=datetime.fromtimestamp(self.until, UTC).isoformat(timespec="seconds"),
@@ -243,12 +243,12 @@ class SeatFile(Value):
 _MEMBERS = tuple(SeatFile.__annotations__)
 
 
-def _own_end(body: Mapping[str, Any], sent_at: float) -> float:
+def _compute_local_end(body: Mapping[str, Any], sent_at: float) -> float:
     """Return the end by the clock of this computer, which may be behind that of the server."""
-    return _instant(body, "borrowed_until") + min(0.0, sent_at - _instant(body, "granted_at"))
+    return _read_time(body, "borrowed_until") + min(0.0, sent_at - _read_time(body, "granted_at"))
 
 
-def _shown(at: float) -> str:
+def _format_time(at: float) -> str:
     return datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%d %H:%M UTC")
 
 
@@ -282,11 +282,11 @@ def _is_complete(seat: SeatFile) -> bool:
         "".join(texts).encode()
         if seat.answer:
             body = as_object(json.loads(seat.answer), "the answer")
-            _instant(body, "borrowed_until")
+            _read_time(body, "borrowed_until")
             for name in ("version", "granted_at", "node", "cluster"):
-                text(body, name)
+                read_text(body, name)
             for name in ("seq", "term"):
-                whole(body, name)
-    except (ValueError, TypeError, OverflowError, OSError, RecursionError, NotOursError):
+                read_int(body, name)
+    except (ValueError, TypeError, OverflowError, OSError, RecursionError, InvalidReplyError):
         return False
     return True

@@ -14,19 +14,19 @@ from palclient.core.flow import Answered, Event, Flow, Step
 from palclient.core.protocol import (
     CheckoutRequest,
     Granted,
-    NotOursError,
+    InvalidReplyError,
     Problem,
     Queued,
     Reply,
     Request,
+    ReturnReply,
     ReturnRequest,
-    ReturnsTaken,
     decode,
     encode,
 )
 from palclient.core.retry import JITTER
 from palclient.core.server_selection import RequestContext, Served, Unanswered, search_master
-from palclient.core.topology import attempt_s, is_current, observed
+from palclient.core.topology import attempt_s, is_current, observe
 from palclient.events import Waiting
 from palclient.models import Grant
 from palclient.values import Value, replace
@@ -53,12 +53,12 @@ def ask_master(
         deadline = inf
     batch = context.knowledge.topology.batch
     asked = request if isinstance(request, CheckoutRequest) else batch.next_batch(request)
-    attempt = _attempt_at_master(asked, context, now, deadline)
+    attempt = _plan_attempt(asked, context, now, deadline)
     begun = None
     if attempt is not None:
         late_s = context.policy.stagger_s + context.knowledge.topology.round_trip_s
         event = yield Step(start=(attempt.call,), wake_at=min(now + late_s, deadline))
-        served = _served(attempt, context, event)
+        served = _accept_answer(attempt, context, event)
         if served is not None:
             return served
         begun = attempt, event
@@ -73,7 +73,7 @@ def ask_within(
     return ask_master(request, context, now=now, deadline=now + timeout_s, once=timeout_s <= 0)
 
 
-def _attempt_at_master(
+def _plan_attempt(
     request: Request, context: RequestContext, now: float, deadline: float
 ) -> Attempt | None:
     """Return the attempt to start; None if no master is known, or not on which port it is."""
@@ -90,19 +90,19 @@ def _attempt_at_master(
     )
 
 
-def _served(attempt: Attempt, context: RequestContext, event: Event) -> Served | None:
+def _accept_answer(attempt: Attempt, context: RequestContext, event: Event) -> Served | None:
     """Return the answer if it is a current master's."""
     if not isinstance(event, Answered):
         return None
     try:
         reply = decode(attempt.request, event)
-    except NotOursError:
+    except InvalidReplyError:
         return None
     if not reply.serves:
         return None
     ids, call = attempt.request.ids, attempt.call
     took_s = event.now - event.sent_at
-    topology = context.knowledge.learn(observed(call, reply, took_s=took_s, ids=len(ids)))
+    topology = context.knowledge.learn(observe(call, reply, took_s=took_s, ids=len(ids)))
     if not is_current(topology, reply):
         return None
     return Served(reply=reply, node=call.node, sent_at=event.sent_at, now=event.now, ids=ids)
@@ -172,13 +172,13 @@ def checkout(
             if isinstance(ended.reply, Granted) and not request.mismatch(ended.reply.grant):
                 return CheckoutResult(grant=ended.reply.grant, sent_at=ended.sent_at)
             if ended.now < give_up_at:
-                pause_s = _pause_s(ended.reply, request, on_waiting)
+                pause_s = _choose_pause_s(ended.reply, request, on_waiting)
         may_have_acted |= ended.may_have_acted
         if pause_s is None:
             progress.may_be_taken = may_have_acted or _may_be_held(
                 ended, has_waited=master_answered
             )
-            raise error_messages.no_seat(request, ended, master_answered=master_answered)
+            raise error_messages.explain_no_seat(request, ended, master_answered=master_answered)
         master_answered = True
         # Earlier than the server said rather than later, or the place is lost.
         pause_s *= 1 - JITTER * context.random()
@@ -192,7 +192,7 @@ def _may_be_held(ended: Served | Unanswered, *, has_waited: bool) -> bool:
     return isinstance(ended.reply, Granted | Queued)
 
 
-def _pause_s(
+def _choose_pause_s(
     reply: Reply, request: CheckoutRequest, on_waiting: Callable[[Waiting], None]
 ) -> float | None:
     """Return how long to wait before asking again; None when no seat will come free by waiting."""
@@ -230,7 +230,7 @@ def give_back(
         request = ReturnRequest(ids=ids)
         ended = yield from ask_master(request, context, now=now, deadline=deadline)
         now = ended.now
-        if not (isinstance(ended, Served) and isinstance(ended.reply, ReturnsTaken)):
+        if not (isinstance(ended, Served) and isinstance(ended.reply, ReturnReply)):
             break
         confirmed.update(ended.reply.results.keys() & ended.ids)
         # The network may not let all of them through at once.

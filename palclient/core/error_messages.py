@@ -30,7 +30,7 @@ from palclient.models import ROLES, Endpoint, Grant, Probe
 
 # Denials that end when somebody returns a seat.
 SEATS = frozenset({"seats-taken", "over-max", "reserved"})
-OUR_FAULT = INVALID_REQUEST | {"other-request", "id-returned"}
+CLIENT_ERRORS = INVALID_REQUEST | {"other-request", "id-returned"}
 
 ADVICE = {
     "seats-taken": (
@@ -115,7 +115,7 @@ OUTCOME_ADVICE = (
 )
 
 
-def no_seat(
+def explain_no_seat(
     request: CheckoutRequest, ended: Served | Unanswered, *, master_answered: bool
 ) -> PalError:
     """Return the error for a checkout that ended so.
@@ -123,13 +123,13 @@ def no_seat(
     ``master_answered``: a master answered earlier in the same call, with a place in the queue.
     """
     if isinstance(ended, Unanswered):
-        return unavailable(request, ended, master_answered=master_answered)
+        return explain_unavailable(request, ended, master_answered=master_answered)
     if isinstance(ended.reply, Granted):
-        return wrong_grant(request, ended.reply.grant, request.mismatch(ended.reply.grant))
-    return denied(request, ended.reply)
+        return explain_wrong_grant(request, ended.reply.grant, request.mismatch(ended.reply.grant))
+    return explain_denial(request, ended.reply)
 
 
-def denied(request: CheckoutRequest, reply: Reply) -> PalError:
+def explain_denial(request: CheckoutRequest, reply: Reply) -> PalError:
     """Return the error for a refusal of a serving master."""
     if isinstance(reply, Queued):
         return SeatsTaken(
@@ -141,9 +141,9 @@ def denied(request: CheckoutRequest, reply: Reply) -> PalError:
             code=-4,
             advice=ADVICE["seats-taken"],
         )
-    if not isinstance(reply, Problem) or reply.name in OUR_FAULT:
-        return unexpected(request, reply)
-    message = f"{request.feature}: {_number(reply)}{reply.words} (from {reply.sender.node})"
+    if not isinstance(reply, Problem) or reply.name in CLIENT_ERRORS:
+        return explain_unexpected(request, reply)
+    message = f"{request.feature}: {_format_code(reply)}{reply.words} (from {reply.sender.node})"
     advice = ADVICE.get(reply.name, "")
     if reply.name not in SEATS:
         return CheckoutDenied(
@@ -161,10 +161,10 @@ def denied(request: CheckoutRequest, reply: Reply) -> PalError:
     )
 
 
-def unexpected(request: Request, reply: Reply) -> ProtocolError:
+def explain_unexpected(request: Request, reply: Reply) -> ProtocolError:
     """Return the error for an answer that the protocol does not have for this request."""
     if isinstance(reply, Problem):
-        what = f"{_number(reply)}{reply.name}: {reply.words}"
+        what = f"{_format_code(reply)}{reply.name}: {reply.words}"
     else:
         what = f"an answer of another kind ({type(reply).__name__})"
     return ProtocolError(
@@ -174,7 +174,7 @@ def unexpected(request: Request, reply: Reply) -> ProtocolError:
     )
 
 
-def wrong_grant(request: CheckoutRequest, grant: Grant, mismatch: str) -> ProtocolError:
+def explain_wrong_grant(request: CheckoutRequest, grant: Grant, mismatch: str) -> ProtocolError:
     """Return the error for a grant of something else than was asked for."""
     return ProtocolError(
         f"The server {grant.node} granted {request.feature}, but {mismatch}. The seat is returned.",
@@ -185,10 +185,10 @@ def wrong_grant(request: CheckoutRequest, grant: Grant, mismatch: str) -> Protoc
     )
 
 
-def unavailable(
+def explain_unavailable(
     request: Request, ended: Unanswered, *, master_answered: bool = False
 ) -> TriadUnavailable:
-    """Return the error when no master answered in time; for ``master_answered`` see ``no_seat``."""
+    """Return the error when no master answered in time. See ``explain_no_seat``."""
     tried = f"tried {request.name} for {ended.took_s:.1f} s"
     if ended.master_named or master_answered:
         kind: type[TriadUnavailable] = CheckoutTimeout
@@ -224,8 +224,8 @@ def unavailable(
     elif unusable:
         # The others may be well, such as those that have no TLS yet.
         advice = f"{NOT_USABLE[unusable[0]][1]} {advice}"
-    servers = "\n".join(_server_lines(ended.probes))
-    advice = " ".join(dict.fromkeys([*_outcome_advice(ended.probes), advice]))
+    servers = "\n".join(_format_servers(ended.probes))
+    advice = " ".join(dict.fromkeys([*_list_advice(ended.probes), advice]))
     return kind(f"{what} ({tried}):\n{servers}", probes=ended.probes, advice=advice)
 
 
@@ -241,7 +241,7 @@ def with_names(advice: str, findings: tuple[IdentityFinding, ...], names: tuple[
     return f"Check SERVERNAME (palclient config):{wrong}{right}\nIf it is right: {advice}"
 
 
-def _outcome_advice(probes: tuple[Probe, ...]) -> Iterator[str]:
+def _list_advice(probes: tuple[Probe, ...]) -> Iterator[str]:
     """Yield what to do about outcomes that have a cause of their own."""
     for outcome, word, advice in OUTCOME_ADVICE:
         hosts = {
@@ -253,7 +253,7 @@ def _outcome_advice(probes: tuple[Probe, ...]) -> Iterator[str]:
             yield advice.format(hosts=", ".join(hosts))
 
 
-def _server_lines(probes: tuple[Probe, ...]) -> list[str]:
+def _format_servers(probes: tuple[Probe, ...]) -> list[str]:
     """Return a line for each server, in the order in which they were first asked."""
     asked: dict[Endpoint, list[Probe]] = {}
     for probe in probes:
@@ -263,30 +263,30 @@ def _server_lines(probes: tuple[Probe, ...]) -> list[str]:
         key: object = endpoint
         if sum(other.host == endpoint.host for other in asked) > len(ROLES):
             # The server was searched on ten ports: those with one outcome share a line.
-            last = _most_telling(attempts)
+            last = _pick_probe(attempts)
             key = endpoint.host, last.outcome, last.detail
         endpoints, all_attempts = lines.setdefault(key, ([], []))
         endpoints.append(endpoint)
         all_attempts += attempts
-    return [f"  {_shown(endpoints)}: {_outcome(each)}" for endpoints, each in lines.values()]
+    return [f"  {_join_ports(endpoints)}: {_summarize(each)}" for endpoints, each in lines.values()]
 
 
-def _shown(endpoints: list[Endpoint]) -> str:
+def _join_ports(endpoints: list[Endpoint]) -> str:
     if len(endpoints) == 1:
         return str(endpoints[0])
     ports = [endpoint.port or 0 for endpoint in endpoints]
     return f"{endpoints[0].host}, {len(ports)} ports from {min(ports)} to {max(ports)}"
 
 
-def _outcome(attempts: list[Probe]) -> str:
-    shown = _most_telling(attempts)
+def _summarize(attempts: list[Probe]) -> str:
+    shown = _pick_probe(attempts)
     count = sum(probe.times for probe in attempts)
     detail = f" ({shown.detail})" if shown.detail else ""
     times = f", asked {count} times" if count > 1 else ""
     return f"{shown.outcome} after {shown.took_s:.2f} s{detail}{times}"
 
 
-def _most_telling(attempts: list[Probe]) -> Probe:
+def _pick_probe(attempts: list[Probe]) -> Probe:
     """Return the last answer, else the last one not understood, else the longest attempt.
 
     The last attempt says little: the deadline of the call has cut it short.
@@ -297,5 +297,5 @@ def _most_telling(attempts: list[Probe]) -> Probe:
     return answers[0] if answers else max(latest_first, key=lambda probe: probe.took_s)
 
 
-def _number(reply: Reply) -> str:
+def _format_code(reply: Reply) -> str:
     return f"({reply.code}) " if isinstance(reply, Problem) and reply.code is not None else ""

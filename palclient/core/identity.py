@@ -76,7 +76,7 @@ def compare_identity(
     >>> [finding.message for finding in compare_identity(servername, nodes)]
     ['@a is the secondary; SERVERNAME has it first', '@b is the primary; SERVERNAME has it second']
     """
-    triad = triad_of_most(nodes)
+    triad = find_main_triad(nodes)
     findings = [
         _compare(position, servername.endpoints, nodes, triad) for position in range(len(nodes))
     ]
@@ -121,7 +121,7 @@ def compare_configuration(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding,
     >>> [finding.message for finding in compare_configuration(nodes)]
     ['@b has other licenses than @a']
     """
-    triad = triad_of_most(nodes)
+    triad = find_main_triad(nodes)
     known = [
         (position, node, dict(node.configuration))
         for position, node in enumerate(nodes)
@@ -157,7 +157,7 @@ def compare_links(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
     >>> [finding.message for finding in compare_links(nodes)]
     ['@a gets no answer from @b, which answers this computer']
     """
-    triad = triad_of_most(nodes)
+    triad = find_main_triad(nodes)
     known = [
         (position, node)
         for position, node in enumerate(nodes)
@@ -178,7 +178,7 @@ def compare_links(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
     return tuple(findings.values())
 
 
-def triad_of_most(nodes: Sequence[NodeStatus]) -> NodeStatus | None:
+def find_main_triad(nodes: Sequence[NodeStatus]) -> NodeStatus | None:
     """Return a node of the triad to which most nodes belong, or which has a master."""
     answers = [node for node in nodes if node.reachable]
     sizes = Counter(node.cluster for node in answers)

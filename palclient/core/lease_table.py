@@ -172,7 +172,7 @@ class LeaseTable:
         self.random = random
         self.emit = emit
         self.wake = wake
-        self.kept: dict[str, LeaseRecord] = {}
+        self.records: dict[str, LeaseRecord] = {}
         # Removed without the lock when a lease is garbage-collected: read it through ``tuple``.
         self.borrowed: dict[str, BorrowedLease] = {}
         # For each id that is to be returned: when to stop trying.
@@ -182,7 +182,7 @@ class LeaseTable:
         # The shortest ttl in the table; the last known one when it is empty.
         self.ttl_s: float | None = None
         # When the flows look at the table next without being woken.
-        self.renews_at = self.turns_at = inf
+        self.renews_at = self.changes_at = inf
         # Confirmed renewals so far, counted by lease.
         self.renewals = 0
         # What was measured of the path: a renewal may take so much longer before it is overdue.
@@ -193,12 +193,12 @@ class LeaseTable:
     @property
     def is_empty(self) -> bool:
         """Whether there is nothing to renew, watch, claim or return."""
-        return not (self.kept or self.borrowed or self.returns or self.dropped)
+        return not (self.records or self.borrowed or self.returns or self.dropped)
 
     def states(self, now: float) -> dict[str, LeaseState]:
         """Return the state of each lease by its id."""
         with self.lock:
-            records = dict(self.kept)
+            records = dict(self.records)
         records |= {lease_id: lease.record for lease_id, lease in tuple(self.borrowed.items())}
         return {lease_id: record.state(now) for lease_id, record in records.items()}
 
@@ -207,18 +207,18 @@ class LeaseTable:
     def add(self, record: LeaseRecord) -> None:
         """Keep a lease that was just granted."""
         with self.lock:
-            record.take(self._sharing(record.grant), sent_at=record.confirmed_at)
+            record.take(self._intern(record.grant), sent_at=record.confirmed_at)
             self._schedule(record)
-            self.ttl_s = min(self.ttl_s or inf, record.ttl_s) if self.kept else record.ttl_s
-            self.kept[record.grant.id] = record
-            is_first = record.due_at < self.renews_at or record.suspect_at < self.turns_at
+            self.ttl_s = min(self.ttl_s or inf, record.ttl_s) if self.records else record.ttl_s
+            self.records[record.grant.id] = record
+            is_first = record.due_at < self.renews_at or record.suspect_at < self.changes_at
         if is_first:
             self.wake()
 
     def remove(self, lease_id: str) -> LeaseRecord | None:
         """Stop keeping a lease that its holder returns; None if it is not in the table."""
         with self.lock:
-            record = self.kept.pop(lease_id, None)
+            record = self.records.pop(lease_id, None)
             if record is not None:
                 record.step(LeaseEvent.RETURNED)
             return record
@@ -244,9 +244,9 @@ class LeaseTable:
                 self.returns[lease_id] = now + max(self.ttl_s or 0.0, DEAD_ID_S)
         self.wake()
 
-    def disown(self, reason: str, *, now: float) -> None:
+    def abandon_all(self, reason: str, *, now: float) -> None:
         """Return all leases, since nobody needs them any more."""
-        for lease_id in tuple(self.kept):
+        for lease_id in tuple(self.records):
             record = self.remove(lease_id)
             if record is not None:
                 record.lost_reason = reason
@@ -262,24 +262,24 @@ class LeaseTable:
         self.dropped.append(lease_id)
         self.wake()
 
-    def all_due(self, now: float) -> None:
+    def make_all_due(self, now: float) -> None:
         """Renew everything at once, after the machine slept."""
         with self.lock:
-            for record in self.kept.values():
+            for record in self.records.values():
                 record.due_at = now
         self.wake()
 
     def ids(self) -> tuple[str, ...]:
         """Return all ids under which a server may hold seats."""
         with self.lock:
-            return tuple({**self.kept, **self.returns, **dict.fromkeys(self.dropped)})
+            return tuple({**self.records, **self.returns, **dict.fromkeys(self.dropped)})
 
     # --- renewing ---
 
     def next_due(self) -> float:
         """Return when the next renewal is due."""
         with self.lock:
-            records = [record for _, record in self._renewables()]
+            records = [record for _, record in self._iter_renewable()]
             self.ttl_s = min((record.ttl_s for record in records), default=self.ttl_s)
             self.renews_at = min((record.due_at for record in records), default=inf)
             return self.renews_at
@@ -289,7 +289,7 @@ class LeaseTable:
         with self.lock:
             batch = [
                 (record.due_at, lease_id)
-                for lease_id, record in self._renewables()
+                for lease_id, record in self._iter_renewable()
                 if min(record.due_at, renewal_due_at(record.confirmed_at, record.ttl_s, 0)) <= now
             ]
         return tuple(lease_id for _, lease_id in sorted(batch)[:MAX_IDS])
@@ -297,13 +297,13 @@ class LeaseTable:
     def earliest_end(self, ids: tuple[str, ...]) -> float:
         """Return when the first of these leases ends."""
         with self.lock:
-            ends = [self.kept[key].valid_until for key in ids if key in self.kept]
+            ends = [self.records[key].valid_until for key in ids if key in self.records]
         return min(ends, default=-inf)
 
     def features(self, ids: tuple[str, ...]) -> dict[str, str]:
         """Return the features of these leases."""
         with self.lock:
-            return {key: self.kept[key].grant.feature for key in ids if key in self.kept}
+            return {key: self.records[key].grant.feature for key in ids if key in self.records}
 
     def confirm(self, ids: tuple[str, ...], sent_at: float, renewed: Renewed) -> None:
         """Process a master's answer to the renewal of these leases, sent at ``sent_at``."""
@@ -311,22 +311,22 @@ class LeaseTable:
         for lease_id in ids:
             result = renewed.results.get(lease_id)
             if isinstance(result, float) and result >= LEAST_TTL_S:
-                self._confirmed(lease_id, sent_at, result, renewed.waited_s)
+                self._extend(lease_id, sent_at, result, renewed.waited_s)
             elif isinstance(result, float) or result in ENDED:
                 # A ttl of next to nothing is an end, too.
-                self._unknown(lease_id, sent_at)
+                self._mark_unknown(lease_id, sent_at)
 
     def postpone(self, ids: tuple[str, ...], now: float, pause_s: float) -> None:
         """Pause renewals that are still due, so that no answer brings a storm of requests."""
         with self.lock:
             for lease_id in ids:
-                record = self._renewable(lease_id)
+                record = self._get_renewable(lease_id)
                 if record is not None and record.due_at <= now:
                     record.due_at = now + pause_s
 
-    def _confirmed(self, lease_id: str, sent_at: float, ttl_s: float, waited_s: float) -> None:
+    def _extend(self, lease_id: str, sent_at: float, ttl_s: float, waited_s: float) -> None:
         with self.lock:
-            record = self._renewable(lease_id, sent_at)
+            record = self._get_renewable(lease_id, sent_at)
             if record is None:
                 return
             self.renewals += 1
@@ -334,16 +334,16 @@ class LeaseTable:
             record.step(LeaseEvent.CONFIRMED)
             record.confirm(sent_at, ttl_s, waited_s)
             self._schedule(record)
-            is_first = min(record.suspect_at, record.valid_until) < self.turns_at
+            is_first = min(record.suspect_at, record.valid_until) < self.changes_at
         if is_first:
             self.wake()
         if was_suspect:
             self.emit(Recovered(lease_id=lease_id))
 
-    def _unknown(self, lease_id: str, sent_at: float) -> None:
+    def _mark_unknown(self, lease_id: str, sent_at: float) -> None:
         """End a lease that the master does not know (-41); it is claimed again under its id."""
         with self.lock:
-            record = self._renewable(lease_id, sent_at)
+            record = self._get_renewable(lease_id, sent_at)
             # Equal: sent together with a claim that was served after it.
             if record is None or sent_at == record.confirmed_at:
                 return
@@ -351,21 +351,21 @@ class LeaseTable:
             record.claim_at = -inf
         self.wake()
 
-    def _renewable(self, lease_id: str, sent_at: float = inf) -> LeaseRecord | None:
+    def _get_renewable(self, lease_id: str, sent_at: float = inf) -> LeaseRecord | None:
         """Return a record to update; None if the lease was confirmed by a later request."""
-        record = self.kept.get(lease_id)
+        record = self.records.get(lease_id)
         if record is None or record.phase not in RENEWABLE:
             return None
         return record if sent_at >= record.confirmed_at else None
 
-    def _renewables(self) -> Iterator[tuple[str, LeaseRecord]]:
-        for lease_id, record in self.kept.items():
+    def _iter_renewable(self) -> Iterator[tuple[str, LeaseRecord]]:
+        for lease_id, record in self.records.items():
             if record.phase in RENEWABLE:
                 yield lease_id, record
 
-    def _sharing(self, grant: Grant) -> Grant:
+    def _intern(self, grant: Grant) -> Grant:
         """Return the grant with the objects of another lease for equal members, to save memory."""
-        latest = next(reversed(self.kept.values()), None)
+        latest = next(reversed(self.records.values()), None)
         if latest is None:
             return grant
         common = {name: getattr(latest.grant, name) for name in COMMON_MEMBERS}
@@ -373,54 +373,54 @@ class LeaseTable:
         return replace(grant, **same)
 
     def _schedule(self, record: LeaseRecord) -> None:
-        if not self.kept:
+        if not self.records:
             self.spread = self.random()
         record.due_at = renewal_due_at(record.confirmed_at, record.ttl_s, self.spread)
         record.suspect_at = record.due_at + usual_attempt_s(record.ttl_s)
 
     # --- expiry ---
 
-    def next_turn(self) -> float:
+    def next_change(self) -> float:
         """Return when the next lease becomes suspect, or ends."""
         with self.lock:
-            turns = [
+            changes = [
                 min(record.suspect_at + self.round_trip_s, record.valid_until)
                 if record.phase is Phase.HELD
                 else record.valid_until
-                for _, record in self._renewables()
+                for _, record in self._iter_renewable()
             ]
-            ends = [record.valid_until for record in self._borrowed_records()]
-            self.turns_at = min(turns + ends, default=inf)
-            return self.turns_at
+            ends = [record.valid_until for record in self._list_borrowed()]
+            self.changes_at = min(changes + ends, default=inf)
+            return self.changes_at
 
-    def turn(self, now: float) -> None:
+    def update_states(self, now: float) -> None:
         """Update and report the leases that became suspect, or ended."""
         events: list[Event] = []
         with self.lock:
-            for lease_id, record in self._renewables():
+            for lease_id, record in self._iter_renewable():
                 if now >= record.valid_until:
                     events.append(self._lose(record, LeaseEvent.EXPIRED, UNCONFIRMED, claim_at=now))
                 elif record.phase is Phase.HELD and now >= record.suspect_at + self.round_trip_s:
                     record.step(LeaseEvent.OVERDUE)
                     events.append(Suspect(lease_id=lease_id, expires_in_s=record.valid_until - now))
-            for record in self._borrowed_records():
+            for record in self._list_borrowed():
                 if now >= record.valid_until:
                     reason = "the time for which it was borrowed is over"
                     events.append(self._lose(record, LeaseEvent.EXPIRED, reason, claim_at=inf))
         self._report(events)
 
-    def _borrowed_records(self) -> list[LeaseRecord]:
+    def _list_borrowed(self) -> list[LeaseRecord]:
         """Return the records of the borrowed seats that are held."""
         records = [lease.record for lease in tuple(self.borrowed.values())]
         return [record for record in records if record.phase is Phase.HELD]
 
-    def cluster_replaced(self, cluster: str | None, now: float) -> None:
+    def replace_cluster(self, cluster: str | None, now: float) -> None:
         """End the leases of other clusters: ``cluster`` answers at the triad's addresses now."""
         reason = "the cluster was replaced by another"
         with self.lock:
             events: list[Event] = [
                 self._lose(record, LeaseEvent.CLUSTER_REPLACED, reason, claim_at=now)
-                for record in self.kept.values()
+                for record in self.records.values()
                 if record.phase in (*RENEWABLE, Phase.CLAIMING) and record.grant.cluster != cluster
             ]
         self._report(events)
@@ -445,43 +445,43 @@ class LeaseTable:
         with self.lock:
             claims = [
                 record
-                for record in self.kept.values()
+                for record in self.records.values()
                 if record.phase is Phase.CLAIMING
                 or (record.phase is Phase.LOST and record.reacquire)
             ]
             first = min(claims, key=lambda record: record.claim_at, default=None)
             return (inf, None) if first is None else (first.claim_at, first)
 
-    def claimed(self, record: LeaseRecord, served: Served, granted: Granted) -> None:
+    def accept_claim(self, record: LeaseRecord, served: Served, granted: Granted) -> None:
         """Hold a lease again whose claim was granted."""
         grant = granted.grant
         with self.lock:
             # The same fencing token: nobody else had the seat in between.
             same_seat = (grant.cluster, grant.seq) == (record.grant.cluster, record.grant.seq)
-            is_kept = grant.id in self.kept
-            if is_kept:
+            is_tracked = grant.id in self.records
+            if is_tracked:
                 record.step(LeaseEvent.GRANTED)
-                record.take(self._sharing(grant), sent_at=served.sent_at)
+                record.take(self._intern(grant), sent_at=served.sent_at)
                 self._schedule(record)
-        if is_kept:
+        if is_tracked:
             self.emit(Reacquired(lease_id=grant.id, grant=grant, same_seat=same_seat))
             self.wake()
         else:
             # Its holder returned it meanwhile.
             self.give_up(grant.id, now=served.now)
 
-    def refused(self, record: LeaseRecord, reason: str, *, now: float, is_final: bool) -> None:
+    def refuse_claim(self, record: LeaseRecord, reason: str, *, now: float, is_final: bool) -> None:
         """Process a claim that was refused or not answered; a final one is not repeated."""
-        claim_at = inf if is_final else now + self._claim_pause_s(record)
+        claim_at = inf if is_final else now + self._draw_pause_s(record)
         with self.lock:
-            if record.grant.id not in self.kept:
+            if record.grant.id not in self.records:
                 return
             was_claiming = record.phase is Phase.CLAIMING
             lost = self._lose(record, LeaseEvent.REFUSED, reason, claim_at=claim_at)
         if was_claiming:
             self.emit(lost)
 
-    def _claim_pause_s(self, record: LeaseRecord) -> float:
+    def _draw_pause_s(self, record: LeaseRecord) -> float:
         pause_s = min(CLAIM_PAUSE_S, max(record.ttl_s, LEAST_TTL_S) / 3)
         return pause_s * (1 + JITTER * self.random())
 
@@ -498,7 +498,7 @@ class LeaseTable:
             self.returns = {key: until for key, until in self.returns.items() if now < until}
             return tuple(self.returns)[:MAX_IDS]
 
-    def taken_back(self, ids: frozenset[str]) -> None:
+    def confirm_returns(self, ids: frozenset[str]) -> None:
         """Forget the returns that a master confirmed."""
         with self.lock:
             for lease_id in ids:

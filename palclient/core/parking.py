@@ -11,17 +11,19 @@ from palclient.core.attempt_log import Attempt
 from palclient.core.protocol import MAX_PARK_S, Parking, Problem
 
 # A node that has not answered yet is to answer so long before the deadline.
-WORD_S = 0.25
+ANSWER_MARGIN_S = 0.25
 
 
-def parking_for(remaining_s: float, *, after_term: int, has_answered: bool) -> Parking | None:
+def choose_parking(remaining_s: float, *, after_term: int, has_answered: bool) -> Parking | None:
     """Return how long a node may hold a request that has ``remaining_s`` left; None: not at all.
 
     One that has not answered yet answers before the deadline, or the error could not tell a node
     without a quorum from a dead one.
     """
-    remaining_s = min(remaining_s, MAX_PARK_S + WORD_S)
-    wait_s = min(MAX_PARK_S, ceil(remaining_s) if has_answered else floor(remaining_s - WORD_S))
+    remaining_s = min(remaining_s, MAX_PARK_S + ANSWER_MARGIN_S)
+    wait_s = min(
+        MAX_PARK_S, ceil(remaining_s) if has_answered else floor(remaining_s - ANSWER_MARGIN_S)
+    )
     return Parking(wait_s=wait_s, after_term=after_term) if wait_s >= 1 else None
 
 

@@ -2,7 +2,7 @@
 
 ``docs/reference/protocol.md`` and ``openapi.yaml`` are the contract; the fake server implements
 them with code of its own. Each request knows its form as HTTP and reads its own replies; those for
-status and usage are in ``reports.py``. A reply that is not in the protocol raises ``NotOursError``
+status and usage are in ``reports.py``. A malformed reply raises ``InvalidReplyError``
 and counts as no answer.
 """
 
@@ -98,7 +98,7 @@ class Renewed(Value):
     serves: ClassVar[bool] = True
 
 
-class ReturnsTaken(Value):
+class ReturnReply(Value):
     """For each id whether it held seats."""
 
     sender: NodeInfo
@@ -160,7 +160,7 @@ class Request(Protocol):
     def reply(self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered) -> Reply | None:
         """Return the reply; None if the HTTP status is not that of one.
 
-        Raises NotOursError for a body that is not in the protocol.
+        Raises InvalidReplyError for a body that is not in the protocol.
         """
 
 
@@ -216,53 +216,53 @@ class CheckoutRequest(Value):
     ) -> Granted | Queued | None:
         """See ``Request``."""
         if answer.status in (200, 201):
-            return Granted(sender=sender, grant=self._grant(sender, body, answer))
+            return Granted(sender=sender, grant=self._read_grant(sender, body, answer))
         if answer.status != 202:
             return None
         return Queued(
             sender=sender,
-            position=whole(body, "position", least=1),
-            of=whole(body, "of", least=1),
-            poll_s=seconds(body, "poll_s"),
+            position=read_int(body, "position", least=1),
+            of=read_int(body, "of", least=1),
+            poll_s=read_seconds(body, "poll_s"),
         )
 
-    def _grant(self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered) -> Grant:
+    def _read_grant(self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered) -> Grant:
         for name, asked in (("id", self.id), ("feature", self.feature), ("count", self.count)):
             if body.get(name) != asked:
-                raise wrong(name, f"{asked} as in the request", body.get(name))
-        ttl_s = seconds(body, "ttl_s", least=LEAST_TTL_S)
-        nonce = text(body, "nonce", "")
+                raise reject_member(name, f"{asked} as in the request", body.get(name))
+        ttl_s = read_seconds(body, "ttl_s", least=LEAST_TTL_S)
+        nonce = read_text(body, "nonce", "")
         return Grant(
             id=self.id,
             feature=self.feature,
-            version=shown(body, "version"),
+            version=read_printable(body, "version"),
             count=self.count,
-            seq=whole(body, "seq"),
+            seq=read_int(body, "seq"),
             ttl_s=ttl_s,
-            renew_s=seconds(body, "renew_s", ttl_s / 3),
-            granted_at=shown(body, "granted_at", ""),
+            renew_s=read_seconds(body, "renew_s", ttl_s / 3),
+            granted_at=read_printable(body, "granted_at", ""),
             # One object for both: a client may hold ten thousand leases.
             nonce=self.nonce if nonce == self.nonce else nonce,
             node=sender.node,
             role=sender.role,
             cluster=sender.cluster,
             term=sender.term,
-            waited_s=_waited_s(body, answer),
+            waited_s=_read_waited_s(body, answer),
         )
 
     def mismatch(self, grant: Grant) -> str:
         """Return what makes a grant another one than was asked for; empty if nothing does."""
         if grant.nonce != self.nonce:
-            return str(wrong("nonce", f'"{self.nonce}" as in the request', grant.nonce))
+            return str(reject_member("nonce", f'"{self.nonce}" as in the request', grant.nonce))
         if grant.version == self.version:
             return ""
-        asked, granted = _version_number(self.version), _version_number(grant.version)
+        asked, granted = _parse_version(self.version), _parse_version(grant.version)
         if asked and granted and granted < asked:
-            return str(wrong("version", f"at least {self.version}", grant.version))
+            return str(reject_member("version", f"at least {self.version}", grant.version))
         return ""
 
 
-def _version_number(version: str) -> tuple[float, ...]:
+def _parse_version(version: str) -> tuple[float, ...]:
     """Return a version as FLEXnet compares it: 8.10 is 8.1; empty if it is not a number."""
     parts = version.split(".")
     if not all(part.isascii() and part.isdecimal() and len(part) <= 10 for part in parts):
@@ -270,12 +270,12 @@ def _version_number(version: str) -> tuple[float, ...]:
     return (float(version),) if len(parts) <= 2 else tuple(map(float, parts))
 
 
-def _waited_s(body: Mapping[str, Any], answer: Answered) -> float:
+def _read_waited_s(body: Mapping[str, Any], answer: Answered) -> float:
     """Return how long the request was parked, at most as long as the exchange took.
 
     A lease counts from then: a number that is too large would let it outlive its seat.
     """
-    return min(seconds(body, "waited_s", 0.0), max(0.0, answer.now - answer.sent_at))
+    return min(read_seconds(body, "waited_s", 0.0), max(0.0, answer.now - answer.sent_at))
 
 
 class RenewRequest(Value):
@@ -293,15 +293,15 @@ class RenewRequest(Value):
         """See ``Request``."""
         if answer.status != 200:
             return None
-        results = {key: _renewal(value) for key, value in mapping(body, "results").items()}
-        return Renewed(sender=sender, results=results, waited_s=_waited_s(body, answer))
+        results = {key: _read_renewal(value) for key, value in read_object(body, "results").items()}
+        return Renewed(sender=sender, results=results, waited_s=_read_waited_s(body, answer))
 
 
-def _renewal(value: Any) -> float | str:
+def _read_renewal(value: Any) -> float | str:
     result = as_object(value, "each of results")
     if "ttl_s" in result:
-        return seconds(result, "ttl_s")
-    return text(result, "type").removeprefix(PROBLEM_PREFIX)
+        return read_seconds(result, "ttl_s")
+    return read_text(result, "type").removeprefix(PROBLEM_PREFIX)
 
 
 class ReturnRequest(Value):
@@ -319,14 +319,14 @@ class ReturnRequest(Value):
 
     def reply(
         self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered
-    ) -> ReturnsTaken | None:
+    ) -> ReturnReply | None:
         """See ``Request``."""
         if answer.status != 200:
             return None
         if "returned" in body:
-            return ReturnsTaken(sender=sender, results={self.ids[0]: body["returned"] is True})
-        results = {key: value is True for key, value in mapping(body, "results").items()}
-        return ReturnsTaken(sender=sender, results=results)
+            return ReturnReply(sender=sender, results={self.ids[0]: body["returned"] is True})
+        results = {key: value is True for key, value in read_object(body, "results").items()}
+        return ReturnReply(sender=sender, results=results)
 
 
 def limited(request: Request, max_ids: int) -> Request:
@@ -367,46 +367,46 @@ def encode(request: Request, parking: Parking | None = None) -> HttpRequest:
 
 
 def decode(request: Request, answer: Answered) -> Reply:
-    """Return the reply to ``request``; raise NotOursError for one that is not in the protocol."""
-    body = _object(answer.body)
+    """Return the reply to ``request``; raise InvalidReplyError if it is malformed."""
+    body = _parse_object(answer.body)
     sender = NodeInfo(
-        node=shown(body, "node"),
-        role=role(body, "role"),
-        cluster=text(body, "cluster"),
-        term=whole(body, "term", least=0),
+        node=read_printable(body, "node"),
+        role=read_role(body, "role"),
+        cluster=read_text(body, "cluster"),
+        term=read_int(body, "term", least=0),
     )
     if answer.status >= 400:
-        return _problem(sender, body, answer.status)
+        return _read_problem(sender, body, answer.status)
     reply = request.reply(sender, body, answer)
     if reply is None:
-        raise NotOursError(f"HTTP status {answer.status} is no answer to a {request.name}")
+        raise InvalidReplyError(f"HTTP status {answer.status} is no answer to a {request.name}")
     return reply
 
 
-def _object(body: bytes) -> Mapping[str, Any]:
+def _parse_object(body: bytes) -> Mapping[str, Any]:
     try:
         value = json.loads(body)
     except (ValueError, RecursionError) as error:
         start = repr(body[:60].decode("utf-8", "replace")) if body else "an empty body"
-        raise NotOursError(f"the answer must be JSON, got {start}") from error
+        raise InvalidReplyError(f"the answer must be JSON, got {start}") from error
     return as_object(value, "the answer")
 
 
-def _problem(sender: NodeInfo, body: Mapping[str, Any], status: int) -> Problem:
-    kind = shown(body, "type")
+def _read_problem(sender: NodeInfo, body: Mapping[str, Any], status: int) -> Problem:
+    kind = read_printable(body, "type")
     if not kind.startswith(PROBLEM_PREFIX):
-        raise wrong("type", f"a name after {PROBLEM_PREFIX}", kind)
+        raise reject_member("type", f"a name after {PROBLEM_PREFIX}", kind)
     return Problem(
         sender=sender,
         name=kind.removeprefix(PROBLEM_PREFIX),
         status=status,
-        code=optional(body, "code", whole),
-        title=shown(body, "title", ""),
-        detail=shown(body, "detail", ""),
-        master=role(body, "master"),
-        retry_after_s=optional(body, "retry_after_s", seconds),
-        in_use=optional(body, "in_use", whole),
-        total=optional(body, "total", whole),
+        code=read_optional(body, "code", read_int),
+        title=read_printable(body, "title", ""),
+        detail=read_printable(body, "detail", ""),
+        master=read_role(body, "master"),
+        retry_after_s=read_optional(body, "retry_after_s", read_seconds),
+        in_use=read_optional(body, "in_use", read_int),
+        total=read_optional(body, "total", read_int),
         may_have_acted=body.get("may_have_acted") is True,
     )
 
@@ -414,11 +414,11 @@ def _problem(sender: NodeInfo, body: Mapping[str, Any], status: int) -> Problem:
 # --- members of a JSON body -----------------------------------------------------------------------
 
 
-class NotOursError(Exception):
+class InvalidReplyError(Exception):
     """An HTTP answer that is not in the protocol; the text names the member, its value, and why."""
 
 
-def wrong(name: str, wanted: str, value: object) -> NotOursError:
+def reject_member(name: str, wanted: str, value: object) -> InvalidReplyError:
     """Return the error for a member ``name`` that has this value."""
     if value is None:
         got = "nothing"
@@ -427,24 +427,24 @@ def wrong(name: str, wanted: str, value: object) -> NotOursError:
         got = "an array" if isinstance(value, list) else "an object"
     else:
         got = json.dumps(value[:MAX_EXCERPT] if isinstance(value, str) else value)[:MAX_EXCERPT]
-    return NotOursError(f"{printable(name, limit=MAX_EXCERPT)} must be {wanted}, got {got}")
+    return InvalidReplyError(f"{printable(name, limit=MAX_EXCERPT)} must be {wanted}, got {got}")
 
 
-def text(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
+def read_text(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
     """Return a string, unchanged."""
     value = body.get(name, default)
     if not isinstance(value, str):
-        raise wrong(name, "a string", value)
+        raise reject_member(name, "a string", value)
     return value
 
 
-def shown(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
+def read_printable(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
     """Return a string that is safe to print: bounded, and without control characters."""
-    value = text(body, name, default)[:MAX_TEXT]
+    value = read_text(body, name, default)[:MAX_TEXT]
     return value if value.isprintable() else printable(value)[:MAX_TEXT]
 
 
-def whole(
+def read_int(
     body: Mapping[str, Any], name: str, default: int | None = None, *, least: int = -MAX_INTEGER
 ) -> int:
     """Return an integer from ``least``."""
@@ -452,29 +452,29 @@ def whole(
     # Not isinstance: to Python a bool is an int.
     if type(value) is not int or not least <= value < MAX_INTEGER:
         wanted = "an integer" if least == -MAX_INTEGER else f"an integer from {least}"
-        raise wrong(name, wanted, value)
+        raise reject_member(name, wanted, value)
     return value
 
 
-def seconds(
+def read_seconds(
     body: Mapping[str, Any], name: str, default: float | None = None, *, least: float = 0.0
 ) -> float:
     """Return a duration from ``least``."""
     value = body.get(name, default)
     # The comparison refuses NaN, too.
     if type(value) not in (int, float) or not least <= value <= MAX_SECONDS:
-        raise wrong(name, f"a number of seconds from {least:g}", value)
+        raise reject_member(name, f"a number of seconds from {least:g}", value)
     return float(value)
 
 
-def optional(
+def read_optional(
     body: Mapping[str, Any], name: str, read: Callable[[Mapping[str, Any], str], Member]
 ) -> Member | None:
     """Return what ``read`` returns, or None for a member that is missing or null."""
     return None if body.get(name) is None else read(body, name)
 
 
-def role(body: Mapping[str, Any], name: str) -> Role | None:
+def read_role(body: Mapping[str, Any], name: str) -> Role | None:
     """Return a role, or None for anything else."""
     value = body.get(name)
     return _ROLES.get(value) if isinstance(value, str) else None
@@ -483,7 +483,7 @@ def role(body: Mapping[str, Any], name: str) -> Role | None:
 _ROLES = {one.value: one for one in Role}
 
 
-def mapping(body: Mapping[str, Any], name: str) -> Mapping[str, Any]:
+def read_object(body: Mapping[str, Any], name: str) -> Mapping[str, Any]:
     """Return an object."""
     return as_object(body.get(name), name)
 
@@ -491,15 +491,15 @@ def mapping(body: Mapping[str, Any], name: str) -> Mapping[str, Any]:
 def as_object(value: object, name: str) -> Mapping[str, Any]:
     """Return ``value`` if it is an object."""
     if not isinstance(value, dict):
-        raise wrong(name, "an object", value)
+        raise reject_member(name, "an object", value)
     return value
 
 
-def listed(
+def read_array(
     body: Mapping[str, Any], name: str, read: Callable[[Any], Member], *, required: bool = False
 ) -> tuple[Member, ...]:
     """Return an array, each item read by ``read``; a missing one is empty unless ``required``."""
     value = body.get(name, None if required else [])
     if not isinstance(value, list):
-        raise wrong(name, "an array", value)
+        raise reject_member(name, "an array", value)
     return tuple(read(item) for item in value)

@@ -1,7 +1,7 @@
 """Keep the leases of one client, through failovers: four endless flows that share a ``LeaseTable``.
 
 - ``keep_renewing`` renews leases in batches, at 0.9 to 1.0 of ttl/3;
-- ``keep_watch`` reports leases that become suspect, or end;
+- ``keep_watching`` reports leases that become suspect, or end;
 - ``keep_claiming`` claims seats again that the master does not know, or that were lost;
 - ``keep_returning`` repeats returns until a master confirms them.
 
@@ -28,7 +28,7 @@ RETURN_TRY_S = 2.0
 IDLE_S = 5.0
 
 
-def renewal_context(context: RequestContext, leases: LeaseTable) -> RequestContext:
+def make_renewal_context(context: RequestContext, leases: LeaseTable) -> RequestContext:
     """Return the context for requests that leases depend on: attempts fit into the shortest ttl."""
     ttl_s = leases.ttl_s
     if ttl_s is None:
@@ -48,25 +48,27 @@ def keep_renewing(
     Before each batch ``has_parent`` is called: a worker that lost its parent returns its leases.
     """
     while True:
-        event = yield Step(wake_at=_instant(leases.next_due()))
+        event = yield Step(wake_at=_as_wake_time(leases.next_due()))
         now = event.now
         while leases.next_due() <= now:
             if not has_parent():
-                leases.disown("the process that started this worker has ended", now=now)
+                leases.abandon_all("the process that started this worker has ended", now=now)
                 break
-            now = yield from _renew(leases.due(now), leases, renewal_context(context, leases), now)
+            now = yield from _renew(
+                leases.due(now), leases, make_renewal_context(context, leases), now
+            )
 
 
 def _renew(
     ids: tuple[str, ...], leases: LeaseTable, context: RequestContext, now: float
 ) -> Flow[float]:
     deadline = max(leases.earliest_end(ids), now + attempt_s(context.ttl_s))
-    unhurried = replace(context, policy=context.policy.unhurried())
+    relaxed = replace(context, policy=context.policy.relaxed())
     request = RenewRequest(ids=ids, features=leases.features(ids))
-    ended = yield from ask_master(request, unhurried, now=now, deadline=deadline)
+    ended = yield from ask_master(request, relaxed, now=now, deadline=deadline)
     if isinstance(ended, Served) and isinstance(ended.reply, Renewed):
         # First: a lease that ended before the answer came does not come back unreported.
-        leases.turn(ended.now)
+        leases.update_states(ended.now)
         # The others stay due: the network may not let all of them through at once.
         ids = ended.ids
         leases.confirm(ids, ended.sent_at, ended.reply)
@@ -74,17 +76,17 @@ def _renew(
     return ended.now
 
 
-def keep_watch(leases: LeaseTable, context: RequestContext) -> Flow[None]:
+def keep_watching(leases: LeaseTable, context: RequestContext) -> Flow[None]:
     """Report leases that become suspect, end, or belong to a cluster that was replaced."""
     generation = context.knowledge.topology.generation
     while True:
-        event = yield Step(wake_at=_instant(leases.next_turn()))
+        event = yield Step(wake_at=_as_wake_time(leases.next_change()))
         topology = context.knowledge.topology
         leases.round_trip_s = topology.round_trip_s
-        leases.turn(event.now)
+        leases.update_states(event.now)
         if generation != topology.generation:
             generation = topology.generation
-            leases.cluster_replaced(topology.cluster, event.now)
+            leases.replace_cluster(topology.cluster, event.now)
 
 
 def keep_claiming(leases: LeaseTable, context: RequestContext, *, now: float) -> Flow[None]:
@@ -92,10 +94,10 @@ def keep_claiming(leases: LeaseTable, context: RequestContext, *, now: float) ->
     while True:
         claim_at, record = leases.next_claim()
         if record is None or claim_at > now:
-            event = yield Step(wake_at=_instant(claim_at))
+            event = yield Step(wake_at=_as_wake_time(claim_at))
             now = event.now
         else:
-            now = yield from _claim(record, leases, renewal_context(context, leases), now)
+            now = yield from _claim(record, leases, make_renewal_context(context, leases), now)
 
 
 def _claim(
@@ -109,21 +111,21 @@ def _claim(
     ended = yield from ask_master(request, context, now=now, deadline=deadline)
     if isinstance(ended, Unanswered):
         reason = "the master lost it, and no master answered when it was claimed again"
-        leases.refused(record, reason, now=ended.now, is_final=False)
+        leases.refuse_claim(record, reason, now=ended.now, is_final=False)
         if ended.may_have_acted and not record.reacquire:
             # Nobody will claim it again, and the seat must not stay taken.
             leases.give_up(request.id, now=ended.now)
     elif isinstance(ended.reply, Granted):
         if wrong := request.mismatch(ended.reply.grant):
-            leases.refused(record, wrong, now=ended.now, is_final=True)
+            leases.refuse_claim(record, wrong, now=ended.now, is_final=True)
             leases.give_up(request.id, now=ended.now)
         else:
-            leases.claimed(record, ended, ended.reply)
+            leases.accept_claim(record, ended, ended.reply)
     elif isinstance(ended.reply, Problem):
         is_final = ended.reply.name == "id-returned"
-        leases.refused(record, ended.reply.words, now=ended.now, is_final=is_final)
+        leases.refuse_claim(record, ended.reply.words, now=ended.now, is_final=is_final)
     else:
-        leases.refused(record, "unexpected answer to a claim", now=ended.now, is_final=False)
+        leases.refuse_claim(record, "unexpected answer to a claim", now=ended.now, is_final=False)
     return ended.now
 
 
@@ -137,13 +139,13 @@ def keep_returning(leases: LeaseTable, context: RequestContext, *, now: float) -
             continue
         began = now
         taken = yield from give_back(ids, context, now=now, timeout_s=RETURN_TRY_S)
-        leases.taken_back(taken.ids)
+        leases.confirm_returns(taken.ids)
         now = taken.now
         if len(taken.ids) < len(ids):
             now = yield from sleep(now, began + RETURN_TRY_S)
 
 
-def until_idle(leases: LeaseTable, *, now: float) -> Flow[None]:
+def wait_until_idle(leases: LeaseTable, *, now: float) -> Flow[None]:
     """End when the table has been empty for ``IDLE_S``."""
     idle_since: float | None = None
     while idle_since is None or now < idle_since + IDLE_S:
@@ -155,5 +157,5 @@ def until_idle(leases: LeaseTable, *, now: float) -> Flow[None]:
             idle_since = now
 
 
-def _instant(at: float) -> float | None:
+def _as_wake_time(at: float) -> float | None:
     return None if at == inf else at

@@ -22,25 +22,25 @@ from palclient.core.flow import (
     Step,
     Woke,
 )
-from palclient.core.identity import IdentityFinding, compare_answers, triad_of_most
+from palclient.core.identity import IdentityFinding, compare_answers, find_main_triad
 from palclient.core.protocol import (
     MAX_TEXT,
+    InvalidReplyError,
     NodeInfo,
-    NotOursError,
     Problem,
     as_object,
     decode,
     encode,
-    listed,
-    mapping,
-    role,
-    seconds,
-    shown,
-    text,
-    whole,
+    read_array,
+    read_int,
+    read_object,
+    read_printable,
+    read_role,
+    read_seconds,
+    read_text,
 )
 from palclient.core.server_selection import LAST_EVENTS_S, RequestContext, Unanswered
-from palclient.core.topology import ROUND_TRIPS, NodeFailed, observed
+from palclient.core.topology import ROUND_TRIPS, NodeFailed, observe
 from palclient.errors import TriadUnavailable
 from palclient.formats.excerpt import printable
 from palclient.models import (
@@ -103,35 +103,35 @@ class StatusRequest(Value):
             return None
         return StatusReply(
             sender=sender,
-            state=shown(body, "state"),
+            state=read_printable(body, "state"),
             quorum=body.get("quorum") is True,
-            master=role(body, "master"),
-            triad=listed(body, "triad", _entry),
+            master=read_role(body, "master"),
+            triad=read_array(body, "triad", _read_entry),
             primary_is_master=body.get("primary_is_master") is True,
-            heartbeat_interval_s=seconds(body, "heartbeat_interval_s", 0.0),
-            failover_s=seconds(body, "failover_s", 0.0),
-            software=shown(body, "software", ""),
-            server_time=shown(body, "server_time", ""),
-            configuration=_digests(body.get("configuration", {})),
-            hears=listed(body, "hears", _role) if "hears" in body else None,
+            heartbeat_interval_s=read_seconds(body, "heartbeat_interval_s", 0.0),
+            failover_s=read_seconds(body, "failover_s", 0.0),
+            software=read_printable(body, "software", ""),
+            server_time=read_printable(body, "server_time", ""),
+            configuration=_read_digests(body.get("configuration", {})),
+            hears=read_array(body, "hears", _read_role) if "hears" in body else None,
         )
 
 
-def _digests(value: Any) -> tuple[tuple[str, str], ...]:
+def _read_digests(value: Any) -> tuple[tuple[str, str], ...]:
     parts = as_object(value, "configuration")
     names = sorted(parts)[:MAX_PARTS]
-    return tuple((printable(name, limit=MAX_TEXT), shown(parts, name)) for name in names)
+    return tuple((printable(name, limit=MAX_TEXT), read_printable(parts, name)) for name in names)
 
 
-def _role(value: Any) -> Role | None:
-    return role({"hears": value}, "hears")
+def _read_role(value: Any) -> Role | None:
+    return read_role({"hears": value}, "hears")
 
 
-def _entry(value: Any) -> str:
-    return shown({"triad": value}, "triad")
+def _read_entry(value: Any) -> str:
+    return read_printable({"triad": value}, "triad")
 
 
-def status(context: RequestContext, *, now: float, timeout_s: float) -> Flow[TriadStatus]:
+def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Flow[TriadStatus]:
     """Return what each node reports of itself, or why it is ``unreachable``.  Raises nothing."""
     topology = context.knowledge.topology
     http = encode(StatusRequest())
@@ -148,11 +148,11 @@ def status(context: RequestContext, *, now: float, timeout_s: float) -> Flow[Tri
         if isinstance(event, Woke):
             if again_at is not None and event.now >= again_at:
                 # The nodes may be well, and the idle connections to them dead.
-                again_at, start = None, _on_new_connections(calls)
+                again_at, start = None, _repeat_calls(calls)
                 calls.update((call.id, call) for call in start)
             continue
         call = calls.pop(event.call_id)
-        node_status = _node_status(context, call, event)
+        node_status = _read_node_status(context, call, event)
         if node_status.reachable or call.node not in found:
             found[call.node] = node_status
         if node_status.reachable:
@@ -162,10 +162,10 @@ def status(context: RequestContext, *, now: float, timeout_s: float) -> Flow[Tri
     for index, node_status in enumerate(nodes):
         if not node_status.reachable:
             context.knowledge.learn(NodeFailed(node=index, term=None))
-    return TriadStatus(nodes=nodes, master=_master_of(nodes))
+    return TriadStatus(nodes=nodes, master=_find_master(nodes))
 
 
-def _on_new_connections(calls: Mapping[int, Call]) -> tuple[Call, ...]:
+def _repeat_calls(calls: Mapping[int, Call]) -> tuple[Call, ...]:
     """Return the same calls once more, for new connections."""
     first_id = max(calls) + 1
     return tuple(
@@ -174,21 +174,23 @@ def _on_new_connections(calls: Mapping[int, Call]) -> tuple[Call, ...]:
     )
 
 
-def _node_status(context: RequestContext, call: Call, event: Answered | Failed) -> NodeStatus:
+def _read_node_status(context: RequestContext, call: Call, event: Answered | Failed) -> NodeStatus:
     if isinstance(event, Failed):
         has_connected = event.sent or event.connected
-        return _unreachable(call, event.outcome.value, event.detail, has_connected=has_connected)
+        return _make_unreachable(
+            call, event.outcome.value, event.detail, has_connected=has_connected
+        )
     try:
         reply = decode(StatusRequest(), event)
-    except NotOursError as error:
-        return _unreachable(call, Outcome.NOT_OURS.value, str(error))
+    except InvalidReplyError as error:
+        return _make_unreachable(call, Outcome.NOT_OURS.value, str(error))
     took_s = event.now - event.sent_at
-    context.knowledge.learn(observed(call, reply, took_s=took_s))
+    context.knowledge.learn(observe(call, reply, took_s=took_s))
     if not isinstance(reply, StatusReply):
         name, words = (
             (reply.name, reply.words) if isinstance(reply, Problem) else ("not ours", "no status")
         )
-        return _unreachable(call, name, words)
+        return _make_unreachable(call, name, words)
     return NodeStatus(
         endpoint=call.endpoint,
         state=reply.state,
@@ -209,7 +211,7 @@ def _node_status(context: RequestContext, call: Call, event: Answered | Failed) 
     )
 
 
-def _unreachable(
+def _make_unreachable(
     call: Call, outcome: str, detail: str, *, has_connected: bool = True
 ) -> NodeStatus:
     return NodeStatus(
@@ -221,14 +223,14 @@ def _unreachable(
     )
 
 
-def _master_of(nodes: tuple[NodeStatus, ...]) -> NodeStatus | None:
+def _find_master(nodes: tuple[NodeStatus, ...]) -> NodeStatus | None:
     """Return the node that serves in the highest term; None if two servers do.
 
     Two entries of SERVERNAME may lead to one server. One may lead to another triad, whose master
     counts if there is no other: clients use it.
     """
     masters = [node for node in nodes if node.is_serving]
-    triad = triad_of_most(nodes)
+    triad = find_main_triad(nodes)
     masters = [node for node in masters if triad and node.cluster == triad.cluster] or masters
     highest = max((node.term for node in masters), default=-inf)
     newest = [node for node in masters if node.term == highest]
@@ -256,7 +258,7 @@ def explain_names(
             connect_by=by,
             answer_by=by,
         )
-        names = _names_in((yield Step(start=(call,))), topology.cluster)
+        names = _read_names((yield Step(start=(call,))), topology.cluster)
     unknown = {
         probe.endpoint.host for probe in error.probes if probe.outcome == Outcome.NAME_UNKNOWN.value
     }
@@ -265,10 +267,10 @@ def explain_names(
     return findings
 
 
-def _names_in(event: Event, cluster: str | None) -> tuple[str, ...]:
+def _read_names(event: Event, cluster: str | None) -> tuple[str, ...]:
     """Return the names of this triad's servers; empty if the answer has none."""
     if isinstance(event, Answered):
-        with suppress(NotOursError):
+        with suppress(InvalidReplyError):
             reply = decode(StatusRequest(), event)
             if isinstance(reply, StatusReply) and reply.sender.cluster == cluster:
                 return reply.triad
@@ -309,60 +311,66 @@ class UsageRequest(Value):
         """See ``Request``."""
         if answer.status != 200:
             return None
-        next_after = whole(body, "next", least=self.after + 1) if "next" in body else None
-        features = listed(body, "features", _feature, required=True)
+        next_after = read_int(body, "next", least=self.after + 1) if "next" in body else None
+        features = read_array(body, "features", _read_feature, required=True)
         return UsageReply(sender=sender, features=features, next_after=next_after)
 
 
-def _feature(value: Any) -> FeatureUsage:
+def _read_feature(value: Any) -> FeatureUsage:
     pool = as_object(value, "each of features")
     return FeatureUsage(
-        feature=shown(pool, "feature"),
-        total=whole(pool, "total"),
-        in_use=whole(pool, "in_use"),
-        reserved=whole(pool, "reserved", 0),
-        queued=whole(pool, "queued", 0),
-        holders=listed(pool, "holders", _seat_holder, required=True),
-        lingering=listed(pool, "lingering", _seat_holder),
-        queue=listed(pool, "queue", _seat_holder),
-        reservations=listed(pool, "reservations", _reservation),
-        version=shown(pool, "version", ""),
-        vendor=shown(pool, "vendor", ""),
-        expires=shown(pool, "expires", ""),
+        feature=read_printable(pool, "feature"),
+        total=read_int(pool, "total"),
+        in_use=read_int(pool, "in_use"),
+        reserved=read_int(pool, "reserved", 0),
+        queued=read_int(pool, "queued", 0),
+        holders=read_array(pool, "holders", _read_seat_holder, required=True),
+        lingering=read_array(pool, "lingering", _read_seat_holder),
+        queue=read_array(pool, "queue", _read_seat_holder),
+        reservations=read_array(pool, "reservations", _read_reservation),
+        version=read_printable(pool, "version", ""),
+        vendor=read_printable(pool, "vendor", ""),
+        expires=read_printable(pool, "expires", ""),
     )
 
 
-def _reservation(value: Any) -> Reservation:
-    kept = as_object(value, "each of reservations")
+def _read_reservation(value: Any) -> Reservation:
+    entry = as_object(value, "each of reservations")
     return Reservation(
-        type=shown(kept, "type"), name=shown(kept, "name"), count=whole(kept, "count")
+        type=read_printable(entry, "type"),
+        name=read_printable(entry, "name"),
+        count=read_int(entry, "count"),
     )
 
 
-def _seat_holder(value: Any) -> SeatHolder:
+def _read_seat_holder(value: Any) -> SeatHolder:
     seat = as_object(value, "each of holders")
-    who = mapping(seat, "holder")
-    user, host, display, app = (shown(who, name, "") for name in ("user", "host", "display", "app"))
+    who = read_object(seat, "holder")
+    user, host, display, app = (
+        read_printable(who, name, "") for name in ("user", "host", "display", "app")
+    )
     return SeatHolder(
-        id=text(seat, "id", ""),
-        holder=Holder(user=user, host=host, display=display, pid=whole(who, "pid", 0), app=app),
-        count=whole(seat, "count"),
-        since=shown(seat, "since", ""),
-        version=shown(seat, "version", ""),
-        linger_s=seconds(seat, "linger_s", 0.0),
-        linger_total_s=seconds(seat, "linger_total_s", 0.0),
+        id=read_text(seat, "id", ""),
+        holder=Holder(user=user, host=host, display=display, pid=read_int(who, "pid", 0), app=app),
+        count=read_int(seat, "count"),
+        since=read_printable(seat, "since", ""),
+        version=read_printable(seat, "version", ""),
+        linger_s=read_seconds(seat, "linger_s", 0.0),
+        linger_total_s=read_seconds(seat, "linger_total_s", 0.0),
     )
 
 
-def usage(
+def fetch_usage(
     context: RequestContext, *, now: float, timeout_s: float
 ) -> Flow[tuple[FeatureUsage, ...]]:
-    """Return every pool, as the master has it. See ``usage_page``."""
+    """Return every pool, as the master has it. See ``fetch_usage_page``."""
     deadline, once = now + timeout_s, timeout_s <= 0
     parts: list[FeatureUsage] = []
     after: int | None = 0
     while after is not None:
-        page = yield from usage_page(context, after=after, now=now, deadline=deadline, once=once)
+        page = yield from fetch_usage_page(
+            context, after=after, now=now, deadline=deadline, once=once
+        )
         parts += page.reply.features
         now, after = page.now, page.reply.next_after
     return joined(parts)
@@ -386,7 +394,7 @@ def joined(parts: Iterable[FeatureUsage]) -> tuple[FeatureUsage, ...]:
     )
 
 
-def usage_page(
+def fetch_usage_page(
     context: RequestContext, *, after: int, now: float, deadline: float, once: bool
 ) -> Flow[UsagePage]:
     """Return a page of the usage report. See ``ask_master`` for ``deadline`` and ``once``.
@@ -398,7 +406,7 @@ def usage_page(
     request = UsageRequest(after=after)
     served = yield from ask_master(request, context, now=now, deadline=deadline, once=once)
     if isinstance(served, Unanswered):
-        raise error_messages.unavailable(request, served)
+        raise error_messages.explain_unavailable(request, served)
     if not isinstance(served.reply, UsageReply):
-        raise error_messages.unexpected(request, served.reply)
+        raise error_messages.explain_unexpected(request, served.reply)
     return UsagePage(reply=served.reply, now=served.now)

@@ -51,7 +51,9 @@ class RetryPolicy(Value):
             base_s = self.probe_s
         else:
             try:
-                base_s = _wait_s(self.wait or _exponential(self.probe_s, self.longest_s), failures)
+                base_s = _evaluate(
+                    self.wait or _make_exponential(self.probe_s, self.longest_s), failures
+                )
             except ModuleNotFoundError:  # the one-file tool has only the standard library (R9)
                 base_s = self.longest_s
         return max(self.probe_s, base_s) * (1 + JITTER * random())
@@ -63,18 +65,18 @@ class RetryPolicy(Value):
             probe_s=probe_s, stagger_s=min(self.stagger_s, probe_s), longest_s=probe_s
         )
 
-    def unhurried(self) -> RetryPolicy:
+    def relaxed(self) -> RetryPolicy:
         """Return the policy for requests that no caller waits for: a busy master has time."""
         return replace(self, stagger_s=max(self.stagger_s, self.probe_s))
 
 
-def _exponential(shortest_s: float, longest_s: float) -> wait_base:
+def _make_exponential(shortest_s: float, longest_s: float) -> wait_base:
     from tenacity import wait_exponential
 
     return wait_exponential(multiplier=shortest_s, max=longest_s)
 
 
-def _wait_s(wait: wait_base, failures: int) -> float:
+def _evaluate(wait: wait_base, failures: int) -> float:
     from tenacity import RetryCallState
 
     # Wait strategies read the attempt's number only.

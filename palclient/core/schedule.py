@@ -31,16 +31,16 @@ class Schedule:
 
     def due(self, now: float) -> Iterator[int]:
         """Yield the nodes that may be asked; each that is asked may put off those after it."""
-        for node in self._in_view(now):
-            if self._due_at(node) <= now:
+        for node in self._list_eligible(now):
+            if self._get_due_at(node) <= now:
                 yield node
 
     def next_at(self, now: float, busy: Collection[int]) -> float:
         """Return when a node is due that is not ``busy``, or when others may be asked, too."""
-        dues = [self._due_at(node) for node in self._in_view(now) if node not in busy]
+        dues = [self._get_due_at(node) for node in self._list_eligible(now) if node not in busy]
         return min([*dues, self._alone_until] if self.is_alone(now) else dues, default=inf)
 
-    def asked(self, node: int, *, again_at: float, more_at: float) -> None:
+    def note_asked(self, node: int, *, again_at: float, more_at: float) -> None:
         """Note that a node is asked now; after a first request others have until ``more_at``."""
         if node not in self._again_at:
             self._more_at = more_at
@@ -65,7 +65,7 @@ class Schedule:
             self._again_at = dict.fromkeys(self._order, now)
         self.ask_others(now)
 
-    def hurry(self, node: int, now: float) -> bool:
+    def expedite(self, node: int, now: float) -> bool:
         """Let a node be asked at once, unless it was asked and may be asked only once."""
         if self._again_at.get(node) == inf:
             return False
@@ -77,8 +77,8 @@ class Schedule:
         """Whether every node was asked, and may be asked only once."""
         return all(self._again_at.get(node) == inf for node in self._order)
 
-    def _in_view(self, now: float) -> tuple[int, ...]:
+    def _list_eligible(self, now: float) -> tuple[int, ...]:
         return (self._alone,) if self.is_alone(now) else self._order
 
-    def _due_at(self, node: int) -> float:
+    def _get_due_at(self, node: int) -> float:
         return self._again_at.get(node, self._more_at)

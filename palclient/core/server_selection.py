@@ -20,11 +20,11 @@ from math import inf
 
 from palclient.core.attempt_log import Attempt, AttemptLog
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, Outcome, Step, Woke
-from palclient.core.parking import may_hold_again, parking_for
+from palclient.core.parking import choose_parking, may_hold_again
 from palclient.core.protocol import (
     INVALID_REQUEST,
     NOT_SERVING,
-    NotOursError,
+    InvalidReplyError,
     Parking,
     Problem,
     Reply,
@@ -40,7 +40,7 @@ from palclient.core.topology import (
     Topology,
     attempt_s,
     is_current,
-    observed,
+    observe,
 )
 from palclient.models import Probe
 from palclient.values import Value
@@ -121,14 +121,14 @@ def search_master(
     while end is None:
         event = yield search.next_step(now)
         now, end = event.now, search.take(event)
-    left_open = search.left_open()
+    left_open = search.list_open_calls()
     if left_open:
         # Now, and not at the end of the flow: whoever asked may go on for ever.
         yield Step(cancel=left_open, wake_at=now)
     return end
 
 
-class _Node:
+class _NodeState:
     """What one search knows of a node."""
 
     __slots__ = (
@@ -168,7 +168,7 @@ class MasterSearch:
         self.deadline = deadline
         self.once = once
         self.generation = topology.generation
-        self.nodes = [_Node() for _ in topology.nodes]
+        self.nodes = [_NodeState() for _ in topology.nodes]
         must_widen = topology.master is None and topology.failed_term
         self.schedule = Schedule(
             topology.order,
@@ -218,9 +218,9 @@ class MasterSearch:
 
     def _ask(self, node: int, now: float) -> tuple[Call, ...]:
         topology = self.context.knowledge.topology
-        master_term = self._believed_term(node)
+        master_term = self._take_master_term(node)
         may_park = master_term is None and not self.schedule.is_alone(now)
-        parking = self._parking(node, now) if may_park else None
+        parking = self._choose_parking(node, now) if may_park else None
         if parking is None:
             answer_s = attempt_s(
                 self.context.ttl_s, self.nodes[node].failures, topology.round_trip_s
@@ -249,9 +249,9 @@ class MasterSearch:
     def _note_asked(self, node: int, now: float) -> None:
         policy = self.context.policy
         gap_s = 0.0 if self.once else min(self._late_s, (self.deadline - now) / STAGGERS)
-        self.schedule.asked(node, again_at=now + policy.probe_s, more_at=now + gap_s)
+        self.schedule.note_asked(node, again_at=now + policy.probe_s, more_at=now + gap_s)
 
-    def _believed_term(self, node: int) -> int | None:
+    def _take_master_term(self, node: int) -> int | None:
         """Return the term in which this node is thought to be master, known or just hinted at."""
         topology = self.context.knowledge.topology
         if topology.master == node:
@@ -259,7 +259,7 @@ class MasterSearch:
         hinted_term, self.nodes[node].hinted_term = self.nodes[node].hinted_term, -1
         return hinted_term if hinted_term > self.failed_term else None
 
-    def _parking(self, node: int, now: float) -> Parking | None:
+    def _choose_parking(self, node: int, now: float) -> Parking | None:
         known_node, topology = self.nodes[node], self.context.knowledge.topology
         is_failed_master = node == topology.failed_master
         if self.once or known_node.failures or (is_failed_master and not known_node.has_answered):
@@ -267,7 +267,7 @@ class MasterSearch:
             return None
         # A node may serve again in the term in which it resigned itself.
         has_resigned = known_node.resigned_term == self.failed_term
-        return parking_for(
+        return choose_parking(
             self.deadline - now - topology.round_trip_s,
             after_term=self.failed_term - has_resigned,
             has_answered=known_node.has_answered,
@@ -293,16 +293,16 @@ class MasterSearch:
             attempt = self.open.pop(event.call_id, None)
             # None: the call was cancelled while its end was on its way.
             if attempt is not None:
-                served = self._after_call(attempt, event)
-        return served or (self._unanswered(event.now) if self._is_over(event.now) else None)
+                served = self._handle_end(attempt, event)
+        return served or (self._give_up(event.now) if self._is_over(event.now) else None)
 
-    def _after_call(self, attempt: Attempt, event: Answered | Failed) -> Served | None:
+    def _handle_end(self, attempt: Attempt, event: Answered | Failed) -> Served | None:
         lacks_feature = isinstance(event, Failed) and event.lacks_feature
         self.nodes[attempt.call.node].lacks_feature = lacks_feature
         if isinstance(event, Answered):
             try:
-                return self._after_reply(attempt, event, decode(attempt.request, event))
-            except NotOursError as error:
+                return self._handle_reply(attempt, event, decode(attempt.request, event))
+            except InvalidReplyError as error:
                 outcome, detail, sent = Outcome.NOT_OURS, str(error), True
         else:
             outcome, detail, sent = event.outcome, event.detail, event.sent
@@ -314,13 +314,13 @@ class MasterSearch:
             # Else another of its ports may still answer.
             # A node that holds a request answers in time, too.
             is_lost = outcome is Outcome.TIMED_OUT and sent
-            self._after_failure(attempt, event.now, ids=len(attempt.request.ids) * is_lost)
+            self._handle_failure(attempt, event.now, ids=len(attempt.request.ids) * is_lost)
             if isinstance(event, Failed) and event.was_idle:
                 # The connection may have been dead, not the node: the next one is new.
                 self.schedule.ask_again(attempt.call.node, event.now)
         return None
 
-    def _after_failure(self, attempt: Attempt, now: float, *, ids: int) -> None:
+    def _handle_failure(self, attempt: Attempt, now: float, *, ids: int) -> None:
         node = self.nodes[attempt.call.node]
         node.failures += 1
         delay_s = self.context.policy.delay_s(node.failures, self.context.random)
@@ -336,18 +336,18 @@ class MasterSearch:
         if term is not None:
             self.failed_term = max(self.failed_term, term)
 
-    def _after_reply(self, attempt: Attempt, answer: Answered, reply: Reply) -> Served | None:
+    def _handle_reply(self, attempt: Attempt, answer: Answered, reply: Reply) -> Served | None:
         index, now = attempt.call.node, answer.now
         took_s = None if attempt.parking else now - answer.sent_at
         ids = attempt.request.ids
-        observation = observed(attempt.call, reply, took_s=took_s, ids=len(ids))
+        observation = observe(attempt.call, reply, took_s=took_s, ids=len(ids))
         topology = self.context.knowledge.learn(observation)
         self.nodes[index].failures, self.nodes[index].has_answered = 0, True
         if topology.generation != self.generation:
             self._restart(topology, now)
         if reply.sender.cluster != topology.cluster:
             detail = f"{reply.sender.node} belongs to another triad"
-            self._distrust(attempt, now, "another cluster", detail)
+            self._ignore_reply(attempt, now, "another cluster", detail)
             return None
         self._cancel_other_ports(index)
         is_final = isinstance(reply, Problem) and reply.name in INVALID_REQUEST
@@ -364,15 +364,15 @@ class MasterSearch:
             )
         if isinstance(reply, Problem):
             self._note(attempt, now, reply.name, reply.words, answered=True)
-            self._after_problem(attempt, reply, now)
+            self._handle_problem(attempt, reply, now)
         else:
             self.may_have_acted = True
-            self._distrust(
+            self._ignore_reply(
                 attempt, now, "stale master", "its term is over, or two nodes serve in it"
             )
         return None
 
-    def _distrust(self, attempt: Attempt, now: float, outcome: str, detail: str) -> None:
+    def _ignore_reply(self, attempt: Attempt, now: float, outcome: str, detail: str) -> None:
         """Pass over an answer, and ask its sender again at the common pace."""
         self._note(attempt, now, outcome, detail, answered=True)
         self.schedule.ask_again(attempt.call.node, now + self.context.policy.probe_s)
@@ -384,10 +384,10 @@ class MasterSearch:
         self.failed_term = topology.failed_term
         self.cancelled += self.open
         self.open.clear()
-        self.nodes = [_Node(has_answered=node.has_answered) for node in self.nodes]
+        self.nodes = [_NodeState(has_answered=node.has_answered) for node in self.nodes]
         self.schedule.ask_all(now)
 
-    def _after_problem(self, attempt: Attempt, problem: Problem, now: float) -> None:
+    def _handle_problem(self, attempt: Attempt, problem: Problem, now: float) -> None:
         index, probe_s = attempt.call.node, self.context.policy.probe_s
         node = self.nodes[index]
         self.may_have_acted |= problem.may_have_acted
@@ -449,7 +449,7 @@ class MasterSearch:
         is_repeated = now < node.hint_followed_at + self.context.policy.probe_s
         if term <= self.failed_term or self._is_asked(target) or is_repeated:
             return False
-        if not self.schedule.hurry(target, now):
+        if not self.schedule.expedite(target, now):
             return False
         node.hint_followed_at, node.hinted_term = now, term
         self._ask_alone(target, now)
@@ -463,7 +463,7 @@ class MasterSearch:
 
     # --- the end ---
 
-    def left_open(self) -> tuple[int, ...]:
+    def list_open_calls(self) -> tuple[int, ...]:
         """Return the calls that nobody waits for any more."""
         return (*self.cancelled, *self.open)
 
@@ -477,7 +477,7 @@ class MasterSearch:
         is_unlicensed = all(node.lacks_feature for node in self.nodes)
         return is_exhausted or is_unlicensed or now >= self._over_at
 
-    def _unanswered(self, now: float) -> Unanswered:
+    def _give_up(self, now: float) -> Unanswered:
         for attempt in self.open.values():
             self.may_have_acted = True
             detail = "held the request" if attempt.parking else "no answer"

@@ -71,7 +71,7 @@ class SignedLicense(Value):
         return answer
 
 
-def _features(request: HttpRequest) -> Mapping[str, str]:
+def _read_features(request: HttpRequest) -> Mapping[str, str]:
     """Return the feature of each id that a request is about."""
     if request.method != "PUT":
         return request.features
@@ -81,7 +81,7 @@ def _features(request: HttpRequest) -> Mapping[str, str]:
 
 def _without(answer: Answered, ids: Collection[str]) -> Answered:
     """Return the answer to a batch without the results of these ids."""
-    body = _members(answer.body)
+    body = _read_members(answer.body)
     results = body.get("results")
     if not isinstance(results, dict):
         # A problem, or not in the protocol.
@@ -90,7 +90,7 @@ def _without(answer: Answered, ids: Collection[str]) -> Answered:
     return replace(answer, body=json.dumps({**body, "results": left}).encode())
 
 
-def _members(body: bytes) -> dict[str, Any]:
+def _read_members(body: bytes) -> dict[str, Any]:
     """Return the members of a JSON object; none if the body is something else."""
     try:
         value = json.loads(body)
@@ -137,30 +137,30 @@ class Verifier:
         # Told by the request: JSON can write the name of a member in many ways.
         is_grant = request.method == "PUT" and answer.status in (200, 201)
         # A borrowed seat is checked again when its request is long gone.
-        is_kept = is_grant and request.target.startswith(BORROWS)
-        subject = request.target.removeprefix(BORROWS) if is_kept else _subject(nonce, request)
-        found = self._license_of(answer, subject)
+        is_borrowed = is_grant and request.target.startswith(BORROWS)
+        subject = (
+            request.target.removeprefix(BORROWS) if is_borrowed else _hash_request(nonce, request)
+        )
+        found = self._find_license(answer, subject)
         if isinstance(found, str):
-            return _refused(answer, found)
-        objection = _objection_to_grant(found, answer, self._today()) if is_grant else ""
+            return _reject(answer, found)
+        objection = _check_grant(found, answer, self._today()) if is_grant else ""
         if objection:
-            return _refused(answer, objection)
-        features = _features(request)
+            return _reject(answer, objection)
+        features = _read_features(request)
         covered = found.covered(answer, features, self._used)
         if isinstance(covered, str):
             is_new = request.method == "PUT" and self._used.isdisjoint(features.values())
-            return _refused(answer, covered, lacks_feature=is_new)
+            return _reject(answer, covered, lacks_feature=is_new)
         self._used |= found.seats.keys() & features.values()
         return covered
 
     def objection(self, answer: Answered, seat_id: str) -> str:
         """Return why the answer in the file of a borrowed seat does not count; empty if it does."""
-        found = self._license_of(answer, seat_id)
-        return (
-            found if isinstance(found, str) else _objection_to_grant(found, answer, self._today())
-        )
+        found = self._find_license(answer, seat_id)
+        return found if isinstance(found, str) else _check_grant(found, answer, self._today())
 
-    def _license_of(self, answer: Answered, subject: str) -> SignedLicense | str:
+    def _find_license(self, answer: Answered, subject: str) -> SignedLicense | str:
         """Return the license of the server that signed an answer; if none did, what is wrong."""
         digest, _, rest = answer.signature.partition(".")
         key, _, signature = rest.partition(".")
@@ -178,7 +178,7 @@ class Verifier:
 
     def _learn(self, digest: str, body: bytes) -> SignedLicense | None:
         """Read the license that came with an answer."""
-        text = _members(body).get("license")
+        text = _read_members(body).get("license")
         if (
             not isinstance(text, str)
             or sha256(text.encode("utf-8", "replace")).hexdigest() != digest
@@ -192,7 +192,7 @@ class Verifier:
         return found
 
 
-def _refused(answer: Answered, detail: str, *, lacks_feature: bool = False) -> Failed:
+def _reject(answer: Answered, detail: str, *, lacks_feature: bool = False) -> Failed:
     """Return the end of a call whose answer does not count."""
     return Failed(
         call_id=answer.call_id,
@@ -204,16 +204,16 @@ def _refused(answer: Answered, detail: str, *, lacks_feature: bool = False) -> F
     )
 
 
-def _objection_to_grant(found: SignedLicense, answer: Answered, today: date) -> str:
+def _check_grant(found: SignedLicense, answer: Answered, today: date) -> str:
     """Return why a license does not cover the seats that were granted; empty if it does."""
-    grant = _members(answer.body)
+    grant = _read_members(answer.body)
     count = grant.get("count")
     if not isinstance(count, int):
         return "its grant has no count of seats"
     return found.objection(str(grant.get("feature")), count, today)
 
 
-def _subject(nonce: str, request: HttpRequest) -> str:
+def _hash_request(nonce: str, request: HttpRequest) -> str:
     """Return what names a request. Its nonce alone could be sent with another one."""
     head = f"{nonce}\n{request.method}\n{request.target}\n"
     return f"request {sha256(head.encode() + request.body).hexdigest()}"

@@ -152,7 +152,7 @@ class Topology(Value):
         return found[0] if role is not None and len(found) == 1 else None
 
 
-def fresh(servername: ServerName) -> Topology:
+def new_topology(servername: ServerName) -> Topology:
     """Return the initial topology: entry n of SERVERNAME is assumed to have role n."""
     roles = ROLES if servername.is_triad else (None,)
     return Topology(
@@ -194,9 +194,7 @@ class NodeFailed(Value):
 Observation = NodeAnswered | NodeFailed
 
 
-def observed(
-    call: Call, reply: Reply, *, took_s: float | None = None, ids: int = 0
-) -> NodeAnswered:
+def observe(call: Call, reply: Reply, *, took_s: float | None = None, ids: int = 0) -> NodeAnswered:
     """Return what a reply to ``call`` tells about the triad."""
     return NodeAnswered(
         node=call.node,
@@ -221,7 +219,7 @@ def is_current(topology: Topology, reply: Reply) -> bool:
 def updated(topology: Topology, observation: Observation) -> Topology:
     """Return the knowledge after the observation."""
     if isinstance(observation, NodeFailed):
-        return _after_failure(topology, observation)
+        return _with_failure(topology, observation)
     topology = _with_cluster(topology, observation)
     if observation.sender.cluster != topology.cluster:
         return topology
@@ -240,7 +238,7 @@ def _with_round_trip(topology: Topology, took_s: float | None) -> Topology:
     return topology if measured_s == known_s else replace(topology, round_trip_s=measured_s)
 
 
-def _after_failure(topology: Topology, failure: NodeFailed) -> Topology:
+def _with_failure(topology: Topology, failure: NodeFailed) -> Topology:
     if failure.ids:
         topology = _with_batch(topology, topology.batch.after_timeout(failure.ids))
     node = topology.nodes[failure.node]
@@ -367,7 +365,7 @@ class Knowledge:
         with self._lock:
             before = self.topology
             topology = self.topology = updated(before, observation)
-            changed = self._change_of_master(topology)
+            changed = self._detect_master_change(topology)
         if topology.generation != before.generation:
             self._on_cluster_replaced()
         if topology.nodes is not before.nodes:
@@ -376,7 +374,7 @@ class Knowledge:
             self._on_master_changed(changed)
         return topology
 
-    def _change_of_master(self, topology: Topology) -> MasterChanged | None:
+    def _detect_master_change(self, topology: Topology) -> MasterChanged | None:
         if topology.master is None or self._served == (topology.master, topology.term):
             return None
         before, self._served = self._served, (topology.master, topology.term)

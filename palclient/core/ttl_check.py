@@ -26,7 +26,7 @@ ASK_S = 2.0
 ROUNDING_S = 1e-9
 
 
-def spent_s(ttl_s: float, failover_s: float) -> float:
+def estimate_renewal_s(ttl_s: float, failover_s: float) -> float:
     """Return how long a renewal may take whose master has just failed, in seconds."""
     twelfth_s = ttl_s / 12
     return failover_s + usual_attempt_s(ttl_s) + min(PROBES_S, twelfth_s) + min(SPREAD_S, twelfth_s)
@@ -34,7 +34,7 @@ def spent_s(ttl_s: float, failover_s: float) -> float:
 
 def outlasts(ttl_s: float, failover_s: float) -> bool:
     """Return whether a lease of this ttl outlasts a failover, both in seconds."""
-    return SHARE * ttl_s >= spent_s(ttl_s, failover_s) - ROUNDING_S
+    return SHARE * ttl_s >= estimate_renewal_s(ttl_s, failover_s) - ROUNDING_S
 
 
 def least_ttl_s(failover_s: float) -> float:
@@ -50,7 +50,7 @@ def least_ttl_s(failover_s: float) -> float:
 def check_fit(
     leases: LeaseTable,
     context: RequestContext,
-    on_misfit: Callable[[float, float], None],
+    on_too_short: Callable[[float, float], None],
     *,
     now: float,
 ) -> Flow[None]:
@@ -62,20 +62,20 @@ def check_fit(
     Args:
         leases: The leases of the client.
         context: What is known of the triad, and the retry policy.
-        on_misfit: Called with ttl and failover time, in seconds, if a failover can outlast a lease.
+        on_too_short: Called with ttl and failover time, in seconds, if the ttl is too short.
         now: The current instant.
     """
-    while not leases.kept or leases.ttl_s is None:
+    while not leases.records or leases.ttl_s is None:
         event = yield Step()
         now = event.now
-    is_calm = False
-    while not is_calm:
+    is_stable = False
+    while not is_stable:
         term = context.knowledge.topology.term
         now = yield from sleep(now, now + leases.ttl_s / 3)
         topology = context.knowledge.topology
-        is_calm = topology.master is not None and topology.term == term
+        is_stable = topology.master is not None and topology.term == term
     served = yield from ask_master(StatusRequest(), context, now=now, deadline=now + ASK_S)
     if isinstance(served, Served) and isinstance(served.reply, StatusReply):
         ttl_s, failover_s = leases.ttl_s, served.reply.failover_s
         if 0 < failover_s < inf and not outlasts(ttl_s, failover_s):
-            on_misfit(ttl_s, failover_s)
+            on_too_short(ttl_s, failover_s)

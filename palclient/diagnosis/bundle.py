@@ -59,13 +59,13 @@ def write_bundle(
     contents: dict[str, Any] = {
         "diagnosis.txt": text,
         "diagnosis.json": results,
-        "servers.json": _servers(facts, redact=redact),
-        "system.json": _system(),
+        "servers.json": _describe_servers(facts, redact=redact),
+        "system.json": _describe_system(),
     }
     contents = _mapped(contents, lambda each: _hide_secrets(r"\1=(removed)", each))
     contents = _mapped(contents, lambda each: _hide_passwords(r"\1(removed)@", each))
     if redact:
-        contents = _mapped(contents, _redactor(facts, json.dumps(contents)))
+        contents = _mapped(contents, _make_redactor(facts, json.dumps(contents)))
     try:
         with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as file:
             for name, content in contents.items():
@@ -78,7 +78,7 @@ def write_bundle(
         ) from error
 
 
-def _servers(facts: Facts, *, redact: bool) -> dict[str, object]:
+def _describe_servers(facts: Facts, *, redact: bool) -> dict[str, object]:
     """Return what is known of the servers, without the users who hold seats."""
     triad = facts.triad
     return {
@@ -113,7 +113,7 @@ def _servers(facts: Facts, *, redact: bool) -> dict[str, object]:
     }
 
 
-def _system() -> dict[str, object]:
+def _describe_system() -> dict[str, object]:
     return {
         "palclient": __version__,
         "python": platform.python_version(),
@@ -133,7 +133,7 @@ def _mapped(value: Any, change: Callable[[str], str]) -> Any:
     return value
 
 
-def _redactor(facts: Facts, text: str) -> Callable[[str], str]:
+def _make_redactor(facts: Facts, text: str) -> Callable[[str], str]:
     """Return a function that replaces the names of people, computers, folders and files."""
     words: dict[str, str] = {}
 
@@ -141,7 +141,7 @@ def _redactor(facts: Facts, text: str) -> Callable[[str], str]:
         count = sum(known.startswith(kind) for known in set(words.values())) + 1
         return words.setdefault(name.lower(), f"{kind}-{count}")
 
-    for kind, name in _names(facts, text):
+    for kind, name in _list_names(facts, text):
         if name.lower() not in _COMMON:
             word(kind, name)
     known = "|".join(re.escape(name) for name in sorted(words, key=len, reverse=True))
@@ -157,7 +157,7 @@ def _redactor(facts: Facts, text: str) -> Callable[[str], str]:
     return lambda text: pattern.sub(replaced, text)
 
 
-def _names(facts: Facts, text: str) -> Iterator[tuple[str, str]]:
+def _list_names(facts: Facts, text: str) -> Iterator[tuple[str, str]]:
     """Yield the names that are known, each with its kind."""
     yield "computer", platform.node()
     # A user may have no name.

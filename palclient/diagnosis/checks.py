@@ -13,7 +13,7 @@ from palclient.diagnosis.catalog import CheckKind, Verdict
 from palclient.diagnosis.facts import Facts
 from palclient.errors import CheckoutDenied, PalError, TriadUnavailable
 from palclient.formats.excerpt import printable
-from palclient.formats.license.checks import expiry_problems, servername_problems
+from palclient.formats.license.checks import check_expiry, check_servername
 from palclient.models import DEFAULT_PORTS, FeatureUsage, NodeStatus
 from palclient.values import Value
 
@@ -72,14 +72,14 @@ def run_checks(facts: Facts, *, may_quote: bool = True) -> tuple[Check, ...]:
 
     Without ``may_quote``, findings that quote text from outside have only their reason.
     """
-    results = [(kind, judge(facts)) for kind, judge in JUDGES]
+    results = [(kind, check(facts)) for kind, check in CHECKS]
     if not facts.is_complete:
         unknown = (_NO_SERVERS, _NO_ANSWER, _NO_MASTER)
         results = [(kind, _LATE if result in unknown else result) for kind, result in results]
-    return tuple(_check(kind, result, may_quote=may_quote) for kind, result in results)
+    return tuple(_make_check(kind, result, may_quote=may_quote) for kind, result in results)
 
 
-def _check(kind: CheckKind, result: Assessment, *, may_quote: bool) -> Check:
+def _make_check(kind: CheckKind, result: Assessment, *, may_quote: bool) -> Check:
     if isinstance(result, Skip):
         return Check(
             code=kind.code,
@@ -110,7 +110,7 @@ def _check(kind: CheckKind, result: Assessment, *, may_quote: bool) -> Check:
 # ----------------------------------------------------------------------------------- configuration
 
 
-def _configuration(facts: Facts) -> Assessment:
+def _check_configuration(facts: Facts) -> Assessment:
     if facts.config_error is not None:
         return "", [("invalid", str(facts.config_error))]
     if facts.config is None:
@@ -123,7 +123,7 @@ def _configuration(facts: Facts) -> Assessment:
     return f"SERVERNAME={config.servername}, from {config.source}", warnings
 
 
-def _outranking(facts: Facts) -> Assessment:
+def _check_outranking(facts: Facts) -> Assessment:
     wanted = str(facts.config.servername).lower() if facts.config is not None else ""
     findings = [
         ("outranked", f"{one.name}={one.value} ({one.place})")
@@ -151,7 +151,7 @@ _ANSWERS = {
 }
 
 
-def _names(facts: Facts) -> Assessment:
+def _check_names(facts: Facts) -> Assessment:
     if facts.config is None or facts.status is None:
         return _NO_SERVERS
     hosts = (
@@ -159,22 +159,22 @@ def _names(facts: Facts) -> Assessment:
         for host, addresses in facts.addresses.items()
     )
     unknown = [node for node in facts.nodes if node.outcome in _UNRESOLVED]
-    return ", ".join(hosts), _unreached(facts, unknown, lambda _: "name-unknown")
+    return ", ".join(hosts), _list_unreached(facts, unknown, lambda _: "name-unknown")
 
 
-def _ports(facts: Facts) -> Assessment:
+def _check_ports(facts: Facts) -> Assessment:
     asked = [node for node in facts.nodes if node.outcome not in _UNRESOLVED]
     if not asked:
         return _NO_SERVERS
     closed = [node for node in asked if not node.connected]
-    return f"{_share(asked, facts)} accept connections", _unreached(
+    return f"{_count(asked, facts)} accept connections", _list_unreached(
         facts,
         closed,
         lambda node: "refused" if node.outcome == Outcome.REFUSED.value else "no-connection",
     )
 
 
-def _unreached(
+def _list_unreached(
     facts: Facts, nodes: Iterable[NodeStatus], reason_of: Callable[[NodeStatus], str]
 ) -> Iterator[tuple[str, str]]:
     """Yield why each server is not reached: perhaps the triad's server has another name."""
@@ -187,10 +187,10 @@ def _unreached(
         if node.endpoint in renamed:
             yield "other-name", f"{renamed[node.endpoint]} ({node.detail})"
         else:
-            yield reason_of(node), f"{_searched(facts, node)}: {node.detail}"
+            yield reason_of(node), f"{_format_address(facts, node)}: {node.detail}"
 
 
-def _searched(facts: Facts, node: NodeStatus) -> str:
+def _format_address(facts: Facts, node: NodeStatus) -> str:
     """Return where the server was searched: on ten ports if SERVERNAME has none (N2)."""
     assert facts.config is not None
     entry = facts.config.servername.endpoints[facts.nodes.index(node)]
@@ -201,19 +201,19 @@ def _searched(facts: Facts, node: NodeStatus) -> str:
     return f"{entry.host}, each port from {min(DEFAULT_PORTS)} to {max(DEFAULT_PORTS)}"
 
 
-def _share(nodes: Collection[NodeStatus], facts: Facts) -> str:
+def _count(nodes: Collection[NodeStatus], facts: Facts) -> str:
     total = len(facts.nodes)
     return "all" if len(nodes) == total else f"{len(nodes)} of {total}"
 
 
-def _connected(facts: Facts) -> list[NodeStatus]:
+def _list_connected(facts: Facts) -> list[NodeStatus]:
     return [node for node in facts.nodes if node.connected]
 
 
-def _tls(facts: Facts) -> Assessment:
+def _check_tls(facts: Facts) -> Assessment:
     if facts.config is not None and not facts.config.tls.wanted:
         return Skip(why="the configuration does not ask for TLS")
-    nodes = _connected(facts)
+    nodes = _list_connected(facts)
     if not nodes:
         return _NO_ANSWER
     return "all certificates are trusted", [
@@ -223,15 +223,15 @@ def _tls(facts: Facts) -> Assessment:
     ]
 
 
-def _answers(facts: Facts) -> Assessment:
+def _check_answers(facts: Facts) -> Assessment:
     if facts.flexnet is not None:
         return _FLEXNET
     others = {*_UNTRUSTED, Outcome.NOT_SIGNED.value}
-    nodes = [node for node in _connected(facts) if node.outcome not in others]
+    nodes = [node for node in _list_connected(facts) if node.outcome not in others]
     if not nodes:
         return _NO_ANSWER
     slowest_s = max(node.took_s for node in nodes)
-    return f"{_share(nodes, facts)} answer, after {slowest_s * 1000:.0f} ms at most", [
+    return f"{_count(nodes, facts)} answer, after {slowest_s * 1000:.0f} ms at most", [
         (_ANSWERS.get(node.outcome, "refuses"), f"{node.endpoint}: {node.detail}")
         if node.outcome
         else ("slow", f"{node.endpoint}: answered after {node.took_s:.1f} s")
@@ -240,10 +240,10 @@ def _answers(facts: Facts) -> Assessment:
     ]
 
 
-def _signatures(facts: Facts) -> Assessment:
+def _check_signatures(facts: Facts) -> Assessment:
     if not facts.is_signed:
         return Skip(why="no publisher keys were given")
-    nodes = _connected(facts)
+    nodes = _list_connected(facts)
     if not nodes:
         return _NO_ANSWER
     return "all are licensed", [
@@ -256,7 +256,7 @@ def _signatures(facts: Facts) -> Assessment:
 # -------------------------------------------------------------------------- which servers these are
 
 
-def _order(facts: Facts) -> Assessment:
+def _check_order(facts: Facts) -> Assessment:
     if facts.flexnet is not None:
         return Skip(why="these are FLEXnet servers; see --license")
     if not any(node.reachable for node in facts.nodes):
@@ -269,36 +269,36 @@ def _order(facts: Facts) -> Assessment:
     ]
 
 
-def _license_file(facts: Facts) -> Assessment:
+def _check_license_file(facts: Facts) -> Assessment:
     if facts.license_file is None:
         return Skip(why="no license file was given")
     file = facts.license_file
-    problems = (*file.problems, *expiry_problems(file, facts.at.date()))
+    problems = (*file.problems, *check_expiry(file, facts.at.date()))
     findings: list[tuple[str, str]] = [
         (problem.severity, f"line {problem.line}: {problem.message}") for problem in problems
     ]
     if facts.config is not None:
         findings += [
             ("other-servers", f"line {problem.line}: {problem.message} {problem.advice}")
-            for problem in servername_problems(file, facts.config.servername)
+            for problem in check_servername(file, facts.config.servername)
             if problem.severity == "error"
         ]
     return f"{len(file.servers)} servers, {len(file.features)} features", findings
 
 
-def _agreement(facts: Facts) -> Assessment:
+def _check_agreement(facts: Facts) -> Assessment:
     nodes = [node for node in facts.nodes if node.reachable]
     if len({node.cluster for node in nodes}) != 1 or len(nodes) < 2:
         return Skip(why="fewer than two servers of one triad answer")
     differences = [
-        *_differing(nodes, "settings", "names of the servers", lambda node: ",".join(node.triad)),
-        *_differing(
+        *_compare(nodes, "settings", "names of the servers", lambda node: ",".join(node.triad)),
+        *_compare(
             nodes,
             "settings",
             "PRIMARY_IS_MASTER",
             lambda node: "yes" if node.primary_is_master else "no",
         ),
-        *_differing(
+        *_compare(
             nodes, "settings", "HEARTBEAT_INTERVAL", lambda node: f"{node.heartbeat_interval_s:g}"
         ),
     ]
@@ -306,11 +306,11 @@ def _agreement(facts: Facts) -> Assessment:
     differences = differences or [
         ("settings", finding.message) for finding in compare_configuration(nodes)
     ]
-    versions = _differing(nodes, "versions", "version", lambda node: node.software)
+    versions = _compare(nodes, "versions", "version", lambda node: node.software)
     return f"all are {nodes[0].software or 'alike'}", [*differences, *versions]
 
 
-def _differing(
+def _compare(
     nodes: Collection[NodeStatus], reason: str, what: str, read: Callable[[NodeStatus], str]
 ) -> Iterator[tuple[str, str]]:
     if len({read(node) for node in nodes}) > 1:
@@ -321,22 +321,22 @@ def _differing(
 # ------------------------------------------------------------------------------------ who may serve
 
 
-def _quorum(facts: Facts) -> Assessment:
-    nodes = _known_nodes(facts)
+def _check_quorum(facts: Facts) -> Assessment:
+    nodes = _list_known_nodes(facts)
     if not nodes:
         return _NO_ANSWER
     links = [(link.mismatch.value, link.message) for link in compare_links(facts.nodes)]
-    return "all that answer take part", [*_outside_quorum(facts, nodes), *links]
+    return "all that answer take part", [*_list_outside_quorum(facts, nodes), *links]
 
 
-def _known_nodes(facts: Facts) -> list[NodeStatus]:
+def _list_known_nodes(facts: Facts) -> list[NodeStatus]:
     """Return the servers that answer; of a report of ``lmstat`` also those that are down."""
     if facts.flexnet is not None:
         return list(facts.flexnet.nodes)
     return [node for node in facts.nodes if node.reachable]
 
 
-def _outside_quorum(facts: Facts, nodes: Iterable[NodeStatus]) -> Iterator[tuple[str, str]]:
+def _list_outside_quorum(facts: Facts, nodes: Iterable[NodeStatus]) -> Iterator[tuple[str, str]]:
     for node in nodes:
         if not node.reachable:
             yield "down", f"{node.endpoint}: {node.detail}"
@@ -351,9 +351,9 @@ def _outside_quorum(facts: Facts, nodes: Iterable[NodeStatus]) -> Iterator[tuple
             )
 
 
-def _master(facts: Facts) -> Assessment:
+def _check_master(facts: Facts) -> Assessment:
     triad = facts.triad
-    if triad is None or not _known_nodes(facts):
+    if triad is None or not _list_known_nodes(facts):
         return _NO_ANSWER
     claims = {node.role: node for node in triad.nodes if node.state == "master"}
     if len(claims) > 1:
@@ -369,11 +369,11 @@ def _master(facts: Facts) -> Assessment:
     return "", [("no-master", "No server is master: none serves licenses")]
 
 
-def _clocks(facts: Facts) -> Assessment:
+def _check_clocks(facts: Facts) -> Assessment:
     offsets = {
         node.endpoint: offset
         for node in facts.nodes
-        if (offset := _offset(node, facts.at)) is not None
+        if (offset := _measure_offset(node, facts.at)) is not None
     }
     if not offsets:
         return _FLEXNET if facts.flexnet is not None else _NO_ANSWER
@@ -381,13 +381,14 @@ def _clocks(facts: Facts) -> Assessment:
     middle = sorted(offsets.values())[len(offsets) // 2]
     are_alike = all(abs(offset - middle) <= CLOCK_LIMIT for offset in offsets.values())
     if abs(middle) > CLOCK_LIMIT and are_alike and len(offsets) > 1:
-        return "", [("own-clock", f"This computer is {_shown(-middle)} all servers")]
+        return "", [("own-clock", f"This computer is {_format_offset(-middle)} all servers")]
     return "alike", [
-        ("server-clock", f"{at} is {_shown(offset)} this computer") for at, offset in wrong.items()
+        ("server-clock", f"{at} is {_format_offset(offset)} this computer")
+        for at, offset in wrong.items()
     ]
 
 
-def _offset(node: NodeStatus, at: datetime) -> timedelta | None:
+def _measure_offset(node: NodeStatus, at: datetime) -> timedelta | None:
     """Return how far the clock of a server is ahead."""
     try:
         return datetime.fromisoformat(node.server_time) - at
@@ -396,7 +397,7 @@ def _offset(node: NodeStatus, at: datetime) -> timedelta | None:
         return None
 
 
-def _shown(offset: timedelta) -> str:
+def _format_offset(offset: timedelta) -> str:
     seconds = abs(offset).total_seconds()
     size, unit = next(each for each in _UNITS if seconds >= each[0])
     return f"{seconds / size:.3g} {unit} {'ahead of' if offset > timedelta() else 'behind'}"
@@ -405,7 +406,7 @@ def _shown(offset: timedelta) -> str:
 # -------------------------------------------------------------------------------------------- seats
 
 
-def _features(facts: Facts) -> Assessment:
+def _check_features(facts: Facts) -> Assessment:
     if facts.triad is None or facts.triad.master is None:
         return _NO_MASTER
     if facts.usage_error is not None:
@@ -419,7 +420,7 @@ def _features(facts: Facts) -> Assessment:
         return "", [("unknown", f"There is no {facts.feature}; the features are {known}")]
     free = sum(map(_has_free_seat, pools))
     findings = [
-        ("some-full" if free else "full", f"{pool.feature}: {_seats(pool)}")
+        ("some-full" if free else "full", f"{pool.feature}: {_format_seats(pool)}")
         for pool in pools
         if not _has_free_seat(pool)
     ]
@@ -431,7 +432,7 @@ def _features(facts: Facts) -> Assessment:
         if pool.expires[:1].isdecimal() and pool.expires < today
     ]
     if len(pools) == 1:
-        return f"{pools[0].feature}: {_seats(pools[0])}", findings
+        return f"{pools[0].feature}: {_format_seats(pools[0])}", findings
     return f"{free} of {len(pools)} have free seats", findings
 
 
@@ -440,12 +441,12 @@ def _has_free_seat(pool: FeatureUsage) -> bool:
     return pool.in_use + pool.reserved < pool.total or not pool.total
 
 
-def _seats(pool: FeatureUsage) -> str:
+def _format_seats(pool: FeatureUsage) -> str:
     reserved = f", {pool.reserved} reserved" if pool.reserved else ""
     return pool.note or f"{pool.in_use} of {pool.total} seats in use{reserved}"
 
 
-def feature_to_try(facts: Facts) -> str | None:
+def choose_feature(facts: Facts) -> str | None:
     """Return the feature to check out: the wanted one, else that with most free seats."""
     if facts.feature is not None:
         is_known = any(pool.feature == facts.feature for pool in facts.usage)
@@ -455,12 +456,12 @@ def feature_to_try(facts: Facts) -> str | None:
     return best if best is not None and free[best] > 0 else None
 
 
-def _seat(facts: Facts) -> Assessment:
+def _check_seat(facts: Facts) -> Assessment:
     if facts.flexnet is not None:
         return _FLEXNET
     error = facts.seat_error
     if error is not None:
-        return "", [(_why_no_seat(error), error.message)]
+        return "", [(_classify_error(error), error.message)]
     if not facts.is_complete:
         return "", [("late", "The time was over before a seat was taken and returned")]
     if facts.grant is None:
@@ -469,7 +470,7 @@ def _seat(facts: Facts) -> Assessment:
     return f"one of {facts.grant.feature}, from {facts.grant.node}", []
 
 
-def _why_no_seat(error: PalError) -> str:
+def _classify_error(error: PalError) -> str:
     if isinstance(error, CheckoutDenied):
         return error.reason if error.reason in catalog.SEAT.reasons else "denied"
     return "overloaded" if _is_overloaded(error) else "no-seat"
@@ -480,7 +481,7 @@ def _is_overloaded(error: PalError) -> bool:
     return any(probe.outcome == "overloaded" for probe in probes)
 
 
-def _ttl(facts: Facts) -> Assessment:
+def _check_ttl(facts: Facts) -> Assessment:
     master = facts.triad.master if facts.triad is not None else None
     if facts.grant is None or master is None or not master.failover_s:
         return Skip(why="no seat was taken")
@@ -491,22 +492,22 @@ def _ttl(facts: Facts) -> Assessment:
     return "", [("short", f"{words}; that needs at least {least_ttl_s(failover_s):.3g} s")]
 
 
-JUDGES: tuple[tuple[CheckKind, Callable[[Facts], Assessment]], ...] = (
-    (catalog.CONFIGURATION, _configuration),
-    (catalog.OUTRANKING, _outranking),
-    (catalog.NAMES, _names),
-    (catalog.PORTS, _ports),
-    (catalog.TLS, _tls),
-    (catalog.ANSWERS, _answers),
-    (catalog.SIGNATURES, _signatures),
-    (catalog.ORDER, _order),
-    (catalog.LICENSE_FILE, _license_file),
-    (catalog.AGREEMENT, _agreement),
-    (catalog.QUORUM, _quorum),
-    (catalog.MASTER, _master),
-    (catalog.CLOCKS, _clocks),
-    (catalog.FEATURES, _features),
-    (catalog.SEAT, _seat),
-    (catalog.TTL, _ttl),
+CHECKS: tuple[tuple[CheckKind, Callable[[Facts], Assessment]], ...] = (
+    (catalog.CONFIGURATION, _check_configuration),
+    (catalog.OUTRANKING, _check_outranking),
+    (catalog.NAMES, _check_names),
+    (catalog.PORTS, _check_ports),
+    (catalog.TLS, _check_tls),
+    (catalog.ANSWERS, _check_answers),
+    (catalog.SIGNATURES, _check_signatures),
+    (catalog.ORDER, _check_order),
+    (catalog.LICENSE_FILE, _check_license_file),
+    (catalog.AGREEMENT, _check_agreement),
+    (catalog.QUORUM, _check_quorum),
+    (catalog.MASTER, _check_master),
+    (catalog.CLOCKS, _check_clocks),
+    (catalog.FEATURES, _check_features),
+    (catalog.SEAT, _check_seat),
+    (catalog.TTL, _check_ttl),
 )
 """All checks, in the order of their codes: the first failure is the cause of those after it."""

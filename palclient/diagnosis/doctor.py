@@ -6,11 +6,11 @@ import os
 from collections.abc import Callable, Collection
 from dataclasses import asdict
 
-from palclient.client.arguments import checked_timeout
+from palclient.client.arguments import check_timeout
 from palclient.diagnosis.catalog import SEAT, Verdict
 from palclient.diagnosis.checks import Check, run_checks
 from palclient.diagnosis.facts import Facts
-from palclient.diagnosis.gather import Questions, gather
+from palclient.diagnosis.gather import DoctorOptions, gather
 from palclient.models import ServerName
 from palclient.values import Value, field
 
@@ -113,7 +113,7 @@ def doctor(
         ConfigError: An argument other than SERVERNAME is wrong, or a file that it names cannot be
             read. A wrong SERVERNAME is a result.
     """
-    questions = Questions(
+    options = DoctorOptions(
         servers=servers,
         ini=ini,
         app=app,
@@ -122,7 +122,7 @@ def doctor(
         license_file=license_file,
         lmstat=lmstat,
         publisher_keys=tuple(publisher_keys),
-        timeout_s=min(LONGEST_S, checked_timeout(timeout)),
+        timeout_s=min(LONGEST_S, check_timeout(timeout)),
     )
-    facts = gather(questions, on_progress or (lambda _done, _all: None))
+    facts = gather(options, on_progress or (lambda _done, _all: None))
     return Diagnosis(checks=run_checks(facts), facts=facts)

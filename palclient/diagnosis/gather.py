@@ -20,7 +20,7 @@ from typing import IO
 
 from palclient.client.client import Client
 from palclient.config import TlsSettings, find_outranking, find_overridden
-from palclient.diagnosis.checks import feature_to_try
+from palclient.diagnosis.checks import choose_feature
 from palclient.diagnosis.facts import Facts
 from palclient.errors import ConfigError, PalError
 from palclient.formats.license.reader import read_license_file
@@ -41,10 +41,10 @@ KILLED_S = 0.2
 
 STEPS = 5
 
-Report = Callable[[Facts], None]
+OnFacts = Callable[[Facts], None]
 
 
-class Questions(Value):
+class DoctorOptions(Value):
     """The arguments of a diagnosis; see ``doctor``."""
 
     servers: str | ServerName | None = None
@@ -58,73 +58,73 @@ class Questions(Value):
     timeout_s: float = 5.0
 
 
-def gather(questions: Questions, on_progress: Callable[[int, int], None]) -> Facts:
+def gather(options: DoctorOptions, on_progress: Callable[[int, int], None]) -> Facts:
     """Return what is known when the time is over, or earlier if that is all.
 
     Raises ConfigError if a file that the caller named cannot be read.
     """
-    until = monotonic() + ALL * questions.timeout_s
+    until = monotonic() + ALL * options.timeout_s
     inbox: SimpleQueue[Facts | Exception] = SimpleQueue()
-    Thread(target=_run, args=(questions, inbox.put), name="palclient-doctor", daemon=True).start()
+    Thread(target=_run, args=(options, inbox.put), name="palclient-doctor", daemon=True).start()
     facts = Facts(at=datetime.now(UTC))
     done = 0
     while not facts.is_complete:
         try:
-            news = inbox.get(timeout=max(0.0, until - monotonic()))
+            update = inbox.get(timeout=max(0.0, until - monotonic()))
         except Empty:
             break
-        if isinstance(news, Exception):
-            raise news
-        facts, done = news, done + 1
+        if isinstance(update, Exception):
+            raise update
+        facts, done = update, done + 1
         on_progress(min(done, STEPS), STEPS)
     return facts
 
 
-def _run(questions: Questions, report: Callable[[Facts | Exception], None]) -> None:
+def _run(options: DoctorOptions, report: Callable[[Facts | Exception], None]) -> None:
     try:
-        report(_gather(questions, report))
+        report(_gather(options, report))
     except Exception as error:  # noqa: BLE001
         # The thread of the caller raises it.
         report(error)
 
 
-def _gather(questions: Questions, report: Report) -> Facts:
-    path, lmstat = questions.license_file, questions.lmstat
+def _gather(options: DoctorOptions, report: OnFacts) -> Facts:
+    path, lmstat = options.license_file, options.lmstat
     flexnet, usage = (None, ()) if lmstat is None else read_lmstat(lmstat)
     facts = Facts(
         at=datetime.now(UTC),
         outranking=find_outranking(),
-        is_signed=bool(questions.publisher_keys),
-        feature=questions.feature,
+        is_signed=bool(options.publisher_keys),
+        feature=options.feature,
         license_file=None if path is None else read_license_file(path),
         flexnet=flexnet,
         usage=usage,
     )
     try:
         client = Client(
-            questions.servers,
-            ini=questions.ini,
-            app=questions.app,
-            ini_names=questions.ini_names,
-            publisher_keys=questions.publisher_keys,
+            options.servers,
+            ini=options.ini,
+            app=options.app,
+            ini_names=options.ini_names,
+            publisher_keys=options.publisher_keys,
             reacquire="never",
         )
         config = client.config
     except ConfigError as error:
         return replace(facts, config_error=error, is_complete=True)
-    overridden = find_overridden(config, app=questions.app, ini_names=questions.ini_names)
+    overridden = find_overridden(config, app=options.app, ini_names=options.ini_names)
     facts = replace(facts, config=config, overridden=overridden)
     report(facts)
     try:
-        facts = _ask_servers(client, facts, questions.timeout_s, report)
+        facts = _ask_servers(client, facts, options.timeout_s, report)
     finally:
-        client.close(timeout=RETURN * questions.timeout_s)
+        client.close(timeout=RETURN * options.timeout_s)
     return replace(facts, is_complete=True)
 
 
-def _ask_servers(client: Client, facts: Facts, timeout_s: float, report: Report) -> Facts:
+def _ask_servers(client: Client, facts: Facts, timeout_s: float, report: OnFacts) -> Facts:
     lookups = Lookups({endpoint.host for endpoint in client.config.servername.endpoints})
-    with _lmutil(client.config.servername) as read_report:
+    with _run_lmutil(client.config.servername) as read_report:
         status = client.status(timeout=STATUS * timeout_s)
         facts = replace(facts, at=datetime.now(UTC), status=status, addresses=lookups.addresses())
         report(facts)
@@ -150,7 +150,7 @@ def _ask_servers(client: Client, facts: Facts, timeout_s: float, report: Report)
 
 def _take_seat(client: Client, facts: Facts, timeout_s: float) -> Facts:
     """Check out a seat, and return it at once."""
-    feature = feature_to_try(facts)
+    feature = choose_feature(facts)
     if feature is None:
         return facts
     try:
@@ -204,7 +204,7 @@ FlexnetReport = tuple[TriadStatus | None, tuple[FeatureUsage, ...]]
 
 
 @contextmanager
-def _lmutil(servername: ServerName) -> Iterator[Callable[[float], FlexnetReport]]:
+def _run_lmutil(servername: ServerName) -> Iterator[Callable[[float], FlexnetReport]]:
     """Run ``lmutil lmstat`` beside the block, if it is on the PATH.
 
     Gives a function that waits so many seconds for its report. The report is empty if no FLEXnet

@@ -39,10 +39,10 @@ def mark_position(text: str, position: int) -> str:
     start = max(0, position - LINE_LIMIT // 2) if len(text) > LINE_LIMIT else 0
     before = printable(("..." if start else "") + text[start:position], keep="\t")
     after = printable(text[position:], limit=start + LINE_LIMIT - position, keep="\t")
-    return f"\n    {before}{after}\n    {''.join(map(_gap, before))}^"
+    return f"\n    {before}{after}\n    {''.join(map(_pad, before))}^"
 
 
-def _gap(char: str) -> str:
+def _pad(char: str) -> str:
     """Return blanks as wide as ``char`` is on a terminal."""
     if char == "\t" or char.isascii():
         return "\t" if char == "\t" else " "

@@ -82,12 +82,12 @@ class IniDocument(Value):
 
     def entries(self, key: str = KEY) -> tuple[IniEntry, ...]:
         """Return all lines that set ``key``, in file order, also those that Windows ignores."""
-        found = tuple(_entries(self, key))
-        return _without_doubles(found) if found and found[0].after_bom else found
+        found = tuple(_scan_entries(self, key))
+        return _mark_bom_duplicate(found) if found and found[0].after_bom else found
 
     def find(self, key: str = KEY, *, section: str | None = None) -> IniEntry | None:
         """Return the entry of ``key`` in force (I1), of ``section`` or of the first with one."""
-        return next(self._in_force(key, section), None)
+        return next(self._find_in_force(key, section), None)
 
     def servername_entry(self, *, section: str | None = None) -> IniEntry:
         """Return the SERVERNAME entry in force (I2), of ``section`` or of the whole file.
@@ -95,19 +95,19 @@ class IniDocument(Value):
         Raises:
             IniError: There is none, or sections of different names have different values.
         """
-        entries = self._in_force(KEY, section)
+        entries = self._find_in_force(KEY, section)
         first = next(entries, None)
         if first is None:
             raise explain_missing(self, section)
         for other in entries:
             if _without_blanks(other.value) != _without_blanks(first.value):
-                raise _conflict(self, first, other)
+                raise _explain_conflict(self, first, other)
         return first
 
-    def _in_force(self, key: str, section: str | None) -> Iterator[IniEntry]:
-        wanted = None if section is None else _comparable(section)
+    def _find_in_force(self, key: str, section: str | None) -> Iterator[IniEntry]:
+        wanted = None if section is None else _normalize(section)
         for entry in self.entries(key):
-            if not entry.shadowed_by and wanted in {None, _comparable(entry.section)}:
+            if not entry.shadowed_by and wanted in {None, _normalize(entry.section)}:
                 yield entry
 
     def servername(self, *, section: str | None = None) -> ServerName:
@@ -122,7 +122,7 @@ class IniDocument(Value):
 
     def warnings(self, key: str = KEY) -> tuple[IniWarning, ...]:
         """Return warnings about ignored values of ``key`` and about the encoding (I1, I3)."""
-        found = [*_encoding_warnings(self)]
+        found = [*_check_encoding(self)]
         for entry in self.entries(key):
             if entry.shadowed_by:
                 what = f"This {entry.key} is ignored: {entry.shadowed_by}."
@@ -192,21 +192,21 @@ def _refuse_encoding(raw: bytes, encoding: str, path: str | None) -> None:
         refuse_nul(raw, path, _INI)
 
 
-def _without_doubles(entries: tuple[IniEntry, ...]) -> tuple[IniEntry, ...]:
+def _mark_bom_duplicate(entries: tuple[IniEntry, ...]) -> tuple[IniEntry, ...]:
     """Mark the first entry as ignored if its section occurs twice, first after a UTF-8 BOM.
 
     Windows' own functions leave such files: they do not see the first section, and write another.
     """
     first, *others = entries
     for other in others:
-        is_same_section = _comparable(other.section) == _comparable(first.section)
+        is_same_section = _normalize(other.section) == _normalize(first.section)
         if is_same_section and not other.shadowed_by and not other.after_bom:
             reason = f"a BOM hides its section from Windows, which reads line {other.line}"
             return (replace(first, shadowed_by=reason), *others)
     return entries
 
 
-def _entries(document: IniDocument, key: str) -> Iterator[IniEntry]:
+def _scan_entries(document: IniDocument, key: str) -> Iterator[IniEntry]:
     """Yield the lines that set ``key``.
 
     One regular expression scans the text; Python code runs only for sections and matching lines.
@@ -219,7 +219,7 @@ def _entries(document: IniDocument, key: str) -> Iterator[IniEntry]:
     shadow = "it is above the first section"
     # One line end to search for, at the same offsets.
     lines = "\n" + (document.text.replace("\r", "\n") if "\r" in document.text else document.text)
-    for match in _pattern(key).finditer(lines):
+    for match in _compile_pattern(key).finditer(lines):
         if match.lastgroup == "section":
             section = match["section"].strip(BLANKS)
             name = section.lower()
@@ -237,9 +237,9 @@ def _entries(document: IniDocument, key: str) -> Iterator[IniEntry]:
         start, end, quote = _trim(match["value"])
         line, first_byte = cursor.move_to(value_start + start)
         yield IniEntry(
-            section=section and _readable(document.encoding, section),
+            section=section and _decode(document.encoding, section),
             key=match["key"],
-            value=_readable(document.encoding, match["value"][start:end]),
+            value=_decode(document.encoding, match["value"][start:end]),
             line=line,
             column=value_start + start - line_start + 1,
             span=(first_byte, cursor.move_to(value_start + end)[1]),
@@ -251,7 +251,7 @@ def _entries(document: IniDocument, key: str) -> Iterator[IniEntry]:
 
 
 @lru_cache(maxsize=8)  # an application looks up one key, or a few
-def _pattern(key: str) -> re.Pattern[str]:
+def _compile_pattern(key: str) -> re.Pattern[str]:
     blanks = f"[{BLANKS}]*+"
     name = re.escape(key.strip(BLANKS))
     return re.compile(
@@ -292,11 +292,11 @@ def _trim(value: str) -> tuple[int, int, str]:
     return start, end, ""
 
 
-def _comparable(section: str | None) -> str:
+def _normalize(section: str | None) -> str:
     return (section or "").strip(BLANKS).lower()
 
 
-def _readable(encoding: str, text: str) -> str:
+def _decode(encoding: str, text: str) -> str:
     """Decode a part of ``IniDocument.text`` for people: as UTF-8 if possible, else as Latin-1."""
     if text.isascii() or encoding.startswith("utf-16"):
         return text
@@ -313,7 +313,7 @@ def _without_blanks(value: str) -> str:
 def explain_missing(document: IniDocument, section: str | None = None) -> IniError:
     """Return the error for a file, or one section of it, that does not set SERVERNAME."""
     where = "no section has a" if section is None else f"section [{section}] has no"
-    line, hint = _near_miss(document)
+    line, hint = _find_near_miss(document)
     return IniError(
         f"{document.path or _INI.content}: {where} {KEY}.{hint}",
         path=document.path,
@@ -328,7 +328,7 @@ def explain_missing(document: IniDocument, section: str | None = None) -> IniErr
 _UNCLOSED = re.compile(r"(?:^|(?<=[\r\n]))\[[^\]\r\n]*+(?=[\r\n])")
 
 
-def _near_miss(document: IniDocument) -> tuple[int | None, str]:
+def _find_near_miss(document: IniDocument) -> tuple[int | None, str]:
     """Find a line that was probably meant to set SERVERNAME; return it and why it does not."""
     for entry in document.entries():
         reason = entry.shadowed_by or f"it is in section [{entry.section}]"
@@ -350,7 +350,7 @@ def _near_miss(document: IniDocument) -> tuple[int | None, str]:
     return line, f" Line {line} has '{match['key']}' instead."
 
 
-def _conflict(document: IniDocument, first: IniEntry, other: IniEntry) -> IniError:
+def _explain_conflict(document: IniDocument, first: IniEntry, other: IniEntry) -> IniError:
     both = "\n".join(
         f"    line {entry.line}, [{clip(entry.section or '')}]: {clip(entry.value)}"
         for entry in (first, other)
@@ -365,7 +365,7 @@ def _conflict(document: IniDocument, first: IniEntry, other: IniEntry) -> IniErr
     )
 
 
-def _encoding_warnings(document: IniDocument) -> Iterator[IniWarning]:
+def _check_encoding(document: IniDocument) -> Iterator[IniWarning]:
     if document.encoding == "utf-8" and document.text.lstrip(BLANKS).startswith("["):
         message = "Windows does not see the first section, because a UTF-8 BOM precedes it."
         yield IniWarning(line=1, column=1, message=message)

@@ -22,7 +22,7 @@ def is_number(text: str, digits: int = 9) -> bool:
     return text.isascii() and text.isdecimal() and len(text) <= digits
 
 
-def ipv6_bytes(text: str) -> bytes | None:
+def parse_ipv6(text: str) -> bytes | None:
     """Return the 16 bytes of an IPv6 address, or None if ``text`` is not one."""
     # Imported late, since few values need it. ipaddress is ten times as slow.
     from socket import AF_INET6, inet_pton
@@ -35,16 +35,16 @@ def ipv6_bytes(text: str) -> bytes | None:
 
 def comparable_host(host: str) -> str:
     """Return what all spellings of a host have in common."""
-    address = ipv6_bytes(host.strip("[]")) if ":" in host else None
+    address = parse_ipv6(host.strip("[]")) if ":" in host else None
     return address.hex(":", 2) if address else host.rstrip(".").lower()
 
 
-def address_spellings(host: str) -> tuple[str, ...]:
+def list_spellings(host: str) -> tuple[str, ...]:
     """Return an IPv6 address in its shortest and its longest form, any other host as it is.
 
     So a pattern such as ``2001:db8:*`` can be compared with it.
     """
-    raw = ipv6_bytes(host) if ":" in host else None
+    raw = parse_ipv6(host) if ":" in host else None
     if raw is None:
         return (host,)
     from ipaddress import IPv6Address

@@ -143,9 +143,9 @@ def _read_nodes(lines: Iterable[str]) -> list[NodeStatus]:
     nodes: list[NodeStatus] = []
     for line in lines:
         if (servers := _match_servers(line)) is not None:
-            nodes += map(_unheard, filter(None, servers[1].split(",")))
+            nodes += map(_new_node, filter(None, servers[1].split(",")))
         elif (failure := _match_failure(line)) is not None:
-            nodes = nodes or [_unheard("unknown")]
+            nodes = nodes or [_new_node("unknown")]
             detail = printable(failure[1].strip())
             nodes = [replace(one, detail=detail) if one.detail == _SILENT else one for one in nodes]
         elif (found := _match_node(line)) is not None:
@@ -153,10 +153,10 @@ def _read_nodes(lines: Iterable[str]) -> list[NodeStatus]:
             waiting = [index for index, node in enumerate(nodes) if _is_silent(node, name)]
             if not waiting and "license server" in says:
                 waiting = [len(nodes)]
-                nodes.append(_unheard(found[1]))
+                nodes.append(_new_node(found[1]))
             # Servers on one host have their lines in the order of the list.
             for index in waiting[:1]:
-                nodes[index] = _heard(nodes[index], says)
+                nodes[index] = _with_state(nodes[index], says)
     return nodes
 
 
@@ -164,14 +164,14 @@ def _is_silent(node: NodeStatus, name: str) -> bool:
     return node.detail == _SILENT and comparable_host(node.endpoint.host) == name
 
 
-def _unheard(name: str) -> NodeStatus:
+def _new_node(name: str) -> NodeStatus:
     port, _, host = name.rpartition("@")
     number = int(port) if port.isdecimal() else 0
     endpoint = Endpoint(host=host.strip("[]"), port=number if 0 < number <= PORT_LIMIT else None)
     return NodeStatus(endpoint=endpoint, state="unreachable", detail=_SILENT)
 
 
-def _heard(node: NodeStatus, says: str) -> NodeStatus:
+def _with_state(node: NodeStatus, says: str) -> NodeStatus:
     idle = _match_idle(says)
     if idle is not None:
         return replace(node, state=idle[1], detail="")
@@ -186,24 +186,26 @@ def _read_triad(nodes: list[NodeStatus], vendors: Iterable[str], *, is_triad: bo
     found = [match for match in map(_match_node, vendors) if match and match[2][:2] != "UP"]
     detail = "; ".join(f"vendor daemon {match[1]}: {printable(match[2])}" for match in found)
     roles = ROLES if is_triad else (None,) * len(nodes)
-    serving = next((role for role, node in zip(roles, nodes, strict=True) if _leads(node)), None)
-    has_master = any(map(_leads, nodes))
+    serving = next(
+        (role for role, node in zip(roles, nodes, strict=True) if _is_master(node)), None
+    )
+    has_master = any(map(_is_master, nodes))
     complete = tuple(
         replace(
             node,
             role=role,
             quorum=has_master,
             master=serving,
-            detail=detail if _leads(node) else "",
+            detail=detail if _is_master(node) else "",
         )
         if node.reachable
         else node
         for role, node in zip(roles, nodes, strict=True)
     )
-    return TriadStatus(nodes=complete, master=next(filter(_leads, complete), None))
+    return TriadStatus(nodes=complete, master=next(filter(_is_master, complete), None))
 
 
-def _leads(node: NodeStatus) -> bool:
+def _is_master(node: NodeStatus) -> bool:
     return node.state == "master"
 
 
@@ -218,7 +220,7 @@ def _read_pool(lines: list[str], today: _Date | None) -> FeatureUsage:
     assert head is not None
     total = _match_total(head[2])
     licenses = list(filter(None, map(_match_pool, lines)))
-    about = max(licenses, key=lambda found: _version_key(found[1]), default=None)
+    about = max(licenses, key=lambda found: _parse_version(found[1]), default=None)
     reservations = tuple(
         Reservation(type=found[2], name=printable(found[3]), count=int(found[1]))
         for found in map(_match_reservation, lines)
@@ -240,7 +242,7 @@ def _read_pool(lines: list[str], today: _Date | None) -> FeatureUsage:
         lingering=tuple(seat for seat in seats if seat.linger_s),
         queue=queue,
         reservations=reservations,
-        version=_known_or_empty(about[1], "0.0") if about else "",
+        version=_drop_unknown(about[1], "0.0") if about else "",
         vendor=about[2] if about else "",
         # As text, "permanent" comes after all dates.
         expires=max((_read_expiry(found[3]) for found in licenses if found[3]), default=""),
@@ -248,24 +250,24 @@ def _read_pool(lines: list[str], today: _Date | None) -> FeatureUsage:
     )
 
 
-def _version_key(version: str) -> list[float]:
+def _parse_version(version: str) -> list[float]:
     """Order versions as decimal numbers, so that 8.10 is 8.1."""
     return [float(number) for number in re.findall(r"\d+(?:\.\d+)?", version)]
 
 
 def _read_expiry(text: str) -> str:
     day = parse_date(text)
-    return "permanent" if day == NEVER else str(day or _known_or_empty(text, "unknown"))
+    return "permanent" if day == NEVER else str(day or _drop_unknown(text, "unknown"))
 
 
-def _known_or_empty(text: str, unknown: str) -> str:
+def _drop_unknown(text: str, unknown: str) -> str:
     """Return ``text``, or nothing if it is what stands for an unknown value."""
     return "" if text == unknown else printable(text)
 
 
 def _read_user(found: re.Match[str], today: _Date | None) -> SeatHolder:
     count, pid, linger = (find(found["rest"]) for find in (_find_count, _find_pid, _find_linger))
-    user, host, display, app = (_known_or_empty(name, "-") for name in _read_names(found["who"]))
+    user, host, display, app = (_drop_unknown(name, "-") for name in _read_names(found["who"]))
     # Some vendors' daemons have the process id behind the display.
     if number := _match_number(app):
         pid, app = pid or number, ""
@@ -275,8 +277,8 @@ def _read_user(found: re.Match[str], today: _Date | None) -> SeatHolder:
             user=user, host=host, display=display, app=app, pid=int(pid[1]) if pid else 0
         ),
         count=int(count[1]) if count else 1,
-        since="" if found["queued"] else _start(found, today),
-        version=_known_or_empty(found["version"] or "", "0.0"),
+        since="" if found["queued"] else _read_start(found, today),
+        version=_drop_unknown(found["version"] or "", "0.0"),
         linger_s=float(linger[1]) if linger else 0.0,
         linger_total_s=float(linger[2] or 0) if linger else 0.0,
     )
@@ -298,7 +300,7 @@ def _is_display(word: str, host: str) -> bool:
     return f"{word}.".lower().startswith(("/dev/", ":", f"{host.lower()}.", f"{host.lower()}:"))
 
 
-def _start(found: re.Match[str], today: _Date | None) -> str:
+def _read_start(found: re.Match[str], today: _Date | None) -> str:
     """Return the start with its year: the last such day up to the date of the report."""
     month, day, time = int(found["month"]), int(found["day"]), found["time"].rjust(5, "0")
     if today is None:

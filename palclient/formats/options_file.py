@@ -22,7 +22,7 @@ from palclient.formats.diagnostics import (
     suggest,
 )
 from palclient.formats.excerpt import clip
-from palclient.formats.lexical import IPV4, address_spellings, ipv6_bytes, is_number
+from palclient.formats.lexical import IPV4, is_number, list_spellings, parse_ipv6
 from palclient.formats.license.lexer import Record, read_records, read_text, split_lines
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.source import Source
@@ -181,8 +181,8 @@ class OptionsFile:
 
 def _matches(pattern: str, name: str) -> bool:
     # Only '*' is a wildcard here.
-    wanted = address_spellings(pattern)[0].replace("[", "[[]").replace("?", "[?]")
-    return any(fnmatchcase(spelling, wanted) for spelling in address_spellings(name))
+    wanted = list_spellings(pattern)[0].replace("[", "[[]").replace("?", "[?]")
+    return any(fnmatchcase(spelling, wanted) for spelling in list_spellings(name))
 
 
 def read_options_file(source: Source) -> OptionsFile:
@@ -248,7 +248,7 @@ def _add_group(
 ) -> None:
     kind, tokens = record.keyword, record.rest
     if len(tokens) < 2:
-        log.error(record.tokens[-1], f"{kind} line without members.", _form(kind))
+        log.error(record.tokens[-1], f"{kind} line without members.", _show_form(kind))
     for token in tokens[1:]:
         if "," in token.text or ";" in token.text:
             what = f"{clip(token.text)} is read as one name."
@@ -265,7 +265,7 @@ def _add_group(
     )
 
 
-def _form(keyword: str) -> str:
+def _show_form(keyword: str) -> str:
     return f"Write: {keyword} {_FORMS[keyword]}"
 
 
@@ -311,7 +311,7 @@ def _check_value(fields: dict[str, Token], log: DiagnosticLog) -> bool:
 def _is_address(text: str) -> bool:
     """Whether ``text`` is an IP address, in which ``*`` may stand for any part: ``10.*``, ``*``."""
     if "*" not in text:
-        return ipv6_bytes(text) is not None or re.fullmatch(IPV4, text) is not None
+        return parse_ipv6(text) is not None or re.fullmatch(IPV4, text) is not None
     if ":" in text:
         return re.fullmatch(r"(?:[0-9A-Fa-f*]{0,4}:){1,7}[0-9A-Fa-f*]{0,4}", text) is not None
     numbers = text.split(".")
@@ -334,7 +334,7 @@ def _check_field(keyword: str, name: str, token: Token, log: DiagnosticLog) -> b
         if is_number(token.text):
             return True
         what = f"{name} must be a whole number, got {clip(token.text)}."
-        log.error(token, what, _form(keyword))
+        log.error(token, what, _show_form(keyword))
         return False
     types = _ENTITLEMENT_TYPES if keyword.endswith("_ENTITLEMENT") else _TYPES
     valid = types if name == "TYPE" else name.split("|")
@@ -365,7 +365,7 @@ def _read_rule(record: Record, fields: dict[str, Token]) -> OptionRule:
 def _report_length(
     record: Record, fields: list[str], extra: Sequence[Token], log: DiagnosticLog
 ) -> None:
-    tokens, form = record.rest, _form(record.keyword)
+    tokens, form = record.rest, _show_form(record.keyword)
     if extra:
         if "NAME" in fields:
             form += ". For several names, define a GROUP."
@@ -423,7 +423,7 @@ def _check_conflicts(rules: Iterable[tuple[Record, OptionRule]], log: Diagnostic
             log.warning(record.tokens[0], what, "EXCLUDE takes precedence.")
 
 
-def options_problems(
+def check_options(
     options: OptionsFile, license_file: LicenseFile, today: date | None = None
 ) -> tuple[Diagnostic, ...]:
     """Return options for what the license lacks, and reservations beyond its seats.

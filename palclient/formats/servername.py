@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from palclient.errors import ServerNameError
-from palclient.formats.lexical import BLANKS, IPV4, PORT_LIMIT, QUOTES, find_duplicate, ipv6_bytes
+from palclient.formats.lexical import BLANKS, IPV4, PORT_LIMIT, QUOTES, find_duplicate, parse_ipv6
 from palclient.models import Endpoint, ServerName
 
 _EDGES = f"{BLANKS}\r\n"
@@ -58,7 +58,7 @@ def parse_servername(
     """
     endpoints = _read(text)
     if endpoints is None:
-        raise _refusal(text, where=path or source, path=path, line=line, column=column or 1)
+        raise _make_error(text, where=path or source, path=path, line=line, column=column or 1)
     if path is not None:
         source = f"{path}, line {line}" if line is not None else path
     return ServerName(endpoints=endpoints, source=source)
@@ -81,7 +81,7 @@ def _read(text: str) -> tuple[Endpoint, ...] | None:
             return None
         if host[0] == "[":
             host = host[1:-1]
-            address = ipv6_bytes(host)
+            address = parse_ipv6(host)
             if address is None:
                 return None
             hosts.add(address)
@@ -104,7 +104,7 @@ def _trim(text: str) -> str:
     return body
 
 
-def _refusal(
+def _make_error(
     text: str, *, where: str | None, path: str | None, line: int | None, column: int
 ) -> ServerNameError:
     """Return the error that explains why ``text`` is refused, and what to write instead (N6)."""

@@ -17,7 +17,7 @@ from palclient.formats.lexical import (
     PORT_RULE,
     QUOTES,
     find_duplicate,
-    ipv6_bytes,
+    parse_ipv6,
 )
 
 FORM = (
@@ -233,7 +233,7 @@ def _find_wrong_server(body: str) -> Mistake:
             what = f"port {printable(port, limit=40)} is out of range"
             return Mistake(at=start, what=what, why=PORT_RULE)
         address = host.removeprefix("[")
-        if re.search(r"[\[\]:]", host) and ipv6_bytes(address.removesuffix("]")) is None:
+        if re.search(r"[\[\]:]", host) and parse_ipv6(address.removesuffix("]")) is None:
             at = start + len(server) - len(address)
             what = f"'{address.removesuffix(']')}' is not an IPv6 address"
             return Mistake(at=at, what=what, why=_IPV6_FORM)

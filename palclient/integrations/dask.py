@@ -21,7 +21,7 @@ from distributed import Semaphore, WorkerPlugin
 from distributed.core import Status
 
 from palclient import logs
-from palclient.client.shared_seat import shared_lease
+from palclient.client.shared_seat import share_lease
 from palclient.errors import ConfigError, PalError
 from palclient.events import Waiting
 from palclient.integrations.held_seats import (
@@ -30,7 +30,7 @@ from palclient.integrations.held_seats import (
     SHORT_TTL_S,
     HeldSeats,
     Loan,
-    budget_closed,
+    explain_closed,
 )
 from palclient.transport import monotonic
 
@@ -50,9 +50,9 @@ REUSE_S = 1.0
 # And a process keeps a loan without a task for so long if no other task waits for one.
 IDLE_S = 2.0
 # How often a process that has loans without a task looks whether others wait.
-LOOK_S = 0.25
+POLL_S = 0.25
 # More tasks than this do not wait at a time.
-MOST_WAITING = 1_000_000
+MAX_WAITING = 1_000_000
 # The states of a task that waits for a thread of its worker, or for its resources.
 NOT_BEGUN = ("ready", "constrained")
 LEASE_TIMEOUT = "distributed.scheduler.locks.lease-timeout"
@@ -127,7 +127,7 @@ class WorkerSeat:
         self._worker = worker
         self._arguments = arguments
         self._gate: Gate = worker.extensions.setdefault("palclient", Gate(worker))
-        self._first_news: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._first_result: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._ended = threading.Event()
         self._lease: SharedLease | None = None
 
@@ -135,7 +135,7 @@ class WorkerSeat:
         """Start the thread.  Raises the error of the first checkout, which is then repeated."""
         self._gate.pause(self)
         threading.Thread(target=self._hold, name="palclient-dask", daemon=True).start()
-        await self._first_news
+        await self._first_result
 
     def end(self) -> None:
         """Return the seat.  A checkout that still waits in the queue ends when it gets one."""
@@ -155,7 +155,7 @@ class WorkerSeat:
     def _hold(self) -> None:
         while not self._ended.is_set():
             try:
-                with shared_lease(
+                with share_lease(
                     **self._arguments, wait=None, reacquire="never", on_event=self._on_event
                 ) as self._lease:
                     self._call(self._gate.resume, self)
@@ -179,11 +179,11 @@ class WorkerSeat:
         self._call(self._report_setup, error)
 
     def _report_setup(self, error: PalError | None) -> None:
-        if not self._first_news.done():
+        if not self._first_result.done():
             if error is None:
-                self._first_news.set_result(None)
+                self._first_result.set_result(None)
             else:
-                self._first_news.set_exception(error)
+                self._first_result.set_exception(error)
         elif error is not None:
             self._warn(f"has no seat: {error}".removesuffix("."))
 
@@ -296,7 +296,7 @@ class SeatBudget:
             # The scheduler uses the time limit of who registers first.
             self._loans.semaphore.register()
             self._adjust()
-            self._holder = _lender(self._loans).holder
+            self._holder = _get_lender(self._loans).holder
             self._holder.acquire()
         except BaseException:
             self._held.close()
@@ -330,7 +330,7 @@ class SeatBudget:
             while self._withheld:
                 self._give_back()
             self._loans.wait_returned()
-            _lender(self._loans).close()
+            _get_lender(self._loans).close()
         finally:
             self._held.close()
 
@@ -384,22 +384,22 @@ class Loans:
     @property
     def semaphore(self) -> Semaphore:
         """The semaphore that counts the loans on the scheduler."""
-        return _lender(self).semaphore
+        return _get_lender(self).semaphore
 
     @property
     def queue(self) -> Semaphore:
         """Whoever waits for a loan has a lease of this one, so that other processes notice it."""
-        return _lender(self).queue
+        return _get_lender(self).queue
 
     @contextmanager
     def seat(self) -> Iterator[Loan]:
         """Borrow a seat for a ``with`` block.  Blocks until one is free."""
-        lender = _lender(self)
+        lender = _get_lender(self)
         try:
             loan = lender.borrow()
         except RuntimeError as error:
             # The scheduler does not know the semaphore any more.
-            raise budget_closed(self.feature) from error
+            raise explain_closed(self.feature) from error
         try:
             yield loan
             loan.ensure_held()
@@ -408,10 +408,10 @@ class Loans:
 
     def wait_returned(self) -> None:
         """Give other processes time to return loans without a task, but no longer than 2 s."""
-        until = monotonic() + 8 * LOOK_S
+        until = monotonic() + 8 * POLL_S
         with self.queue:
             while self.semaphore.get_value() and monotonic() < until:
-                time.sleep(LOOK_S / 5)
+                time.sleep(POLL_S / 5)
 
 
 class Lender:
@@ -427,7 +427,7 @@ class Lender:
         self._refresh = self.semaphore.refresh_callback.callback
         self.semaphore.refresh_callback.callback = self._renew
         self._loans: set[Loan] = set()
-        self.queue = Semaphore(MOST_WAITING, f"{loans.name}-queue")
+        self.queue = Semaphore(MAX_WAITING, f"{loans.name}-queue")
         # The process that holds the seats has the lease of this one. Without it nothing is lent.
         self.holder = Semaphore(1, f"{loans.name}-holder")
         self._queue_was_empty = 0.0
@@ -444,7 +444,7 @@ class Lender:
                 if loan.valid:
                     return loan
                 self._release(loan)
-        return self._ask(LOOK_S / 5) or self._wait()
+        return self._ask(POLL_S / 5) or self._wait()
 
     def give_back(self, loan: Loan) -> None:
         """Keep a loan for the next task, unless it is old and others wait for one."""
@@ -470,7 +470,7 @@ class Lender:
                 undo.callback(self._release, loan)
             # Afterwards: what the holder has withheld becomes free when the holder is gone.
             if not self.holder.get_value():
-                raise budget_closed(self._feature)
+                raise explain_closed(self._feature)
             undo.pop_all()
         return loan if is_lent else None
 
@@ -500,7 +500,7 @@ class Lender:
 
     async def _return_idle(self) -> None:
         """Return the loans without a task: all if others wait, else those that are old."""
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         # First, so that a loan that is given back meanwhile is watched.
         self._is_watched = False
         asked = monotonic()
@@ -516,5 +516,5 @@ class Lender:
 
 
 @lru_cache(maxsize=64)
-def _lender(loans: Loans) -> Lender:
+def _get_lender(loans: Loans) -> Lender:
     return Lender(loans)

@@ -144,7 +144,7 @@ class Loan:
         self._reason = self._reason or reason
 
 
-def budget_closed(feature: str) -> LeaseLost:
+def explain_closed(feature: str) -> LeaseLost:
     """Return the error for a task that asks a closed budget for a seat."""
     return LeaseLost(
         f"{feature}: this task gets no seat: {BUDGET_CLOSED}.",

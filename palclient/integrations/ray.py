@@ -15,16 +15,16 @@ from typing import Any, Self
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
-from palclient.client.arguments import checked_timeout
+from palclient.client.arguments import check_timeout
 from palclient.errors import ConfigError, PalError
-from palclient.integrations.held_seats import BUDGET_CLOSED, HeldSeats, Loan, budget_closed
+from palclient.integrations.held_seats import BUDGET_CLOSED, HeldSeats, Loan, explain_closed
 from palclient.transport import monotonic
 
 # A loan ends when its task has not renewed it for so long, because its process was killed.
 LOAN_S = 30.0
 RENEWALS_PER_LOAN = 5
 # Who waits for a loan asks this often again.
-LOOK_S = 1.0
+POLL_S = 1.0
 
 
 class SeatBudget:
@@ -66,12 +66,12 @@ class SeatBudget:
         **arguments: Any,
     ) -> None:
         # Loans that end at once would let any number of tasks run.
-        if checked_timeout(loan_s) <= 0:
+        if check_timeout(loan_s) <= 0:
             raise ConfigError(f"loan_s must be more than 0 s, got {loan_s!r}.")
         # No lock can be waited for any longer.
-        loan_s = min(checked_timeout(loan_s), threading.TIMEOUT_MAX)
+        loan_s = min(check_timeout(loan_s), threading.TIMEOUT_MAX)
         self._feature, self._loan_s = feature, loan_s
-        self._lender = ray.remote(num_cpus=0)(Lender).remote(loan_s)
+        self._lender = ray.remote(num_cpus=0)(LenderActor).remote(loan_s)
         try:
             ray.get(self._lender.begin.remote(feature, seats, {"wait": wait, **arguments}))
         except RayTaskError as error:
@@ -118,7 +118,7 @@ class SeatBudget:
             try:
                 number = ray.get(self._lender.borrow.remote())
             except RayActorError as error:
-                raise budget_closed(self._feature) from error
+                raise explain_closed(self._feature) from error
             if number is not None:
                 return number, loan
 
@@ -136,12 +136,12 @@ class SeatBudget:
                     loan.end("the budget has fewer seats now, or has lent it to another task")
 
 
-class Lender:
+class LenderActor:
     """The actor that holds the seats.  Its methods run on one event loop."""
 
     def __init__(self, loan_s: float) -> None:
         self._loan_s = loan_s
-        self._look_s = min(LOOK_S, loan_s / RENEWALS_PER_LOAN)
+        self._poll_s = min(POLL_S, loan_s / RENEWALS_PER_LOAN)
         # When each loan was renewed last.
         self._loans: dict[int, float] = {}
         self._numbers = count()
@@ -159,7 +159,7 @@ class Lender:
         async with self._changed:
             if not self._has_seat():
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._changed.wait(), self._look_s)
+                    await asyncio.wait_for(self._changed.wait(), self._poll_s)
             if not self._has_seat():
                 return None
             loan = next(self._numbers)

@@ -9,33 +9,33 @@ from dataclasses import replace
 from palclient.formats.ini import SIZE_LIMIT_BYTES, read_ini
 from palclient.formats.source import read_limited
 from palclient.redirect.atomic_write import (
-    KEEP,
+    DEFAULTS,
     SCRATCH_PREFIX,
     WriteOptions,
+    check_owner,
     create_file,
     discard,
-    owner_doubt,
     refuse_unwritable,
     replace_file,
 )
-from palclient.redirect.diff import unified_diff
+from palclient.redirect.diff import format_diff
 from palclient.redirect.results import (
     FileChange,
     FileOutcome,
     Splice,
     Status,
     Why,
-    failure,
-    outcome_of,
+    intern,
+    make_outcome,
+    report_failure,
     sha256,
-    shared,
     spliced,
     with_remarks,
 )
 
 
 def apply_change(
-    change: FileChange, run: str, is_wanted: Callable[[], bool], keeping: WriteOptions = KEEP
+    change: FileChange, run: str, is_wanted: Callable[[], bool], options: WriteOptions = DEFAULTS
 ) -> FileOutcome:
     """Write the change, unless the file was changed since it was planned.
 
@@ -47,21 +47,21 @@ def apply_change(
         if change.old_sha256 is None:
             _create(change, run)
         else:
-            lost = _replace(change, run, is_wanted, keeping)
+            lost = _replace(change, run, is_wanted, options)
     except _ChangedError:
-        deed = "created" if change.old_sha256 is None else "changed"
-        reason = f"somebody else has {deed} the file since it was read"
-        return outcome_of(change, Status.SKIPPED, Why.CHANGED_SINCE, reason)
-    except _UnwantedError:
-        return interrupted_outcome(change)
+        action = "created" if change.old_sha256 is None else "changed"
+        reason = f"somebody else has {action} the file since it was read"
+        return make_outcome(change, Status.SKIPPED, Why.CHANGED_SINCE, reason)
+    except _CancelledError:
+        return report_interrupted(change)
     except (OSError, ValueError) as error:
-        failed = failure(change.path, error)
+        failed = report_failure(change.path, error)
         return replace(failed, line=change.line, old=change.old, new=change.new)
-    return with_remarks(outcome_of(change, Status.CHANGED), (*_link_remark(change), *lost))
+    return with_remarks(make_outcome(change, Status.CHANGED), (*_note_links(change), *lost))
 
 
 def plan_restore(
-    history: Sequence[FileChange], keeping: WriteOptions, *, with_diff: bool
+    history: Sequence[FileChange], options: WriteOptions, *, with_diff: bool
 ) -> FileChange | FileOutcome:
     """Return the change that undoes the changes of one file.
 
@@ -70,7 +70,7 @@ def plan_restore(
 
     Args:
         history: the changes in their order; some may not have been written.
-        keeping: what the file keeps.
+        options: what the file keeps.
         with_diff: False leaves the diff of the change empty.
     """
     first = history[0]
@@ -80,27 +80,27 @@ def plan_restore(
         raw = None if is_removed else _read(undo.target)[0]
         digest = None if raw is None else sha256(raw)
         if digest == undo.new_sha256:
-            return replace(outcome_of(undo, Status.RIGHT), old=undo.new)
-        splices = None if raw is None else _splices_back(raw, digest, history)
+            return replace(make_outcome(undo, Status.RIGHT), old=undo.new)
+        splices = None if raw is None else _reverse_history(raw, digest, history)
         if raw is None or splices is None:
             reason = "somebody else has changed the file since the run that is to be undone"
-            return outcome_of(undo, Status.SKIPPED, Why.CHANGED_SINCE, reason)
+            return make_outcome(undo, Status.SKIPPED, Why.CHANGED_SINCE, reason)
         links = refuse_unwritable(undo.target).st_nlink
-        doubt = "" if undo.new_sha256 is None else owner_doubt(undo.target, keeping)
-        diff = unified_diff(read_ini(raw), spliced(raw, splices), splices) if with_diff else ""
+        doubt = "" if undo.new_sha256 is None else check_owner(undo.target, options)
+        diff = format_diff(read_ini(raw), spliced(raw, splices), splices) if with_diff else ""
         return replace(
             undo,
             old_sha256=digest,
-            splices=shared(splices),
+            splices=intern(splices),
             doubt=doubt,
-            diff=shared(diff),
+            diff=intern(diff),
             links=links,
         )
     except (OSError, ValueError) as error:
-        return failure(undo.path, error)
+        return report_failure(undo.path, error)
 
 
-def _splices_back(
+def _reverse_history(
     raw: bytes, digest: str | None, history: Sequence[FileChange]
 ) -> tuple[Splice, ...] | None:
     """Return what turns ``raw`` into the content before the first change; None if nothing does."""
@@ -119,28 +119,28 @@ def _splices_back(
     return (Splice(start=0, old=raw, new=content),)
 
 
-def predicted_outcome(change: FileChange) -> FileOutcome:
+def predict_outcome(change: FileChange) -> FileOutcome:
     """Return the outcome of a successful change, with a warning if success is in doubt."""
     doubt = [f"this file may stay unchanged: {change.doubt}"] if change.doubt else []
-    return with_remarks(outcome_of(change, Status.CHANGED), (*_link_remark(change), *doubt))
+    return with_remarks(make_outcome(change, Status.CHANGED), (*_note_links(change), *doubt))
 
 
-def _link_remark(change: FileChange) -> tuple[str, ...]:
+def _note_links(change: FileChange) -> tuple[str, ...]:
     if change.links < 2:
         return ()
     names = "another name" if change.links == 2 else f"{change.links - 1} other names"
     return (f"the file has {names} (hard links), which keep the old content",)
 
 
-def interrupted_outcome(change: FileChange) -> FileOutcome:
+def report_interrupted(change: FileChange) -> FileOutcome:
     """Return the outcome of a change that was not written before the run ended."""
     reason = "not written, since the run was interrupted"
-    return outcome_of(change, Status.FAILED, Why.INTERRUPTED, reason)
+    return make_outcome(change, Status.FAILED, Why.INTERRUPTED, reason)
 
 
 def remove_scratch(change: FileChange, run: str) -> None:
     """Remove the scratch file that a killed run may have left."""
-    discard(os.path.join(os.path.dirname(change.target), scratch_name(change, run)))
+    discard(os.path.join(os.path.dirname(change.target), name_scratch(change, run)))
 
 
 def clean_up(change: FileChange, run: str) -> bool | None:
@@ -158,7 +158,7 @@ def clean_up(change: FileChange, run: str) -> bool | None:
     return {change.old_sha256: False, change.new_sha256: True}.get(digest)
 
 
-def scratch_name(change: FileChange, run: str) -> str:
+def name_scratch(change: FileChange, run: str) -> str:
     """Return the name of the scratch file: the same for a run and for undoing it."""
     return f"{SCRATCH_PREFIX}{run}-{sha256(os.fsencode(change.target))[:12]}.tmp"
 
@@ -167,13 +167,13 @@ def _create(change: FileChange, run: str) -> None:
     content = change.applied_to(b"")
     assert content is not None
     try:
-        create_file(change.target, content, scratch=scratch_name(change, run))
+        create_file(change.target, content, scratch=name_scratch(change, run))
     except FileExistsError as error:
         raise _ChangedError from error
 
 
 def _replace(
-    change: FileChange, run: str, is_wanted: Callable[[], bool], keeping: WriteOptions
+    change: FileChange, run: str, is_wanted: Callable[[], bool], options: WriteOptions
 ) -> tuple[str, ...]:
     raw, identity = _read(change.target)
     content = change.applied_to(raw) if sha256(raw) == change.old_sha256 else None
@@ -181,17 +181,17 @@ def _replace(
         raise _ChangedError
 
     def check_unchanged() -> None:
-        if _identity(os.stat(change.target)) != identity:
+        if _fingerprint(os.stat(change.target)) != identity:
             raise _ChangedError
         if not is_wanted():
-            raise _UnwantedError
+            raise _CancelledError
 
     if change.new_sha256 is not None:
         return replace_file(
             change.target,
             content,
-            keeping=keeping,
-            scratch=scratch_name(change, run),
+            options=options,
+            scratch=name_scratch(change, run),
             before_swap=check_unchanged,
         )
     # Undoing removes a file that the run has created.
@@ -205,15 +205,15 @@ class _ChangedError(Exception):
     """The file was changed after it was read."""
 
 
-class _UnwantedError(Exception):
+class _CancelledError(Exception):
     """The run was interrupted, or has given up this file."""
 
 
 def _read(path: str) -> tuple[bytes, tuple[int, ...]]:
     with open(path, "rb") as file:
         raw, status = read_limited(file, SIZE_LIMIT_BYTES)
-        return raw, _identity(status)
+        return raw, _fingerprint(status)
 
 
-def _identity(status: os.stat_result) -> tuple[int, ...]:
+def _fingerprint(status: os.stat_result) -> tuple[int, ...]:
     return (status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns)

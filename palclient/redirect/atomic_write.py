@@ -47,14 +47,14 @@ class WriteOptions:
     preserve_mtime: bool = False
 
 
-KEEP = WriteOptions()
+DEFAULTS = WriteOptions()
 
 
 def replace_file(
     path: str,
     content: bytes,
     *,
-    keeping: WriteOptions = KEEP,
+    options: WriteOptions = DEFAULTS,
     scratch: str | None = None,
     before_swap: Callable[[], None] | None = None,
     swap: Callable[[str, str], None] | None = None,
@@ -67,7 +67,7 @@ def replace_file(
     Args:
         path: an existing file.
         content: the new bytes.
-        keeping: what to keep.
+        options: what to keep.
         scratch: the name of the scratch file; one that a killed run has left is overwritten.
         before_swap: called before each attempt; the file stays as it is if this raises.
         swap: ``swap(scratch, target)`` instead of the system's atomic replacement, for tests.
@@ -81,13 +81,16 @@ def replace_file(
     """
     target = os.path.realpath(path, strict=True) if os.path.islink(path) else path
     status = refuse_unwritable(target)
-    temporary = _scratch_path(target, scratch)
+    temporary = _locate_scratch(target, scratch)
     changed: list[str] = []
     try:
         _write_new(
-            temporary, content, 0o600, lambda new: changed.extend(_keep(target, new, keeping))
+            temporary,
+            content,
+            0o600,
+            lambda new: changed.extend(_copy_metadata(target, new, options)),
         )
-        if keeping.preserve_mtime:
+        if options.preserve_mtime:
             os.utime(temporary, ns=(status.st_atime_ns, status.st_mtime_ns))
         changed += _swap_when_free(temporary, target, content, before_swap, swap=swap, wait=wait)
     except BaseException:
@@ -140,7 +143,7 @@ def _finish_swap(temporary: str, target: str, content: bytes) -> None:
 
 def create_file(path: str, content: bytes, *, scratch: str | None = None) -> None:
     """Create the file ``path`` with all of ``content``, or raise ``OSError`` and create nothing."""
-    temporary = _scratch_path(path, scratch)
+    temporary = _locate_scratch(path, scratch)
     try:
         _write_new(temporary, content, 0o666)
         _rename_to_new(temporary, path)
@@ -164,7 +167,7 @@ def refuse_unwritable(target: str) -> os.stat_result:
     return status
 
 
-def owner_doubt(target: str, keeping: WriteOptions) -> str:
+def check_owner(target: str, options: WriteOptions) -> str:
     """Return why a new file will probably not get the owner of ``target``; empty if it will.
 
     Only trying tells for certain: some users may give files away, and on some mounted shares all
@@ -177,8 +180,8 @@ def owner_doubt(target: str, keeping: WriteOptions) -> str:
         if folder.st_mode & stat.S_ISGID or sys.platform == "darwin":
             groups.add(folder.st_gid)
         is_own = wanted.st_uid == os.geteuid()
-        if not is_own or (wanted.st_gid not in groups and not keeping.allow_group_change):
-            return _not_kept(wanted, os.geteuid(), "can probably not")
+        if not is_own or (wanted.st_gid not in groups and not options.allow_group_change):
+            return _explain_owner(wanted, os.geteuid(), "can probably not")
     return ""
 
 
@@ -193,14 +196,14 @@ def is_held(error: OSError) -> bool:
     return error.errno in _HELD_ERRNOS or getattr(error, "winerror", None) in _HELD_WINERRORS
 
 
-def _not_kept(status: os.stat_result, user: int, can: str) -> str:
+def _explain_owner(status: os.stat_result, user: int, can: str) -> str:
     """Return the reason why ``user`` does not change a file of this owner and group."""
     if status.st_uid == user:
         return f"its group ({status.st_gid}) {can} be kept; a change of group is not allowed"
     return f"its owner and group ({status.st_uid}:{status.st_gid}) {can} be kept by this user"
 
 
-def _scratch_path(target: str, scratch: str | None) -> str:
+def _locate_scratch(target: str, scratch: str | None) -> str:
     # The name is short, since that of the target may have the greatest length already.
     name = scratch or f"{SCRATCH_PREFIX}{os.urandom(8).hex()}.tmp"
     return os.path.join(os.path.dirname(target), name)
@@ -251,9 +254,9 @@ if sys.platform == "win32":
         if not replace(target, temporary, None, flags, None, None):
             raise ctypes.WinError(ctypes.get_last_error())
 
-    def _keep(target: str, descriptor: int, keeping: WriteOptions) -> Iterator[str]:
+    def _copy_metadata(target: str, descriptor: int, options: WriteOptions) -> Iterator[str]:
         """Do nothing: ReplaceFileW does it."""
-        del target, descriptor, keeping
+        del target, descriptor, options
         yield from ()
 
 else:
@@ -263,7 +266,7 @@ else:
 
     _swap_without_access_list = _swap
 
-    def _keep(target: str, descriptor: int, keeping: WriteOptions) -> Iterator[str]:
+    def _copy_metadata(target: str, descriptor: int, options: WriteOptions) -> Iterator[str]:
         """Copy owner, mode and access list, in this order; yield what could not be copied.
 
         A change of owner drops the set-user bit, and a change of mode rewrites the access list.
@@ -273,8 +276,8 @@ else:
             try:
                 os.fchown(descriptor, wanted.st_uid, wanted.st_gid)
             except PermissionError as error:
-                if wanted.st_uid != given.st_uid or not keeping.allow_group_change:
-                    reason = _not_kept(wanted, given.st_uid, "cannot")
+                if wanted.st_uid != given.st_uid or not options.allow_group_change:
+                    reason = _explain_owner(wanted, given.st_uid, "cannot")
                     raise PermissionError(errno.EPERM, reason, target) from error
                 yield f"its group is now {given.st_gid}, not {wanted.st_gid}"
         os.fchmod(descriptor, stat.S_IMODE(wanted.st_mode))

@@ -15,37 +15,40 @@ _CONTEXT = 3  # lines around a change, as in diff(1)
 _Opcode = tuple[str, int, int, int, int]
 
 
-def unified_diff(document: IniDocument, content: bytes, splices: Sequence[Splice]) -> str:
+def format_diff(document: IniDocument, content: bytes, splices: Sequence[Splice]) -> str:
     """Return the difference between ``document`` and ``content``, which is made by ``splices``.
 
     It has no lines with names, and is empty if there is none. Line ends are left out, and control
     characters are escaped, since they could move the cursor of a terminal.
     """
-    start, end, skipped = _window(document, splices)
-    before = _lines(document.raw[start:end], document.encoding)
-    after = _lines(content[start : end + len(content) - len(document.raw)], document.encoding)
+    start, end, skipped = _find_window(document, splices)
+    before = _split(document.raw[start:end], document.encoding)
+    after = _split(content[start : end + len(content) - len(document.raw)], document.encoding)
     parts = list[str]()
-    for group in _groups(before, after, is_one=len(splices) == 1):
+    for group in _find_groups(before, after, is_one=len(splices) == 1):
         (_, top, _, new_top, _), (_, _, bottom, _, new_bottom) = group[0], group[-1]
-        old_range, new_range = _range(top, bottom, skipped), _range(new_top, new_bottom, skipped)
+        old_range, new_range = (
+            _format_range(top, bottom, skipped),
+            _format_range(new_top, new_bottom, skipped),
+        )
         parts.append(f"@@ -{old_range} +{new_range} @@\n")
         for tag, old_start, old_end, new_start, new_end in group:
             mark = " " if tag == "equal" else "-"
-            parts += [f"{mark}{_printable(line)}\n" for line in before[old_start:old_end]]
+            parts += [f"{mark}{_escape(line)}\n" for line in before[old_start:old_end]]
             if tag != "equal":
-                parts += [f"+{_printable(line)}\n" for line in after[new_start:new_end]]
+                parts += [f"+{_escape(line)}\n" for line in after[new_start:new_end]]
     return "".join(parts)
 
 
-def _groups(before: list[str], after: list[str], *, is_one: bool) -> Iterable[list[_Opcode]]:
+def _find_groups(before: list[str], after: list[str], *, is_one: bool) -> Iterable[list[_Opcode]]:
     """Return the places that differ, each with the lines around it, as difflib does.
 
     One splice makes one place, which two comparisons find in a third of difflib's time.
     """
     if not is_one or before == after:
         return SequenceMatcher(None, before, after).get_grouped_opcodes(_CONTEXT)
-    top = _equal_lines(before, after)
-    below = _equal_lines(before[top:][::-1], after[top:][::-1])
+    top = _count_equal_lines(before, after)
+    below = _count_equal_lines(before[top:][::-1], after[top:][::-1])
     end, new_end = len(before) - below, len(after) - below
     first, last = min(top, _CONTEXT), min(below, _CONTEXT)
     return [
@@ -57,13 +60,13 @@ def _groups(before: list[str], after: list[str], *, is_one: bool) -> Iterable[li
     ]
 
 
-def _equal_lines(before: list[str], after: list[str]) -> int:
+def _count_equal_lines(before: list[str], after: list[str]) -> int:
     """Return how many lines are equal, from the first one on."""
     pairs = enumerate(zip(before, after, strict=False))
     return next((at for at, (old, new) in pairs if old != new), min(len(before), len(after)))
 
 
-def _window(document: IniDocument, splices: Sequence[Splice]) -> tuple[int, int, int]:
+def _find_window(document: IniDocument, splices: Sequence[Splice]) -> tuple[int, int, int]:
     """Return start and end of the lines around the splices, and the number of lines before them.
 
     Splitting all of ten thousand files into lines would cost more than planning their changes.
@@ -80,17 +83,17 @@ def _window(document: IniDocument, splices: Sequence[Splice]) -> tuple[int, int,
     return start, end, line_ends[0] + line_ends[1] - line_ends[2]
 
 
-def _range(start: int, end: int, skipped: int) -> str:
+def _format_range(start: int, end: int, skipped: int) -> str:
     """Return a range as diff(1) writes it: from 1, an empty one by the line before it."""
     length = end - start
     return f"{skipped + start + (1 if length else 0)},{length}"
 
 
-def _lines(raw: bytes, encoding: str) -> list[str]:
+def _split(raw: bytes, encoding: str) -> list[str]:
     text = raw.decode("latin-1" if encoding == "8-bit" else encoding, "replace")
     text = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
     return text.removesuffix("\n").split("\n") if text else []
 
 
-def _printable(text: str) -> str:
+def _escape(text: str) -> str:
     return printable(text, limit=SHOWN_LIMIT, keep="\t")

@@ -16,8 +16,8 @@ from fnmatch import fnmatch
 from itertools import chain
 
 from palclient.redirect.atomic_write import SCRATCH_PREFIX
-from palclient.redirect.edit import EditRequest, folder_outcome, plan_edit, plan_new_file
-from palclient.redirect.results import FileChange, FileOutcome, Status, Why, failure
+from palclient.redirect.edit import EditRequest, plan_edit, plan_new_file, skip_folder
+from palclient.redirect.results import FileChange, FileOutcome, Status, Why, report_failure
 
 _WILDCARD = re.compile(r"[*?\[]")
 _NAME = re.compile(rb"[^\0]+")
@@ -53,26 +53,26 @@ class Candidate:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
+class VisitResult:
     """The result of a visit: more candidates, or what is to happen to files.  Read it once."""
 
     candidates: Iterable[Candidate] = ()
     results: tuple[FileChange | FileOutcome, ...] = ()
 
 
-def visit(candidate: Candidate, request: EditRequest) -> Found:
+def visit(candidate: Candidate, request: EditRequest) -> VisitResult:
     """Read one file or one folder.  Blocks for that; errors of the system are outcomes."""
     try:
         if candidate.parts:
             return _match_folder(candidate)
         if candidate.is_named:
             return _visit_named(candidate, request)
-        return Found(results=(plan_edit(candidate.path, request),))
+        return VisitResult(results=(plan_edit(candidate.path, request),))
     except NotADirectoryError:
-        return Found()
+        return VisitResult()
     # ValueError: a NUL character in the path.
     except (OSError, ValueError) as error:
-        return Found(results=(failure(candidate.argument, error),))
+        return VisitResult(results=(report_failure(candidate.argument, error),))
 
 
 def host_or_folder(path: str) -> str:
@@ -93,7 +93,7 @@ def is_unc(path: str) -> bool:
     return drive.startswith("\\\\") and not _LONG_DRIVE.match(path)
 
 
-def nothing_found(candidate: Candidate) -> FileOutcome:
+def report_nothing_found(candidate: Candidate) -> FileOutcome:
     """Return the outcome of a folder or pattern that led to no file."""
     is_pattern = _is_pattern(candidate.path)
     reason = "no file matches" if is_pattern else "there is no *.ini file in this folder"
@@ -106,19 +106,19 @@ def _is_pattern(path: str) -> bool:
     return bool(_WILDCARD.search(os.path.splitdrive(path)[1]))
 
 
-def _visit_named(candidate: Candidate, request: EditRequest) -> Found:
+def _visit_named(candidate: Candidate, request: EditRequest) -> VisitResult:
     path = candidate.path
     if not path:
-        return Found(results=(failure(path, ValueError("the name is empty")),))
+        return VisitResult(results=(report_failure(path, ValueError("the name is empty")),))
     if os.path.isdir(path):
         folder = Candidate(order=candidate.order, path=path, parts=_INI_FILES, is_recursive=True)
-        return Found(candidates=(folder,))
+        return VisitResult(candidates=(folder,))
     if not os.path.lexists(path):
         if _is_pattern(path):
-            return Found(candidates=(_split_pattern(candidate),))
+            return VisitResult(candidates=(_split_pattern(candidate),))
         if request.add is not None:
-            return Found(results=(plan_new_file(path, request),))
-    return Found(results=(plan_edit(path, request),))
+            return VisitResult(results=(plan_new_file(path, request),))
+    return VisitResult(results=(plan_edit(path, request),))
 
 
 def _split_pattern(candidate: Candidate) -> Candidate:
@@ -131,7 +131,7 @@ def _split_pattern(candidate: Candidate) -> Candidate:
     return replace(candidate, path=folder, parts=parts, is_named=False, is_recursive="**" in parts)
 
 
-def _match_folder(candidate: Candidate) -> Found:
+def _match_folder(candidate: Candidate) -> VisitResult:
     """Match the names in one folder with the first part."""
     head, *tail = candidate.parts
     if not _WILDCARD.search(head):
@@ -140,8 +140,8 @@ def _match_folder(candidate: Candidate) -> Found:
         try:
             os.lstat(path)
         except FileNotFoundError:
-            return Found()
-        return Found(candidates=(_descend(candidate, path, tail),))
+            return VisitResult()
+        return VisitResult(candidates=(_descend(candidate, path, tail),))
     sets_folders_apart = head == "**" or (candidate.is_recursive and not tail)
     # Names with a NUL after each: as objects, those of a large folder would take megabytes.
     folders, others = bytearray(), bytearray()
@@ -154,16 +154,16 @@ def _match_folder(candidate: Candidate) -> Found:
                 names += os.fsencode(entry.name) + b"\0"
     if head == "**":
         here = replace(candidate, parts=tuple(tail) or ("*",))
-        below = (replace(candidate, path=path) for path in _paths(candidate.path, folders))
-        return Found(candidates=chain([here], below))
-    return Found(
-        candidates=(_descend(candidate, path, tail) for path in _paths(candidate.path, others)),
+        below = (replace(candidate, path=path) for path in _expand(candidate.path, folders))
+        return VisitResult(candidates=chain([here], below))
+    return VisitResult(
+        candidates=(_descend(candidate, path, tail) for path in _expand(candidate.path, others)),
         # At once, on this thread: it asks the system.
-        results=tuple(map(folder_outcome, _paths(candidate.path, folders))),
+        results=tuple(map(skip_folder, _expand(candidate.path, folders))),
     )
 
 
-def _paths(folder: str, names: bytearray) -> Iterator[str]:
+def _expand(folder: str, names: bytearray) -> Iterator[str]:
     return (os.path.join(folder, os.fsdecode(name[0])) for name in _NAME.finditer(names))
 
 

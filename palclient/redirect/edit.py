@@ -15,8 +15,8 @@ from palclient.formats.ini import IniDocument, IniEntry, IniWarning, explain_mis
 from palclient.formats.lexical import BLANKS, QUOTES
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.redirect.atomic_write import KEEP, WriteOptions, owner_doubt, refuse_unwritable
-from palclient.redirect.diff import unified_diff
+from palclient.redirect.atomic_write import DEFAULTS, WriteOptions, check_owner, refuse_unwritable
+from palclient.redirect.diff import format_diff
 from palclient.redirect.hosts import names_host
 from palclient.redirect.results import (
     FileChange,
@@ -24,10 +24,10 @@ from palclient.redirect.results import (
     Splice,
     Status,
     Why,
-    failure,
-    reason_of,
+    get_reason,
+    intern,
+    report_failure,
     sha256,
-    shared,
     spliced,
 )
 
@@ -40,7 +40,7 @@ _HEADER = re.compile(
 class EditRequest:
     """What to write into which files: the arguments of `plan_redirect`, checked.
 
-    ``sources`` are the values of ``only_from`` as `source_values` returns them.
+    ``sources`` are the values of ``only_from`` as `expand_sources` returns them.
     """
 
     to: ServerName | None = None
@@ -48,7 +48,7 @@ class EditRequest:
     sources: frozenset[str] = frozenset()
     from_hosts: tuple[str, ...] = ()
     add: str | None = None
-    keeping: WriteOptions = KEEP
+    options: WriteOptions = DEFAULTS
     with_diff: bool = True
     # For one plan only: links may change until the next.
     real_folder: Callable[[str], str] = field(
@@ -59,36 +59,36 @@ class EditRequest:
         """Whether a file with this SERVERNAME is to be changed, or is right already."""
         if not self.sources and not self.from_hosts:
             return True
-        return _comparable(value) in self.sources or any(
+        return _simplify(value) in self.sources or any(
             names_host(value, pattern) for pattern in self.from_hosts
         )
 
 
-def source_values(texts: Iterable[str], to: ServerName | None, port: int | None) -> frozenset[str]:
+def expand_sources(texts: Iterable[str], to: ServerName | None, port: int | None) -> frozenset[str]:
     """Return old values in a form to compare, with what the run writes instead of them."""
     values = [*texts, *([str(to)] if to else [])]
     if port is not None:
         values += [str(_with_port(old, port)) for old in map(_parse, texts) if old is not None]
-    return frozenset(map(_comparable, values))
+    return frozenset(map(_simplify, values))
 
 
 def plan_edit(path: str, request: EditRequest) -> FileChange | FileOutcome:
     """Return the change of the file ``path``, or its outcome if nothing is to change."""
     try:
-        real = _real_path(path, request)
+        real = _resolve(path, request)
         target = path if real == path else real
         found = _plan(path, target, read_ini(target), request)
         if isinstance(found, FileChange):
             links = refuse_unwritable(target).st_nlink
-            doubt = owner_doubt(target, request.keeping)
+            doubt = check_owner(target, request.options)
             return replace(found, doubt=doubt, links=links) if doubt or links > 1 else found
     # ValueError: a NUL character in the path, or content that cannot be edited.
     except (OSError, ValueError) as error:
-        return folder_outcome(path) if os.path.isdir(path) else failure(path, error)
+        return skip_folder(path) if os.path.isdir(path) else report_failure(path, error)
     return found
 
 
-def _real_path(path: str, request: EditRequest) -> str:
+def _resolve(path: str, request: EditRequest) -> str:
     """Follow the links in ``path``, and those of its folder only once for all files in it."""
     folder, name = os.path.split(path)
     # On Windows one call does it all, and corrects the spelling of the name.
@@ -103,11 +103,11 @@ def plan_new_file(path: str, request: EditRequest) -> FileChange | FileOutcome:
     target = os.path.join(folder, os.path.basename(path))
     # The name was missing, but its folder is a link and has such a file.
     if os.path.lexists(target):
-        return failure(path, FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT)))
+        return report_failure(path, FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT)))
     return replace(_add_servername(path, target, read_ini(b""), request), old_sha256=None)
 
 
-def folder_outcome(path: str) -> FileOutcome:
+def skip_folder(path: str) -> FileOutcome:
     """Return the outcome of a folder, or of a link to one, that has the name of a file."""
     reason = (
         "it is a link to a folder, and links to folders are not followed"
@@ -126,7 +126,7 @@ def _plan(
     if not entries:
         if request.add is not None:
             return _add_servername(path, target, document, request)
-        return _no_servername(path, document)
+        return _skip_missing(path, document)
     # With several entries this raises if they contradict each other.
     first = entries[0] if len(entries) == 1 else document.servername_entry()
     old = _parse(first.value)
@@ -146,7 +146,7 @@ def _plan(
     entries = [entry for entry in entries if _normalized(entry.value) != text.lower()]
     if not entries:
         return replace(outcome, warnings=warnings)
-    warnings += tuple(_comment_warning(entry) for entry in entries if _has_comment(entry.value))
+    warnings += tuple(_warn_comment(entry) for entry in entries if _has_comment(entry.value))
     splices = tuple(
         Splice(
             start=entry.span[0],
@@ -155,7 +155,7 @@ def _plan(
         )
         for entry in entries
     )
-    return _checked_change(
+    return _make_change(
         path,
         target,
         document,
@@ -194,12 +194,12 @@ def _add_servername(
     line, start = document.locate(at)
     splice = Splice(start=start, old=b"", new=document.encode(text))
     line += text[: text.index(entry)].count(line_end)
-    return _checked_change(
+    return _make_change(
         path, target, document, request.to, (splice,), with_diff=request.with_diff, line=line
     )
 
 
-def _checked_change(
+def _make_change(
     path: str,
     target: str,
     document: IniDocument,
@@ -221,19 +221,19 @@ def _checked_change(
         path=path,
         target=target,
         line=line,
-        old=shared(old),
-        new=shared(str(new)),
-        splices=shared(splices),
-        old_sha256=shared(sha256(document.raw)),
-        new_sha256=shared(sha256(content)),
-        diff=shared(unified_diff(document, content, splices)) if with_diff else "",
+        old=intern(old),
+        new=intern(str(new)),
+        splices=intern(splices),
+        old_sha256=intern(sha256(document.raw)),
+        new_sha256=intern(sha256(content)),
+        diff=intern(format_diff(document, content, splices)) if with_diff else "",
         warnings=warnings,
     )
 
 
-def _no_servername(path: str, document: IniDocument) -> FileOutcome:
+def _skip_missing(path: str, document: IniDocument) -> FileOutcome:
     error = explain_missing(document)
-    reason = reason_of(error) if document.raw else "the file is empty"
+    reason = get_reason(error) if document.raw else "the file is empty"
     return FileOutcome(
         path=path, status=Status.SKIPPED, why=Why.NO_SERVERNAME, reason=reason, line=error.line
     )
@@ -257,7 +257,7 @@ def _with_port(old: ServerName, port: int | None) -> ServerName:
     return ServerName(endpoints=tuple(replace(endpoint, port=port) for endpoint in old.endpoints))
 
 
-def _comparable(text: str) -> str:
+def _simplify(text: str) -> str:
     """Return any old value without blanks and quotes, in lower case, with ``a`` for ``@a``."""
     text = "".join(text.split()).strip(QUOTES).lower()
     return re.sub(r"(^|[,;])(?:@|0+(?=[0-9]+@))", r"\1", text)
@@ -269,7 +269,7 @@ def _has_comment(value: str) -> bool:
     return len(value.split()) > 1 and not all("@" in other for other in others if other.strip())
 
 
-def _comment_warning(entry: IniEntry) -> IniWarning:
+def _warn_comment(entry: IniEntry) -> IniWarning:
     message = (
         f"The whole old value {entry.value!a} is replaced, including the text after the semicolon:"
         " INI files have no inline comments."

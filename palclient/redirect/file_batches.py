@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from palclient.errors import ConfigError
 from palclient.redirect.discovery import host_or_folder
-from palclient.redirect.job_limit import MOST
+from palclient.redirect.job_limit import MAX_JOBS
 from palclient.redirect.results import FileChange, FileOutcome, Status, Why
 from palclient.redirect.spool import Items
 from palclient.redirect.worker_pool import THREADS_LIMIT, Result, Task, TimedOut, WorkerPool
@@ -19,7 +19,7 @@ Progress = Callable[[int, int], None]
 NumberedChange = tuple[int, FileChange]
 ChangeTask = TypeVar("ChangeTask", bound=tuple[int, FileChange, *tuple[Any, ...]])
 
-AHEAD = THREADS_LIMIT + MOST  # tasks in a pool: some wait, however many threads are stuck
+AHEAD = THREADS_LIMIT + MAX_JOBS  # tasks in a pool: some wait, however many threads are stuck
 PATH_TIMEOUT_S = 10.0
 _LONGEST_S = 3600
 
@@ -33,8 +33,8 @@ class Limits:
 
     def __post_init__(self) -> None:
         jobs, path_timeout = as_int(self.jobs), as_float(self.path_timeout)
-        if self.jobs is not None and (jobs is None or not 1 <= jobs <= MOST):
-            raise ConfigError(f"jobs must be from 1 to {MOST}, got {quoted(self.jobs)}.")
+        if self.jobs is not None and (jobs is None or not 1 <= jobs <= MAX_JOBS):
+            raise ConfigError(f"jobs must be from 1 to {MAX_JOBS}, got {quoted(self.jobs)}.")
         if path_timeout is None or not 0 < path_timeout <= _LONGEST_S:
             raise ConfigError(
                 f"path_timeout must be more than 0 and at most {_LONGEST_S} seconds, got"
@@ -54,7 +54,7 @@ class Limits:
             group_of=lambda task: host_or_folder(path_of(task)),
         )
 
-    def timeout_outcome(self, path: str, late: TimedOut) -> FileOutcome:
+    def report_timeout(self, path: str, late: TimedOut) -> FileOutcome:
         """Return the outcome of a path that did not answer in time."""
         why, reason = Why.UNTRIED, "not tried, since other files there did not answer"
         if late.was_tried:
@@ -78,7 +78,7 @@ def run_changes(
         number, change = task[0], task[1]
         pool.add_all(islice(waiting, 1))
         if isinstance(result, TimedOut):
-            yield number, limits.timeout_outcome(change.path, result)
+            yield number, limits.report_timeout(change.path, result)
         else:
             yield number, result
         if on_progress is not None:

@@ -8,30 +8,30 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 
 from palclient.errors import ConfigError
-from palclient.formats.lexical import address_spellings
+from palclient.formats.lexical import list_spellings
 
 
-def host_pattern(text: str) -> str:
+def parse_host(text: str) -> str:
     """Return the pattern of a host, which may be copied from a value: ``27000@[2001:db8::7]``."""
     host = text.lower().rpartition("@")[2].rstrip(".")
     # Without a host, as from an unset variable of a script, no file would match.
     if not host or re.search(r"[\s,;]", host):
         raise ConfigError(f"from_host must be one host or a pattern such as 'lic*', got {text!a}.")
-    return address_spellings(host.strip("[]"))[0] if ":" in host else host
+    return list_spellings(host.strip("[]"))[0] if ":" in host else host
 
 
 @lru_cache(maxsize=64)  # most clients of a fleet have the same value
 def names_host(value: str, pattern: str) -> bool:
-    """Return whether any old value names the host of a `host_pattern`.
+    """Return whether any old value names the host of a `parse_host`.
 
     Case, a final dot and the spelling of an IPv6 address do not matter. ``lic1`` and
     ``lic1.corp.example`` are the same host, as for a client that adds its own domain.
     """
-    return any(_fits(host, pattern) for host in _hosts(value))
+    return any(_matches(host, pattern) for host in _list_hosts(value))
 
 
-def _fits(host: str, pattern: str) -> bool:
-    if any(fnmatchcase(spelling, pattern) for spelling in address_spellings(host)):
+def _matches(host: str, pattern: str) -> bool:
+    if any(fnmatchcase(spelling, pattern) for spelling in list_spellings(host)):
         return True
     # 10.0.0 is no short name of 10.0.0.7.
     if ":" in host or any(name.rpartition(".")[2].isdecimal() for name in (host, pattern)):
@@ -39,7 +39,7 @@ def _fits(host: str, pattern: str) -> bool:
     return fnmatchcase(host.partition(".")[0], pattern) or host == pattern.partition(".")[0]
 
 
-def _hosts(value: str) -> Iterator[str]:
+def _list_hosts(value: str) -> Iterator[str]:
     """Yield the hosts in any old value: ``27000@a;27000@b``, ``a, b``, ``a:27000``."""
     for entry in re.split(r"[,;\s\"']+", value.lower()):
         host = entry.rpartition("@")[2]

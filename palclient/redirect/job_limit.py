@@ -5,7 +5,7 @@ A disk is fastest with a few, a share that takes 30 ms for each answer with as m
 
 from __future__ import annotations
 
-MOST = 64
+MAX_JOBS = 64
 _FIRST = 8
 _WINDOW_S = 0.25
 # Results in a window for each job: the speed of less would be chance.
@@ -44,16 +44,16 @@ class JobLimit:
         self._ended += ended
         passed_s = now - self._since
         if passed_s >= _WINDOW_S and self._ended >= _ROUNDS * self.current:
-            self._judge(self._ended / passed_s)
+            self._adjust(self._ended / passed_s)
             self._begin_window(now)
 
-    def _judge(self, speed: float) -> None:
+    def _adjust(self, speed: float) -> None:
         if self._before is not None and speed < _GAIN * self._before[1]:
             self.current, self._windows_to_retry = self._before[0], _RETRY_WINDOWS
             self._before = None
         elif self._windows_to_retry:
             self._windows_to_retry -= 1
-        elif self.current < MOST:
+        elif self.current < MAX_JOBS:
             self._before = self.current, speed
             self.current *= 2
 

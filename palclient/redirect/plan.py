@@ -11,18 +11,18 @@ from palclient.errors import ConfigError, explain
 from palclient.formats.lexical import PORT_LIMIT
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.redirect.atomic_write import KEEP, WriteOptions, create_file
-from palclient.redirect.edit import EditRequest, source_values
+from palclient.redirect.atomic_write import DEFAULTS, WriteOptions, create_file
+from palclient.redirect.edit import EditRequest, expand_sources
 from palclient.redirect.file_batches import PATH_TIMEOUT_S, Limits, Progress
-from palclient.redirect.hosts import host_pattern
+from palclient.redirect.hosts import parse_host
 from palclient.redirect.results import FileChange, FileOutcome, RedirectInterrupted, RedirectReport
 from palclient.redirect.spooled_plan import (
     SpooledPlan,
     SpooledReport,
-    foresee,
     plan_files,
     plan_restores,
-    status_of,
+    predict,
+    predict_status,
 )
 from palclient.values import as_int, quoted
 
@@ -66,16 +66,16 @@ def plan_redirect(
         ServerNameError: ``to`` is no valid SERVERNAME (R2).
         ConfigError: another argument is out of range, or two exclude each other.
     """
-    keeping = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
-    request = edit_request(
-        to, port, only_from, from_host, add=add, with_diff=with_diff, keeping=keeping
+    options = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
+    request = make_request(
+        to, port, only_from, from_host, add=add, with_diff=with_diff, options=options
     )
     names = map(os.fsdecode, [paths] if isinstance(paths, str | os.PathLike) else paths)
     plan = plan_files(names, request, Limits(jobs=jobs, path_timeout=path_timeout), on_progress)
-    return RedirectPlan(results=tuple(plan.results), run=plan.run, keeping=keeping)
+    return RedirectPlan(results=tuple(plan.results), run=plan.run, options=options)
 
 
-def edit_request(
+def make_request(
     to: str | ServerName | None,
     port: int | None,
     only_from: str | ServerName | Iterable[str | ServerName],
@@ -83,19 +83,19 @@ def edit_request(
     *,
     add: str | None,
     with_diff: bool,
-    keeping: WriteOptions,
+    options: WriteOptions,
 ) -> EditRequest:
     """Check these arguments of `plan_redirect`.  Raises as it does."""
-    sources, from_hosts = _listed(only_from), _listed(from_host)
+    sources, from_hosts = _as_tuple(only_from), _as_tuple(from_host)
     to = _check_edit(to, port, add, has_source=bool(sources or from_hosts))
     return EditRequest(
         to=to,
         port=as_int(port),
-        sources=source_values(sources, to, port) if sources or from_hosts else frozenset(),
-        from_hosts=tuple(map(host_pattern, from_hosts)),
+        sources=expand_sources(sources, to, port) if sources or from_hosts else frozenset(),
+        from_hosts=tuple(map(parse_host, from_hosts)),
         add=add and add.strip(),
         with_diff=with_diff,
-        keeping=keeping,
+        options=options,
     )
 
 
@@ -133,12 +133,12 @@ def plan_undo(
     Raises:
         ConfigError: the journal cannot be read or is none, or an argument is out of range.
     """
-    keeping = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
+    options = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
     limits = Limits(jobs=jobs, path_timeout=path_timeout)
-    plan = plan_restores(os.fsdecode(journal), keeping, limits, on_progress, with_diff=True)
+    plan = plan_restores(os.fsdecode(journal), options, limits, on_progress, with_diff=True)
     results, undone = tuple(plan.results), dict(plan.undone or ())
     return RedirectPlan(
-        results=results, run=plan.run, keeping=keeping, undone=undone, journal=plan.journal
+        results=results, run=plan.run, options=options, undone=undone, journal=plan.journal
     )
 
 
@@ -155,8 +155,8 @@ def undo_redirect(
     See `plan_undo` for arguments and errors.
     """
     limits = Limits(jobs=jobs, path_timeout=path_timeout)
-    plan = plan_restores(os.fsdecode(journal), KEEP, limits, None, with_diff=False)
-    return _in_memory(plan.apply(None, limits, on_progress))
+    plan = plan_restores(os.fsdecode(journal), DEFAULTS, limits, None, with_diff=False)
+    return _load_report(plan.apply(None, limits, on_progress))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,7 +166,7 @@ class RedirectPlan:
     Attributes:
         results: a ``FileChange`` for each file to write, a ``FileOutcome`` for each other one.
         run: the name of the run.
-        keeping: what a changed file keeps of the old one.
+        options: what a changed file keeps of the old one.
         undone: the last change of each file that this plan restores, by its number in the journal;
             None if it undoes no run.
         journal: the journal of that run.
@@ -174,7 +174,7 @@ class RedirectPlan:
 
     results: tuple[FileChange | FileOutcome, ...]
     run: str
-    keeping: WriteOptions = KEEP
+    options: WriteOptions = DEFAULTS
     undone: Mapping[int, FileChange] | None = None
     journal: str | None = None
 
@@ -190,7 +190,7 @@ class RedirectPlan:
 
     def foreseen(self) -> tuple[FileOutcome, ...]:
         """Return the outcomes if every change succeeds, with warnings where that is in doubt."""
-        return tuple(foresee(self.results))
+        return tuple(predict(self.results))
 
     def diff(self) -> str:
         """Return the changes as a unified diff, for people."""
@@ -220,16 +220,16 @@ class RedirectPlan:
         limits = Limits(jobs=jobs, path_timeout=path_timeout)
         plan = SpooledPlan(
             results=self.results,
-            counts=Counter(map(status_of, self.results)),
+            counts=Counter(map(predict_status, self.results)),
             run=self.run,
-            keeping=self.keeping,
+            options=self.options,
             undone=None if self.undone is None else self.undone.items(),
             journal=self.journal,
         )
-        return _in_memory(plan.apply(journal, limits, on_progress))
+        return _load_report(plan.apply(journal, limits, on_progress))
 
 
-def _in_memory(spooled: SpooledReport) -> RedirectReport:
+def _load_report(spooled: SpooledReport) -> RedirectReport:
     """Return the report, or raise it with ``RedirectInterrupted``."""
     try:
         outcomes, is_interrupted = tuple(spooled.outcomes), spooled.is_interrupted
@@ -241,7 +241,7 @@ def _in_memory(spooled: SpooledReport) -> RedirectReport:
     return report
 
 
-def _listed(texts: str | ServerName | Iterable[str | ServerName] | None) -> tuple[str, ...]:
+def _as_tuple(texts: str | ServerName | Iterable[str | ServerName] | None) -> tuple[str, ...]:
     if texts is None:
         return ()
     return tuple(map(str, [texts] if isinstance(texts, str | ServerName) else texts))

@@ -182,7 +182,7 @@ def _cache(part: Hashable) -> Hashable:
     return part
 
 
-def shared(part: Part) -> Part:
+def intern(part: Part) -> Part:
     """Return an equal part of an earlier change: most files of a fleet are alike.
 
     So the plan for 100,000 files takes half the memory.
@@ -197,7 +197,7 @@ def spliced(raw: bytes, splices: Sequence[Splice]) -> bytes:
     return raw
 
 
-def outcome_of(
+def make_outcome(
     change: FileChange, status: Status, why: Why | None = None, reason: str = ""
 ) -> FileOutcome:
     """Return the outcome of a planned change."""
@@ -222,14 +222,14 @@ def with_remarks(outcome: FileOutcome, remarks: Iterable[str]) -> FileOutcome:
     return replace(outcome, warnings=(*outcome.warnings, *warnings)) if warnings else outcome
 
 
-def failure(path: str, error: OSError | ValueError) -> FileOutcome:
+def report_failure(path: str, error: OSError | ValueError) -> FileOutcome:
     """Return the outcome of a file that could not be read or written."""
     cause = error.__cause__ if isinstance(error, ConfigError) else error
     why = Why.SYSTEM if isinstance(cause, OSError) else Why.UNUSABLE
-    return FileOutcome(path=path, status=Status.FAILED, why=why, reason=reason_of(error))
+    return FileOutcome(path=path, status=Status.FAILED, why=why, reason=get_reason(error))
 
 
-def reason_of(error: OSError | ValueError) -> str:
+def get_reason(error: OSError | ValueError) -> str:
     """Return the message of ``error`` without the path, which the outcome has already."""
     if isinstance(error, ConfigError):
         return error.message.removeprefix(f"{error.path}: ").removeprefix(f"{error.path}, ")

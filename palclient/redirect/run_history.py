@@ -13,7 +13,7 @@ from typing import BinaryIO
 from palclient.errors import ConfigError
 from palclient.redirect.apply import clean_up
 from palclient.redirect.file_batches import Limits, NumberedChange, run_changes
-from palclient.redirect.job_limit import MOST
+from palclient.redirect.job_limit import MAX_JOBS
 from palclient.redirect.results import FileOutcome
 from palclient.redirect.spool import Items, Spool
 from palclient.redirect.undo_journal import (
@@ -21,19 +21,19 @@ from palclient.redirect.undo_journal import (
     ChangeState,
     JournalContent,
     append_lines,
-    by_file,
-    default_path,
-    event_line,
-    journal_directory,
-    lock,
-    outcome_line,
+    choose_path,
+    encode_event,
+    encode_state,
+    get_directory,
+    group_by_file,
     read_journal,
+    try_lock,
 )
 from palclient.redirect.worker_pool import WorkerPool
 
 _RUNS_LIMIT = 1000  # the newest ones
 _SETTLED = b'"unsure": []}\n'  # the end of a journal whose run left no scratch file
-_CLEANING = Limits(jobs=MOST, path_timeout=2.0)
+_CLEANING = Limits(jobs=MAX_JOBS, path_timeout=2.0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,8 +56,8 @@ class PastRun:
 
 
 def remember_run(journal: str, run: str) -> None:
-    """Let `past_runs` find a journal outside the user's state directory."""
-    pointer = f"{os.path.splitext(default_path(run))[0]}.path"
+    """Let `list_runs` find a journal outside the user's state directory."""
+    pointer = f"{os.path.splitext(choose_path(run))[0]}.path"
     # A run must not fail because of this.
     with suppress(OSError, ValueError):
         os.makedirs(os.path.dirname(pointer), mode=0o700, exist_ok=True)
@@ -65,12 +65,12 @@ def remember_run(journal: str, run: str) -> None:
             file.write(os.fsencode(os.path.abspath(journal)))
 
 
-def past_runs() -> tuple[PastRun, ...]:
+def list_runs() -> tuple[PastRun, ...]:
     """Return the runs whose journals still exist, the newest first.  May raise OSError."""
     runs = []
-    for path in _journals():
+    for path in _list_journals():
         with suppress(ConfigError):
-            runs.append(_past_run(path, read_journal(path)))
+            runs.append(_summarize(path, read_journal(path)))
     return tuple(runs)
 
 
@@ -84,35 +84,35 @@ def clean_up_killed_runs() -> tuple[PastRun, ...]:
     pool: WorkerPool[str, bool] = _CLEANING.pool(lambda path, _: _is_settled(path), str)
     # The folder may belong to somebody else: `sudo` with the user's HOME creates it so.
     with suppress(OSError):
-        pool.add_all(_journals())
+        pool.add_all(_list_journals())
     killed = []
     for path in sorted(path for path, is_settled in pool.results() if is_settled is False):
         with suppress(ConfigError, OSError), open(path, "r+b") as file:
             # Others must not undo the run meanwhile.
-            if lock(file):
+            if try_lock(file):
                 content = read_journal(path)
                 was_killed = content.event.get("unsure") is None
-                run = _past_run(path, _cleaned_up(file, content))
+                run = _summarize(path, _clean_up_run(file, content))
                 killed += [run] if was_killed else []
     return tuple(killed)
 
 
-def _cleaned_up(file: BinaryIO, content: JournalContent) -> JournalContent:
+def _clean_up_run(file: BinaryIO, content: JournalContent) -> JournalContent:
     """Remove what a run has left, and note in its journal what it had done."""
     event = content.event.get("event", "interrupted")
     is_undo = event in UNDO_EVENTS
-    changes = _restored(content) if is_undo else content.changes
+    changes = _list_restores(content) if is_undo else content.changes
     is_first_try = content.event.get("unsure") is None
     listed = set(content.event.get("unsure") or ())
     tasks = Spool(
         (number, change)
         for number, change in changes
         if number in listed
-        or (is_first_try and (is_undo or content.became[number] == ChangeState.OPEN))
+        or (is_first_try and (is_undo or content.states[number] == ChangeState.OPEN))
     )
     names: dict[object, ChangeState] = {True: ChangeState.WRITTEN, False: ChangeState.UNTOUCHED}
-    found, became, unsure = Spool[tuple[int, ChangeState]](), bytearray(content.became), list[int]()
-    written = _written(content)
+    found, states, unsure = Spool[tuple[int, ChangeState]](), bytearray(content.states), list[int]()
+    written = _count_written(content)
     for number, result in run_changes(
         tasks, lambda task, _: clean_up(task[1], content.run), _CLEANING
     ):
@@ -121,29 +121,29 @@ def _cleaned_up(file: BinaryIO, content: JournalContent) -> JournalContent:
         if isinstance(result, FileOutcome) and is_first_try:
             unsure.append(number)
         else:
-            became[number] = outcome = names.get(result, ChangeState.UNKNOWN)
+            states[number] = outcome = names.get(result, ChangeState.UNKNOWN)
             found.append((number, outcome))
             written += outcome is ChangeState.WRITTEN
     files = len(changes) if is_first_try else int(content.event["files"])
-    line = event_line(event, written=written, files=files, unsure=unsure)
+    line = encode_event(event, written=written, files=files, unsure=unsure)
     if is_undo:
         append_lines(file, [line])
         return replace(content, event=line)
-    append_lines(file, chain(starmap(outcome_line, found), [line]))
-    return replace(content, event=line, became=bytes(became))
+    append_lines(file, chain(starmap(encode_state, found), [line]))
+    return replace(content, event=line, states=bytes(states))
 
 
-def _restored(content: JournalContent) -> Items[NumberedChange]:
+def _list_restores(content: JournalContent) -> Items[NumberedChange]:
     """Return what undoing a run does to each file."""
     return Spool(
         (number, replace(history[-1].reversed(), new_sha256=history[0].old_sha256))
-        for number, history in by_file(content.changes)
+        for number, history in group_by_file(content.changes)
     )
 
 
-def _written(content: JournalContent) -> int:
+def _count_written(content: JournalContent) -> int:
     """Return how many changes were written, as far as the journal says."""
-    return int(content.event.get("written", content.became.count(ChangeState.WRITTEN)))
+    return int(content.event.get("written", content.states.count(ChangeState.WRITTEN)))
 
 
 def _count_files(content: JournalContent) -> tuple[int, int]:
@@ -154,15 +154,15 @@ def _count_files(content: JournalContent) -> tuple[int, int]:
     files = written = 0
     for _, same in groupby(content.targets, itemgetter(0)):
         files += 1
-        written += any(content.became[number] == ChangeState.WRITTEN for _, number in same)
+        written += any(content.states[number] == ChangeState.WRITTEN for _, number in same)
     # If the disk was full, the journal lacks outcomes.
-    lost = _written(content) - content.became.count(ChangeState.WRITTEN)
+    lost = _count_written(content) - content.states.count(ChangeState.WRITTEN)
     return min(files, written + lost), files
 
 
-def _past_run(path: str, content: JournalContent) -> PastRun:
+def _summarize(path: str, content: JournalContent) -> PastRun:
     event = content.event.get("event", "interrupted")
-    written = _written(content)
+    written = _count_written(content)
     files = content.event.get("files", len(content.changes))
     if event in {"ended", "interrupted"}:
         written, files = _count_files(content)
@@ -172,9 +172,9 @@ def _past_run(path: str, content: JournalContent) -> PastRun:
     return PastRun(journal=path, began=content.began, written=written, files=files, state=state)
 
 
-def _journals() -> Iterator[str]:
+def _list_journals() -> Iterator[str]:
     """Yield the paths of the newest journals, whether they still exist or not."""
-    folder = journal_directory()
+    folder = get_directory()
     names = sorted(os.listdir(folder), reverse=True) if folder.is_dir() else []
     known = set[str]()
     for name in islice(names, _RUNS_LIMIT):

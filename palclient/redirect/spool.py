@@ -66,7 +66,7 @@ class Spool(Generic[Item]):
     def __iter__(self) -> Iterator[Item]:
         if self._key is None:
             return self.since(0)
-        parts = [*map(self._read, self._batches), self._in_order(self._rest)]
+        parts = [*map(self._read, self._batches), self._sorted(self._rest)]
         return iter(heapq.merge(*parts, key=self._key))
 
     def since(self, start: int) -> Iterator[Item]:
@@ -80,7 +80,7 @@ class Spool(Generic[Item]):
     def append(self, item: Item) -> None:
         """Add an item that can be pickled."""
         if len(self._rest) == BATCH:
-            blocks = [pickle.dumps(each) for each in batched(self._in_order(self._rest), _BLOCK)]
+            blocks = [pickle.dumps(each) for each in batched(self._sorted(self._rest), _BLOCK)]
             # In one statement: Ctrl-C must neither lose items nor double them.
             self._batches, self._rest = [*self._batches, self._write(blocks) or blocks], []
         self._rest.append(item)
@@ -90,7 +90,7 @@ class Spool(Generic[Item]):
         for item in items:
             self.append(item)
 
-    def _in_order(self, items: list[Item]) -> list[Item]:
+    def _sorted(self, items: list[Item]) -> list[Item]:
         return items if self._key is None else sorted(items, key=self._key)
 
     def _write(self, blocks: list[bytes]) -> list[tuple[int, int]]:
@@ -98,7 +98,7 @@ class Spool(Generic[Item]):
         places = []
         with suppress(OSError):
             if self._file is None:
-                self._file = _temporary_file(self)
+                self._file = _open_temporary_file(self)
             start = end = self._file.seek(0, os.SEEK_END)
             for block in blocks:
                 places.append((end, len(block)))
@@ -110,9 +110,9 @@ class Spool(Generic[Item]):
 
     def _read(self, batch: Iterable[tuple[int, int] | bytes]) -> Iterator[Item]:
         for block in batch:
-            yield from pickle.loads(self._bytes_of(block))  # noqa: S301  # `append` wrote them
+            yield from pickle.loads(self._load(block))  # noqa: S301  # `append` wrote them
 
-    def _bytes_of(self, block: tuple[int, int] | bytes) -> bytes:
+    def _load(self, block: tuple[int, int] | bytes) -> bytes:
         if isinstance(block, bytes):
             return block
         assert self._file is not None
@@ -120,7 +120,7 @@ class Spool(Generic[Item]):
         return self._file.read(block[1])
 
 
-def _temporary_file(owner: object) -> Any:
+def _open_temporary_file(owner: object) -> Any:
     """Return a file that is closed when ``owner`` is gone."""
     from tempfile import TemporaryFile
 

@@ -12,18 +12,18 @@ from operator import itemgetter
 
 from palclient.redirect.apply import (
     apply_change,
-    interrupted_outcome,
     plan_restore,
-    predicted_outcome,
+    predict_outcome,
     remove_scratch,
+    report_interrupted,
 )
 from palclient.redirect.atomic_write import WriteOptions
-from palclient.redirect.discovery import Candidate, Found, nothing_found, visit
+from palclient.redirect.discovery import Candidate, VisitResult, report_nothing_found, visit
 from palclient.redirect.edit import EditRequest
 from palclient.redirect.file_batches import AHEAD, Limits, NumberedChange, Progress, run_changes
 from palclient.redirect.results import FileChange, FileOutcome, RedirectReport, Status
 from palclient.redirect.spool import Items, Spool, View
-from palclient.redirect.undo_journal import Journal, by_file, default_path, read_journal
+from palclient.redirect.undo_journal import UndoJournal, choose_path, group_by_file, read_journal
 from palclient.redirect.worker_pool import TimedOut, WorkerPool
 
 Result = FileChange | FileOutcome
@@ -65,12 +65,12 @@ class SpooledReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpooledPlan:
-    """What a `RedirectPlan` has, and how many results have each `status_of`."""
+    """What a `RedirectPlan` has, and how many results have each `predict_status`."""
 
     results: Items[Result]
     counts: Mapping[Status, int]
     run: str
-    keeping: WriteOptions
+    options: WriteOptions
     undone: Items[NumberedChange] | None = None
     journal: str | None = None
 
@@ -89,28 +89,28 @@ class SpooledPlan:
         path = None
         if self.undone is not None:
             left = len(self.results) - self.counts[Status.RIGHT] if self.changes else 0
-            record = Journal.reopen(self.journal or "", left)
+            record = UndoJournal.reopen(self.journal or "", left)
             # Of a run that was killed, or of undoing it.
             for _ in run_changes(self.undone, lambda t, _: remove_scratch(t[1], self.run), limits):
                 pass
         elif not self.changes:
-            return SpooledReport.collect(foresee(self.results))
+            return SpooledReport.collect(predict(self.results))
         else:
-            path = os.path.abspath(os.fsdecode(journal or default_path(self.run)))
-            record = Journal.create(path, self.run, self.changes)
+            path = os.path.abspath(os.fsdecode(journal or choose_path(self.run)))
+            record = UndoJournal.create(path, self.run, self.changes)
         try:
             written, is_interrupted = self._write(limits, on_progress, record)
         finally:
             notes = record.close()
         try:
-            report = SpooledReport.collect(self._outcomes(written))
+            report = SpooledReport.collect(self._merge(written))
         # That may take seconds, and the files have been written.
         except KeyboardInterrupt:
-            report, is_interrupted = SpooledReport.collect(self._outcomes(written)), True
+            report, is_interrupted = SpooledReport.collect(self._merge(written)), True
         return replace(report, journal=path, notes=notes, is_interrupted=is_interrupted)
 
     def _write(
-        self, limits: Limits, on_progress: Progress | None, journal: Journal
+        self, limits: Limits, on_progress: Progress | None, journal: UndoJournal
     ) -> tuple[Spool[tuple[int, FileOutcome]], bool]:
         """Return the outcomes by the position of their files, and whether Ctrl-C was pressed."""
         written = Spool[tuple[int, FileOutcome]](key=itemgetter(0))
@@ -119,12 +119,12 @@ class SpooledPlan:
         def write(task: tuple[int, FileChange, int], is_wanted: Callable[[], bool]) -> FileOutcome:
             position, change, number = task
             journal.add_start(number)
-            outcome = apply_change(change, journal.run or self.run, is_wanted, self.keeping)
+            outcome = apply_change(change, journal.run or self.run, is_wanted, self.options)
             journal.add_outcome(number, outcome)
             # Here, since an interrupt may keep the other thread from reading the result.
             return unread.setdefault(position, outcome)
 
-        tasks = View(len(self.changes), lambda: self._tasks(journal.first))
+        tasks = View(len(self.changes), lambda: self._list_tasks(journal.first))
         try:
             with closing(run_changes(tasks, write, limits, on_progress)) as ended:
                 for position, outcome in ended:
@@ -135,7 +135,7 @@ class SpooledPlan:
             return written, True
         return written, False
 
-    def _tasks(self, first: int) -> Iterator[tuple[int, FileChange, int]]:
+    def _list_tasks(self, first: int) -> Iterator[tuple[int, FileChange, int]]:
         """Yield each change with its position in the results, and its number in the journal."""
         numbers = count(first) if self.undone is None else (number for number, _ in self.undone)
         for position, result in enumerate(self.results):
@@ -144,7 +144,7 @@ class SpooledPlan:
             elif self.undone is not None:
                 next(numbers)
 
-    def _outcomes(self, written: Iterable[tuple[int, FileOutcome]]) -> Iterator[FileOutcome]:
+    def _merge(self, written: Iterable[tuple[int, FileOutcome]]) -> Iterator[FileOutcome]:
         # A file that timed out may have a second outcome.
         firsts = (next(same) for _, same in groupby(written, itemgetter(0)))
         ended = next(firsts, None)
@@ -153,15 +153,15 @@ class SpooledPlan:
                 yield ended[1]
                 ended = next(firsts, None)
             else:
-                yield interrupted_outcome(result) if isinstance(result, FileChange) else result
+                yield report_interrupted(result) if isinstance(result, FileChange) else result
 
 
-def foresee(results: Iterable[Result]) -> Iterator[FileOutcome]:
+def predict(results: Iterable[Result]) -> Iterator[FileOutcome]:
     """Yield the outcomes if every change succeeds, with warnings where that is in doubt."""
-    return (predicted_outcome(each) if isinstance(each, FileChange) else each for each in results)
+    return (predict_outcome(each) if isinstance(each, FileChange) else each for each in results)
 
 
-def status_of(result: Result) -> Status:
+def predict_status(result: Result) -> Status:
     """Return the status of a file if every change succeeds."""
     return Status.CHANGED if isinstance(result, FileChange) else result.status
 
@@ -172,17 +172,17 @@ def plan_files(
     """Return what is to happen to each file, in the order in which the user named them."""
     by_name = Spool[tuple[str, int, Result]](key=lambda each: (*each[:2], each[2].path))
     with closing(_search(paths, request, limits, on_progress)) as found:
-        by_name.extend((_real_name(result), order, result) for order, result in found)
+        by_name.extend((_get_real_name(result), order, result) for order, result in found)
     # A file with several names can be changed only once: the first name counts.
     firsts = (next(names)[1:] for _, names in groupby(by_name, itemgetter(0)))
-    results, counts = _sorted_and_counted(firsts)
+    results, counts = _sort_and_count(firsts)
     run = os.urandom(4).hex()
-    return SpooledPlan(results=results, counts=counts, run=run, keeping=request.keeping)
+    return SpooledPlan(results=results, counts=counts, run=run, options=request.options)
 
 
 def plan_restores(
     journal: str,
-    keeping: WriteOptions,
+    options: WriteOptions,
     limits: Limits,
     on_progress: Progress | None,
     *,
@@ -191,38 +191,38 @@ def plan_restores(
     """Return what undoing the run of ``journal`` changes.  Raises as `read_journal` does."""
     path = os.path.abspath(journal)
     content = read_journal(path)
-    files = by_file(content.changes)
+    files = group_by_file(content.changes)
     tasks = View(len(files), lambda: ((at, each[-1], each) for at, (_, each) in enumerate(files)))
     ended = run_changes(
         tasks,
-        lambda task, _: plan_restore(task[2], keeping, with_diff=with_diff),
+        lambda task, _: plan_restore(task[2], options, with_diff=with_diff),
         limits,
         on_progress,
     )
     with closing(ended):
-        results, counts = _sorted_and_counted(ended)
+        results, counts = _sort_and_count(ended)
     return SpooledPlan(
         results=results,
         counts=counts,
         run=content.run,
-        keeping=keeping,
+        options=options,
         undone=View(len(files), lambda: ((number, history[-1]) for number, history in files)),
         journal=path,
     )
 
 
-def _sorted_and_counted(
+def _sort_and_count(
     numbered: Iterable[tuple[int, Result]],
 ) -> tuple[Items[Result], Counter[Status]]:
     files = Spool[tuple[int, Result]](key=lambda each: (each[0], each[1].path))
     counts = Counter[Status]()
     for each in numbered:
         files.append(each)
-        counts[status_of(each[1])] += 1
+        counts[predict_status(each[1])] += 1
     return View(len(files), lambda: (result for _, result in files)), counts
 
 
-def _real_name(result: Result) -> str:
+def _get_real_name(result: Result) -> str:
     path = result.target if isinstance(result, FileChange) else os.path.abspath(result.path)
     return os.path.normcase(path)
 
@@ -231,7 +231,7 @@ def _search(
     paths: Iterable[str], request: EditRequest, limits: Limits, on_progress: Progress | None
 ) -> Generator[tuple[int, Result], None, None]:
     """Yield what is to happen to each file, with the position of the argument that led to it."""
-    pool: WorkerPool[Candidate, Found] = limits.pool(
+    pool: WorkerPool[Candidate, VisitResult] = limits.pool(
         lambda candidate, _: visit(candidate, request), lambda candidate: candidate.path
     )
     known = Spool(Candidate(order=at, path=path, is_named=True) for at, path in enumerate(paths))
@@ -239,7 +239,7 @@ def _search(
     added = pool.add_all(islice(known, AHEAD))
     for done, (candidate, found) in enumerate(pool.results(), start=1):
         if isinstance(found, TimedOut):
-            results: Iterable[Result] = [limits.timeout_outcome(candidate.argument, found)]
+            results: Iterable[Result] = [limits.report_timeout(candidate.argument, found)]
         else:
             results = found.results
             known.extend(found.candidates)
@@ -252,4 +252,4 @@ def _search(
             on_progress(done, len(known))
     for named in islice(known, has_result.rfind(0) + 1):
         if not has_result[named.order]:
-            yield named.order, nothing_found(named)
+            yield named.order, report_nothing_found(named)

@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from palclient.errors import ConfigError, explain
-from palclient.redirect.results import FileChange, FileOutcome, Splice, Status, shared
+from palclient.redirect.results import FileChange, FileOutcome, Splice, Status, intern
 from palclient.redirect.spool import Items, Spool, View
 
 UNDO_EVENTS = frozenset({"undoing", "undone"})
@@ -53,7 +53,7 @@ class ChangeState(IntEnum):
 _OUTCOMES = {each.name.lower(): each for each in ChangeState if each is not ChangeState.OPEN}
 
 
-class Journal:
+class UndoJournal:
     """A journal that is being written, or whose run is being undone.
 
     The file is locked until then, so that others know whether the run was killed.
@@ -80,11 +80,11 @@ class Journal:
         self._files = files
         self._is_undo = is_undo
         # A `ChangeState` for each change; UNKNOWN while it is written. Several threads set them.
-        self._became = bytearray(each or ChangeState.UNKNOWN for each in earlier)
+        self._states = bytearray(each or ChangeState.UNKNOWN for each in earlier)
         self._error: OSError | None = None
 
     @classmethod
-    def create(cls, path: str, run: str, changes: Items[FileChange]) -> Journal:
+    def create(cls, path: str, run: str, changes: Items[FileChange]) -> UndoJournal:
         """Write all ``changes`` to a journal and flush it to the disk.
 
         An existing journal is continued. ``run`` names the run if there is none.
@@ -98,9 +98,9 @@ class Journal:
         duplicate = FileIO(os.dup(file.fileno()), "r+")
         end: int | None = None
         try:
-            content = None if is_new else _content_to_continue(path, file)
+            content = None if is_new else _read_to_continue(path, file)
             end = file.tell()
-            earlier = b"" if content is None else content.became
+            earlier = b"" if content is None else content.states
             journal = cls(
                 path,
                 file,
@@ -110,10 +110,10 @@ class Journal:
                 earlier=earlier,
             )
             if content is None:
-                header = {"run": run, "began": _now(), "files": len(changes)}
-                file.write(_line({"palclient_redirect": _FORMAT, **header}))
+                header = {"run": run, "began": _format_now(), "files": len(changes)}
+                file.write(_dump({"palclient_redirect": _FORMAT, **header}))
             numbered = enumerate(changes, start=journal.first)
-            file.writelines(_line(_change_as_json(*each)) for each in numbered)
+            file.writelines(_dump(_encode_change(*each)) for each in numbered)
             file.flush()
             os.fsync(file.fileno())
         # Also after Ctrl-C: half a journal would look like that of a killed run.
@@ -128,14 +128,14 @@ class Journal:
             if is_new:
                 os.unlink(path)
             if isinstance(error, OSError):
-                raise _unwritable(path, error) from error
+                raise _explain_unwritable(path, error) from error
             raise
         finally:
             duplicate.close()
         return journal
 
     @classmethod
-    def reopen(cls, path: str, files: int) -> Journal:
+    def reopen(cls, path: str, files: int) -> UndoJournal:
         """Note that ``files`` files of the run are being restored, if the journal can be written.
 
         Raises:
@@ -149,28 +149,28 @@ class Journal:
         seek_end(file)
         journal = cls(path, file, files, is_undo=True)
         if files:
-            journal._add(event_line("undoing", written=0, files=files, unsure=None))
+            journal._add(encode_event("undoing", written=0, files=files, unsure=None))
         return journal
 
     def add_start(self, number: int) -> None:
         """Note that the file of the change with this number may get a scratch file."""
-        _make_room(self._became, number)
-        self._became[number] = ChangeState.UNKNOWN
+        _make_room(self._states, number)
+        self._states[number] = ChangeState.UNKNOWN
 
     def add_outcome(self, number: int, outcome: FileOutcome) -> None:
         """Add the outcome of the change with this number.  `close` reports an error."""
-        became = ChangeState.WRITTEN if outcome.status is Status.CHANGED else ChangeState.UNTOUCHED
-        self._became[number] = became
+        state = ChangeState.WRITTEN if outcome.status is Status.CHANGED else ChangeState.UNTOUCHED
+        self._states[number] = state
         if not self._is_undo:
-            self._add(outcome_line(number, became))
+            self._add(encode_state(number, state))
 
     def close(self) -> tuple[str, ...]:
         """Close the journal; return sentences for the user."""
-        event, became = "undone" if self._is_undo else "ended", self._became.copy()
-        written = became.count(ChangeState.WRITTEN)
-        unsure = [number for number, each in enumerate(became) if each == ChangeState.UNKNOWN]
+        event, states = "undone" if self._is_undo else "ended", self._states.copy()
+        written = states.count(ChangeState.WRITTEN)
+        unsure = [number for number, each in enumerate(states) if each == ChangeState.UNKNOWN]
         if self._files:
-            self._add(event_line(event, written=written, files=self._files, unsure=unsure))
+            self._add(encode_event(event, written=written, files=self._files, unsure=unsure))
         if self._file is not None:
             with suppress(OSError):
                 self._file.close()
@@ -183,7 +183,7 @@ class Journal:
         # A file that timed out may have its outcome when the journal is closed already.
         if self._file is not None and not self._file.closed:
             try:
-                self._file.write(_line(value))
+                self._file.write(_dump(value))
                 self._file.flush()
             except OSError as error:
                 self._error = error
@@ -201,14 +201,14 @@ def _open_journal(path: str) -> tuple[BinaryIO, bool]:
                 raise
             descriptor, is_new = os.open(path, flags), False
     except (OSError, ValueError) as error:
-        raise _unwritable(path, error) from error
-    file = open(descriptor, "r+b")  # noqa: SIM115  # `Journal.close` closes it
+        raise _explain_unwritable(path, error) from error
+    file = open(descriptor, "r+b")  # noqa: SIM115  # `UndoJournal.close` closes it
     _lock_or_refuse(path, file)
     return file, is_new
 
 
 def _lock_or_refuse(path: str, file: BinaryIO) -> None:
-    if lock(file) is False:
+    if try_lock(file) is False:
         file.close()
         raise ConfigError(
             f"{path}: this run has not ended yet, or is being undone.",
@@ -217,7 +217,7 @@ def _lock_or_refuse(path: str, file: BinaryIO) -> None:
         )
 
 
-def _content_to_continue(path: str, file: BinaryIO) -> JournalContent | None:
+def _read_to_continue(path: str, file: BinaryIO) -> JournalContent | None:
     """Return what a journal says, and go to its end; None if its run was killed at the first line.
 
     Raises:
@@ -240,16 +240,16 @@ def _content_to_continue(path: str, file: BinaryIO) -> JournalContent | None:
     return content
 
 
-def _make_room(became: bytearray, number: int) -> None:
-    became.extend(bytes(max(0, number + 1 - len(became))))
+def _make_room(states: bytearray, number: int) -> None:
+    states.extend(bytes(max(0, number + 1 - len(states))))
 
 
-def outcome_line(number: int, became: ChangeState) -> dict[str, object]:
+def encode_state(number: int, state: ChangeState) -> dict[str, object]:
     """Return the line about a change."""
-    return {"n": number, "became": became.name.lower()}
+    return {"n": number, "became": state.name.lower()}
 
 
-def event_line(
+def encode_event(
     event: str, *, written: int, files: int, unsure: Sequence[int] | None
 ) -> dict[str, object]:
     """Return a line about the run as a whole.
@@ -260,13 +260,19 @@ def event_line(
         files: how many there were to write, or to restore.
         unsure: the changes that may have left a scratch file; None if each may have.
     """
-    return {"event": event, "at": _now(), "written": written, "files": files, "unsure": unsure}
+    return {
+        "event": event,
+        "at": _format_now(),
+        "written": written,
+        "files": files,
+        "unsure": unsure,
+    }
 
 
 def append_lines(file: BinaryIO, lines: Iterable[Mapping[str, object]]) -> None:
-    """Append lines of `outcome_line` and `event_line` to a journal."""
+    """Append lines of `encode_state` and `encode_event` to a journal."""
     seek_end(file)
-    file.writelines(map(_line, lines))
+    file.writelines(map(_dump, lines))
 
 
 def seek_end(file: BinaryIO) -> None:
@@ -280,7 +286,7 @@ def seek_end(file: BinaryIO) -> None:
     file.seek(0, os.SEEK_END)
 
 
-def lock(file: BinaryIO) -> bool | None:
+def try_lock(file: BinaryIO) -> bool | None:
     """Lock a journal until it is closed; the system unlocks it when the process ends.
 
     Returns:
@@ -307,13 +313,13 @@ def lock(file: BinaryIO) -> bool | None:
     return True
 
 
-def default_path(run: str) -> str:
+def choose_path(run: str) -> str:
     """Return the path of a new journal in the user's state directory (R8)."""
     began = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
-    return str(journal_directory() / f"{began}-{run}.jsonl")
+    return str(get_directory() / f"{began}-{run}.jsonl")
 
 
-def journal_directory() -> Path:
+def get_directory() -> Path:
     """Return the directory that `platformdirs` would, which the one-file tool lacks (R9)."""
     if sys.platform == "win32":
         parent = Path(os.environ.get("LOCALAPPDATA") or Path.home() / "AppData" / "Local")
@@ -334,7 +340,7 @@ class JournalContent:
         changes: the changes that may have been written, with their numbers.
         targets: the file and number of every change, sorted; several runs may have planned a change
             of one file.
-        became: a `ChangeState` for each change, by its number.
+        states: a `ChangeState` for each change, by its number.
         event: the last line about the run as a whole: ``ended``, ``undone`` ...; empty if there is
             none.
     """
@@ -343,11 +349,11 @@ class JournalContent:
     began: str
     changes: Items[tuple[int, FileChange]]
     targets: Items[tuple[str, int]]
-    became: bytes
+    states: bytes
     event: Mapping[str, Any]
 
 
-def by_file(changes: Iterable[tuple[int, FileChange]]) -> Items[tuple[int, list[FileChange]]]:
+def group_by_file(changes: Iterable[tuple[int, FileChange]]) -> Items[tuple[int, list[FileChange]]]:
     """Return the changes of each file in their order, with the number of the last one.
 
     Several runs with one journal may have changed a file several times.
@@ -380,78 +386,78 @@ def read_journal(path: str, *, with_changes: bool = True) -> JournalContent:
     """
     header: Any = None
     changes, targets = Spool[tuple[int, FileChange]](), Spool[tuple[str, int]](key=itemgetter(0))
-    became = bytearray()
+    states = bytearray()
     event: dict[str, Any] = {}
     number = 0
     try:
         with open(path, "rb") as file:
-            for number, raw in enumerate(_complete_lines(file), start=1):
+            for number, raw in enumerate(_read_lines(file), start=1):
                 line = json.loads(raw)
                 if number == 1:
-                    header = _checked_header(line)
+                    header = _check_header(line)
                 elif "event" in line:
                     event = line
-                    _note_never_begun(line, became)
+                    _note_never_begun(line, states)
                 elif "became" in line:
-                    _make_room(became, _number(line))
-                    became[line["n"]] = _OUTCOMES[line["became"]]
+                    _make_room(states, _read_number(line))
+                    states[line["n"]] = _OUTCOMES[line["became"]]
                 else:
                     # A run that continues the journal has not ended, whatever the last one did.
                     event, change = {}, _parse_change(line)
-                    _make_room(became, _number(line))
+                    _make_room(states, _read_number(line))
                     if with_changes:
                         changes.append((line["n"], change))
                         targets.append((os.path.normcase(change.target), line["n"]))
     except OSError as error:
-        raise _unreadable(path, error) from error
+        raise _explain_unreadable(path, error) from error
     except (KeyError, TypeError, ValueError, RecursionError) as error:
-        raise _no_journal(path, number) from error
+        raise _explain_invalid(path, number) from error
     if header is None:
-        raise _no_journal(path, 1)
+        raise _explain_invalid(path, 1)
     return JournalContent(
         run=header["run"],
         began=str(header.get("began", "")),
         changes=View(
-            sum(became[each] != ChangeState.UNTOUCHED for _, each in targets),
-            lambda: (each for each in changes if became[each[0]] != ChangeState.UNTOUCHED),
+            sum(states[each] != ChangeState.UNTOUCHED for _, each in targets),
+            lambda: (each for each in changes if states[each[0]] != ChangeState.UNTOUCHED),
         ),
         targets=targets,
-        became=bytes(became),
+        states=bytes(states),
         event=event,
     )
 
 
-def _note_never_begun(event: Mapping[str, Any], became: bytearray) -> None:
+def _note_never_begun(event: Mapping[str, Any], states: bytearray) -> None:
     """Note the changes that a run had not begun with when it was interrupted."""
     # If the disk was full, the journal lacks outcomes: then any change may have been written.
-    if became.count(ChangeState.WRITTEN) == event["written"] and event["event"] == "ended":
+    if states.count(ChangeState.WRITTEN) == event["written"] and event["event"] == "ended":
         unsure = set(event["unsure"])
-        for number, each in enumerate(became):
+        for number, each in enumerate(states):
             if each == ChangeState.OPEN and number not in unsure:
-                became[number] = ChangeState.UNTOUCHED
+                states[number] = ChangeState.UNTOUCHED
 
 
-def _complete_lines(file: BinaryIO) -> Iterator[bytes]:
+def _read_lines(file: BinaryIO) -> Iterator[bytes]:
     while (raw := file.readline(_LINE_LIMIT_BYTES)).endswith(b"\n"):
         yield raw
     if len(raw) == _LINE_LIMIT_BYTES:
         raise ValueError("a line is too long")
 
 
-def _checked_header(line: Any) -> Any:
+def _check_header(line: Any) -> Any:
     run = line["run"]
     if line["palclient_redirect"] != _FORMAT or not isinstance(run, str) or not run.isalnum():
         raise ValueError("unknown format")
     return line
 
 
-def _number(line: Any) -> int:
+def _read_number(line: Any) -> int:
     if not isinstance(line["n"], int) or not 0 <= line["n"] < _CHANGES_LIMIT:
         raise ValueError("the number is out of range")
     return int(line["n"])
 
 
-def _no_journal(path: str, line: int) -> ConfigError:
+def _explain_invalid(path: str, line: int) -> ConfigError:
     return ConfigError(
         f"{path}, line {line}: this is no journal of palclient redirect.",
         path=path,
@@ -460,13 +466,13 @@ def _no_journal(path: str, line: int) -> ConfigError:
     )
 
 
-def _unreadable(path: str, error: OSError) -> ConfigError:
+def _explain_unreadable(path: str, error: OSError) -> ConfigError:
     advice = "Check the name; each run prints where its journal is."
     message = f"{path}: cannot read the journal: {explain(error)}."
     return ConfigError(message, path=path, advice=advice)
 
 
-def _unwritable(path: str, error: OSError | ValueError) -> ConfigError:
+def _explain_unwritable(path: str, error: OSError | ValueError) -> ConfigError:
     return ConfigError(
         f"{path}: cannot write the journal: {explain(error)}. No INI file was changed.",
         path=path,
@@ -474,12 +480,12 @@ def _unwritable(path: str, error: OSError | ValueError) -> ConfigError:
     )
 
 
-def _change_as_json(number: int, change: FileChange) -> dict[str, object]:
+def _encode_change(number: int, change: FileChange) -> dict[str, object]:
     return {
         "n": number,
         "line": change.line,
         **{name: getattr(change, name) for name in (*_TEXTS, *_DIGESTS)},
-        "splices": [[one.start, _text(one.old), _text(one.new)] for one in change.splices],
+        "splices": [[one.start, _to_text(one.old), _to_text(one.new)] for one in change.splices],
     }
 
 
@@ -498,17 +504,17 @@ def _parse_change(line: Any) -> FileChange:
     splices = [
         Splice(start=start, old=decode(old), new=decode(new)) for start, old, new in line["splices"]
     ]
-    facts |= {name: shared(facts[name]) for name in _TEXTS}
-    return FileChange(splices=shared(tuple(splices)), **facts)
+    facts |= {name: intern(facts[name]) for name in _TEXTS}
+    return FileChange(splices=intern(tuple(splices)), **facts)
 
 
-def _text(raw: bytes) -> str:
+def _to_text(raw: bytes) -> str:
     return base64.b64encode(raw).decode("ascii")
 
 
-def _now() -> str:
+def _format_now() -> str:
     return datetime.now(UTC).isoformat(timespec="seconds")
 
 
-def _line(value: Mapping[str, object]) -> bytes:
+def _dump(value: Mapping[str, object]) -> bytes:
     return json.dumps(value).encode("ascii") + b"\n"

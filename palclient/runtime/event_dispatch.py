@@ -61,7 +61,7 @@ class EventDispatcher:
 
     def deliver(self, listeners: Iterable[Listener | None], event: Event) -> None:
         """Queue an event.  Blocks only while another thread appends one."""
-        for listener in distinct(listeners):
+        for listener in deduplicate(listeners):
             with self._lock:
                 if self._is_stopped:
                     return
@@ -108,14 +108,14 @@ class EventDispatcher:
             call_listener(listener, event, BaseException)
 
 
-def listener_key(listener: Listener) -> object:
+def make_key(listener: Listener) -> object:
     """Return a key for a listener; each access to a method creates a new, equal object."""
     return listener if hasattr(listener, "__self__") else id(listener)
 
 
-def distinct(listeners: Iterable[Listener | None]) -> Iterable[Listener]:
+def deduplicate(listeners: Iterable[Listener | None]) -> Iterable[Listener]:
     """Return each listener once, so that an event of many leases is queued only once."""
-    return {listener_key(each): each for each in listeners if each is not None}.values()
+    return {make_key(each): each for each in listeners if each is not None}.values()
 
 
 def call_listener(

@@ -24,7 +24,7 @@ LEAST_WAIT_S = 0.001
 TIMED_OUT = -2
 
 
-def running_loop() -> asyncio.AbstractEventLoop:
+def require_loop() -> asyncio.AbstractEventLoop:
     """Return the running event loop of asyncio.  Raises PalError if none runs, as under trio."""
     try:
         return asyncio.get_running_loop()
@@ -41,21 +41,21 @@ class LoopRun(Generic[Result]):
     __slots__ = ("_error", "_loop", "_ready", "_run", "_waiter")
 
     def __init__(self, flow: Flow[Result], transport: CanCall) -> None:
-        self._loop = running_loop()
+        self._loop = require_loop()
         self._run = FlowRun(flow, transport, self)
         self._ready: set[int] = set()
         self._waiter: asyncio.Future[None] | None = None
         self._error: Exception | None = None
 
-    async def result(self, under_way: set[Stoppable] | None = None) -> Result:
+    async def result(self, active: set[Stoppable] | None = None) -> Result:
         """Run the flow to its end.
 
         Returns its result or raises its error. No call is left open in either case.
         """
         run = self._run
         ready: Collection[int] = NOTHING
-        under_way = set() if under_way is None else under_way
-        under_way.add(self)
+        active = set() if active is None else active
+        active.add(self)
         try:
             run.begin()
             while True:
@@ -75,7 +75,7 @@ class LoopRun(Generic[Result]):
             result: Result = end.value
             return result
         finally:
-            under_way.discard(self)
+            active.discard(self)
             run.close()
 
     def wake(self) -> None:
@@ -132,12 +132,12 @@ class LoopRun(Generic[Result]):
 
 
 def run(
-    flow: Flow[Result], transport: CanCall, under_way: set[Stoppable] | None = None
+    flow: Flow[Result], transport: CanCall, active: set[Stoppable] | None = None
 ) -> Coroutine[Any, Any, Result]:
     """Run one flow on the running loop, in the task that awaits this.
 
     Returns the result of the flow or raises its error. The flow sets its own deadlines. When the
     task is cancelled, every connection of the flow is closed, and CancelledError is raised. While
-    it runs, ``under_way`` contains the run, whose ``stop`` ends it.
+    it runs, ``active`` contains the run, whose ``stop`` ends it.
     """
-    return LoopRun(flow, transport).result(under_way)
+    return LoopRun(flow, transport).result(active)

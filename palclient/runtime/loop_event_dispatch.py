@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from palclient.events import Event, Listener
-from palclient.runtime.event_dispatch import MAX_EVENTS, call_listener, distinct, listener_key
+from palclient.runtime.event_dispatch import MAX_EVENTS, call_listener, deduplicate, make_key
 
 Item = TypeVar("Item")
 
@@ -70,7 +70,7 @@ class LoopEventDispatcher:
 
     def bind_client(self, listener: Listener) -> Listener:
         """Return the relay that calls ``listener`` on the loop of the last ``bind``."""
-        self._of_client = self._relayed(listener, None)
+        self._of_client = self._get_relay(listener, None)
         return self._of_client
 
     def bind(self, listener: Listener | None) -> Listener | None:
@@ -87,20 +87,20 @@ class LoopEventDispatcher:
             self._of_client.follow(loop)
         if listener is None:
             return None
-        relay = self._relayed(listener, loop)
+        relay = self._get_relay(listener, loop)
         relay.follow(loop)
         return relay
 
     def deliver(self, listeners: Iterable[Listener | None], event: Event) -> None:
         """Queue an event in each relay; never blocks."""
-        for listener in distinct(listeners):
+        for listener in deduplicate(listeners):
             listener(event)
 
     def stop(self) -> None:
         """Do nothing: queued events are still delivered."""
 
-    def _relayed(self, listener: Listener, loop: object) -> Relay[Event]:
-        key = (listener_key(listener), loop)
+    def _get_relay(self, listener: Listener, loop: object) -> Relay[Event]:
+        key = (make_key(listener), loop)
         relay = self._relays.get(key)
         if relay is None:
             relay = self._relays[key] = Relay(

@@ -36,7 +36,7 @@ class LoopTransport:
         self._can_watch: dict[type, bool] = {}  # by class of loop
         self._lock = new_lock()
         # None while the thread does not run.
-        self._carrier: Loop | None = None
+        self._worker: Loop | None = None
         # Ends when the thread should check whether it is still needed.
         self._pause: FlowRun[Event] | None = None
 
@@ -44,7 +44,7 @@ class LoopTransport:
     def last_sent(self) -> object:
         """Another object after each request that may have reached a server."""
         # The thread may send a call that its caller has already given up.
-        return self._transport.last_sent if self._carrier is None else object()
+        return self._transport.last_sent if self._worker is None else object()
 
     def exchange(self, call: Call, wakeup: Nudged) -> AnyExchange:
         """Create a call for the running loop or, without one, for the current thread."""
@@ -55,7 +55,7 @@ class LoopTransport:
             return self._transport.exchange(call, wakeup)
         if self._can_watch.get(type(loop)) or self._does_watch(loop):
             return self._transport.exchange(call, wakeup)
-        return RemoteExchange(call, wakeup, self._carry, is_carried=True)
+        return RemoteExchange(call, wakeup, self._delegate, is_delegated=True)
 
     def drop_connections(self) -> None:
         """Reuse no connection that is open now."""
@@ -65,9 +65,9 @@ class LoopTransport:
         """In a forked child: release the parent's connections."""
         self._transport.forget()
         self._lock = new_lock()
-        carrier, self._carrier = self._carrier, None
-        if carrier is not None:
-            carrier.forget()
+        worker, self._worker = self._worker, None
+        if worker is not None:
+            worker.forget()
 
     def close(self) -> None:
         """Close the idle connections, and end the thread when its last call has ended."""
@@ -92,7 +92,7 @@ class LoopTransport:
                 self._can_watch[kind] = True
         return self._can_watch[kind]
 
-    def _carry(self, call: Call, _now: float, on_end: OnEnd) -> Cancel:
+    def _delegate(self, call: Call, _now: float, on_end: OnEnd) -> Cancel:
         """Run a call on the thread.  Raises RuntimeError if the system has no thread left."""
 
         def ended(event: Event | None, error: BaseException | None) -> None:
@@ -103,26 +103,26 @@ class LoopTransport:
                 on_end(event)
 
         with self._lock:
-            if self._carrier is None:
-                carrier = Loop(self._transport)
-                threading.Thread(target=carrier.run, name="palclient-calls", daemon=True).start()
-                self._carrier, self._pause = carrier, carrier.submit(_pause(), self._stop_if_idle)
-            return self._carrier.submit(_single(call), ended).wake
+            if self._worker is None:
+                worker = Loop(self._transport)
+                threading.Thread(target=worker.run, name="palclient-calls", daemon=True).start()
+                self._worker, self._pause = worker, worker.submit(_pause(), self._stop_if_idle)
+            return self._worker.submit(_run_call(call), ended).wake
 
     def _stop_if_idle(self, _event: Event | None, error: BaseException | None) -> None:
         """On the thread: end it if it has no calls."""
         with self._lock:
-            carrier = self._carrier
-            if carrier is None or error is not None:
+            worker = self._worker
+            if worker is None or error is not None:
                 return
-            if carrier.is_idle:
-                self._carrier = self._pause = None
-                carrier.stop()
+            if worker.is_idle:
+                self._worker = self._pause = None
+                worker.stop()
             else:
-                self._pause = carrier.submit(_pause(), self._stop_if_idle)
+                self._pause = worker.submit(_pause(), self._stop_if_idle)
 
 
-def _single(call: Call) -> Flow[Event]:
+def _run_call(call: Call) -> Flow[Event]:
     """Run one call; waking this flow cancels the call."""
     return (yield Step(start=(call,)))
 

@@ -29,7 +29,7 @@ EXIT_S = 1.0
 EXITS_S = 2.0
 
 
-class Owner(Protocol):
+class ForkAware(Protocol):
     """An object with state that a forked child must not use."""
 
     def forget(self) -> None:
@@ -69,7 +69,7 @@ class Mutex:
 
 
 # Global, because the hooks of the interpreter take no arguments.
-_owners: weakref.WeakSet[Owner] = weakref.WeakSet()
+_owners: weakref.WeakSet[ForkAware] = weakref.WeakSet()
 _seat_owners: weakref.WeakSet[SeatOwner] = weakref.WeakSet()
 
 
@@ -105,7 +105,7 @@ def close_each(owners: list[SeatOwner], each_s: float = EXIT_S) -> None:
                 logs.write("error", "cannot return seats", error=error)
 
 
-def _after_fork_in_child() -> None:
+def _reset_after_fork() -> None:
     socket_creation.release()
     for owner in list(_owners):
         owner.forget()
@@ -115,5 +115,5 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(
         before=socket_creation.acquire,
         after_in_parent=socket_creation.release,
-        after_in_child=_after_fork_in_child,
+        after_in_child=_reset_after_fork,
     )

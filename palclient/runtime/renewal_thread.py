@@ -85,10 +85,10 @@ class RenewalThread:
                 raise
 
     def _start_loop(self) -> None:
-        self._loop = loop = Loop(self._transport, on_late=self._resumed)
-        loop.submit(self._begin(loop), _ended)
+        self._loop = loop = Loop(self._transport, on_late=self._on_resume)
+        loop.submit(self._begin(loop), _log_end)
         has_ended = threading.Event()
-        start_thread(partial(self._run, loop, has_ended), "palclient-keeper")
+        start_thread(partial(self._run, loop, has_ended), "palclient-renewal")
         self._has_ended = has_ended
 
     def _begin(self, loop: Loop) -> Flow[None]:
@@ -100,21 +100,21 @@ class RenewalThread:
             lambda now: renewal.keep_renewing(
                 leases, context, now=now, has_parent=self._has_parent
             ),
-            lambda _: renewal.keep_watch(leases, context),
+            lambda _: renewal.keep_watching(leases, context),
             lambda now: renewal.keep_claiming(leases, context, now=now),
             lambda now: renewal.keep_returning(leases, context, now=now),
             lambda now: check_fit(leases, context, _warn_short_ttl, now=now),
         )
-        self._tasks = tuple(loop.submit(self._restarting(flow), _ended) for flow in flows)
-        loop.submit(renewal.until_idle(leases, now=monotonic()), self._stop_if_idle)
+        self._tasks = tuple(loop.submit(self._supervise(flow), _log_end) for flow in flows)
+        loop.submit(renewal.wait_until_idle(leases, now=monotonic()), self._stop_if_idle)
 
     def _run(self, loop: Loop, has_ended: threading.Event) -> None:
         # Another thread may be started before this one has ended.
         self._thread_id = own_id = threading.get_ident()
         records = EventDispatcher()
-        if _gevent() is None:
+        if _find_gevent() is None:
             # A log handler may block: its pipe is full, or the application holds its lock.
-            logs.carriers[own_id] = lambda handle, record: records.deliver([handle], record)
+            logs.forwarders[own_id] = lambda handle, record: records.deliver([handle], record)
         try:
             loop.run()
         finally:
@@ -122,12 +122,12 @@ class RenewalThread:
                 if self._loop is loop:
                     # An error ended it; the next ``start`` starts another.
                     self._end()
-            logs.carriers.pop(own_id, None)
+            logs.forwarders.pop(own_id, None)
             records.stop()
             records.join()
             has_ended.set()
 
-    def _restarting(self, begin: Callable[[float], Flow[None]]) -> Flow[None]:
+    def _supervise(self, begin: Callable[[float], Flow[None]]) -> Flow[None]:
         """Run a flow, and restart it whatever a transport of the application raises."""
         while True:
             try:
@@ -136,7 +136,7 @@ class RenewalThread:
                 logs.write("error", "lease renewal failed; it is retried soon", error=error)
             now = monotonic()
             yield from sleep(
-                now, now + renewal.renewal_context(self._context, self._leases).policy.probe_s
+                now, now + renewal.make_renewal_context(self._context, self._leases).policy.probe_s
             )
 
     def submit(self, flow: Flow[None]) -> FlowRun[None]:
@@ -145,7 +145,7 @@ class RenewalThread:
         with self._lock:
             if self._loop is None:
                 raise ClientClosed("This client is closed.")
-            return self._loop.submit(flow, _ended)
+            return self._loop.submit(flow, _log_end)
 
     def wake(self) -> None:
         """Wake all flows.  From any thread; takes no lock."""
@@ -165,7 +165,7 @@ class RenewalThread:
 
     def forget(self) -> None:
         """In a forked child, where the thread does not exist: close its descriptors."""
-        logs.carriers.clear()
+        logs.forwarders.clear()
         if self._loop is not None:
             self._loop.forget()
 
@@ -185,13 +185,13 @@ class RenewalThread:
                 else:
                     # A lease was added just now.
                     loop.submit(
-                        renewal.until_idle(self._leases, now=monotonic()), self._stop_if_idle
+                        renewal.wait_until_idle(self._leases, now=monotonic()), self._stop_if_idle
                     )
 
-    def _resumed(self, gap_s: float) -> None:
+    def _on_resume(self, gap_s: float) -> None:
         """After a sleep of the machine: drop the connections and renew every lease at once."""
         self._transport.drop_connections()
-        self._leases.all_due(monotonic())
+        self._leases.make_all_due(monotonic())
         self._notify(Resumed(gap_s=gap_s))
 
 
@@ -207,7 +207,7 @@ def _warn_short_ttl(ttl_s: float, failover_s: float) -> None:
     )
 
 
-def _ended(_: object, error: BaseException | None) -> None:
+def _log_end(_: object, error: BaseException | None) -> None:
     """Log the end of a renewal flow, unless ``stop`` ended it."""
     if error is not None and not isinstance(error, ClientClosed):
         logs.write("critical", "lease renewal thread died; leases will expire", error=error)
@@ -232,14 +232,14 @@ def start_thread(target: Callable[[], None], name: str) -> None:
     gevent replaces threads by greenlets, which do not run while the application computes. This one
     is real all the same.
     """
-    gevent = _gevent()
+    gevent = _find_gevent()
     if gevent is not None:
         gevent.get_original("_thread", "start_new_thread")(target, ())
     else:
         threading.Thread(target=target, name=name, daemon=True).start()
 
 
-def _gevent() -> Any:
+def _find_gevent() -> Any:
     """Return ``gevent.monkey`` if it has replaced the threads of the process, else None."""
     gevent = sys.modules.get("gevent.monkey")
     return gevent if gevent is not None and gevent.is_module_patched("threading") else None

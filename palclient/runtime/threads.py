@@ -19,10 +19,10 @@ from palclient.lazy_typing import Generic, Protocol
 from palclient.transport.system import (
     NO_SIGNAL,
     close_socket,
+    get_unpatched,
     monotonic,
     new_lock,
     socket_creation,
-    unpatched_socket,
 )
 
 TYPE_CHECKING = False
@@ -58,7 +58,7 @@ class Wakeup:
         """Create the descriptor to wait for; then check once more whether the work is done."""
         with self._lock, socket_creation:
             if self._reader is None:
-                self._reader, self._writer = unpatched_socket("socketpair")()
+                self._reader, self._writer = get_unpatched("socketpair")()
                 self._reader.setblocking(False)
                 self._writer.setblocking(False)
                 self.fd = self._reader.fileno()
@@ -151,7 +151,7 @@ class FlowRun(Generic[Result]):
 
     def begin(self) -> None:
         """Run the first step of the flow."""
-        self._carry_out(next(self._flow))
+        self._execute(next(self._flow))
 
     def advance(self, now: float, ready: Collection[int]) -> bool:
         """Pass the first event to the flow.  Returns whether there was one.
@@ -161,19 +161,19 @@ class FlowRun(Generic[Result]):
             ready: The descriptors that are ready; -1 if the wakeup was nudged.
         """
         try:
-            event = self._next_event(now, ready)
+            event = self._poll_event(now, ready)
         except BaseException as error:  # noqa: BLE001 - the flow raises it again
             self.throw(error)
             return True
         if event is None:
             return False
-        self._carry_out(self._flow.send(event))
+        self._execute(self._flow.send(event))
         return True
 
     def throw(self, error: BaseException) -> None:
         """Cancel all calls and raise an exception in the flow, which may then start others."""
         self._cancel_all()
-        self._carry_out(self._flow.throw(error))
+        self._execute(self._flow.throw(error))
 
     @property
     def due(self) -> float:
@@ -195,7 +195,7 @@ class FlowRun(Generic[Result]):
         self._cancel_all()
         self._flow.close()
 
-    def _carry_out(self, step: Step) -> None:
+    def _execute(self, step: Step) -> None:
         """Cancel and start the calls that the flow requests."""
         for call_id in step.cancel:
             exchange = self._exchanges.pop(call_id, None)
@@ -206,7 +206,7 @@ class FlowRun(Generic[Result]):
             self._exchanges[call.id] = self._transport.exchange(call, self._wakeup)
         self._wake_at = step.wake_at
 
-    def _next_event(self, now: float, ready: Collection[int]) -> Event | None:
+    def _poll_event(self, now: float, ready: Collection[int]) -> Event | None:
         """Advance the calls that are ready or due, until one of them ends."""
         # A nudge may be meant for any call, such as one that waits for a host name.
         self._is_nudged |= NUDGED in ready
@@ -215,8 +215,8 @@ class FlowRun(Generic[Result]):
                 ended = exchange.advance(now)
                 if ended is not None:
                     del self._exchanges[call_id]
-                    if not exchange.is_carried:
-                        note_end(exchange.call, ended)
+                    if not exchange.is_delegated:
+                        log_end(exchange.call, ended)
                     return ended
         self._is_nudged = False
         if self._is_woken or (self._wake_at is not None and now >= self._wake_at):
@@ -230,7 +230,7 @@ class FlowRun(Generic[Result]):
         self._exchanges.clear()
 
 
-def note_end(call: Call, ended: Answered | Failed) -> None:
+def log_end(call: Call, ended: Answered | Failed) -> None:
     """Log how a call ended, with one line for each call."""
     if logs.is_shown("debug"):
         outcome = (
@@ -267,20 +267,20 @@ class CallerRun:
         self.wakeup.forget()
 
 
-def run(flow: Flow[Result], transport: CanCall, under_way: set[Stoppable] | None = None) -> Result:
+def run(flow: Flow[Result], transport: CanCall, active: set[Stoppable] | None = None) -> Result:
     """Run one flow on the calling thread; blocks until it ends.
 
     Returns the result of the flow or raises its error. The flow sets its own deadlines. On
     KeyboardInterrupt every connection of the flow is closed, and the exception is raised. While the
-    flow runs, ``under_way`` contains an object that can ``stop`` it.
+    flow runs, ``active`` contains an object that can ``stop`` it.
     """
     caller = CallerRun()
-    under_way = set() if under_way is None else under_way
-    under_way.add(caller)
+    active = set() if active is None else active
+    active.add(caller)
     try:
         return drive(FlowRun(flow, transport, caller.wakeup), caller)
     finally:
-        under_way.discard(caller)
+        active.discard(caller)
 
 
 def drive(flow_run: FlowRun[Result], caller: CallerRun) -> Result:
@@ -314,7 +314,7 @@ def drive(flow_run: FlowRun[Result], caller: CallerRun) -> Result:
         wakeup.close()
 
 
-def _drained(ready: set[int], wakeup: Wakeup) -> set[int]:
+def _drain(ready: set[int], wakeup: Wakeup) -> set[int]:
     """Add -1 after a nudge: it stands for calls without a descriptor, as in a look-up."""
     if wakeup.fd in ready:
         wakeup.drain()
@@ -337,7 +337,7 @@ def wait(exchanges: Iterable[AnyExchange], wakeup: Wakeup, timeout_s: float) -> 
             poll.register(exchange.fd, select.POLLOUT if exchange.is_writing else select.POLLIN)
     if wakeup.fd >= 0:
         poll.register(wakeup.fd, select.POLLIN)
-    return _drained({fd for fd, _ in poll.poll(max(0.0, timeout_s) * 1000)}, wakeup)
+    return _drain({fd for fd, _ in poll.poll(max(0.0, timeout_s) * 1000)}, wakeup)
 
 
 def wait_select(
@@ -360,4 +360,4 @@ def wait_select(
     except OSError:
         # The application closed one of them, which finds out itself.
         ready = (reading, writing, [])
-    return _drained({fd for fds in ready for fd in fds}, wakeup)
+    return _drain({fd for fds in ready for fd in fds}, wakeup)

@@ -34,7 +34,7 @@ class AnyExchange(Protocol):
         """Whether to wait until ``fd`` is writable, not readable."""
 
     @property
-    def is_carried(self) -> bool:
+    def is_delegated(self) -> bool:
         """Whether another runner of palclient runs the call and logs its end."""
 
     def advance(self, now: float) -> Answered | Failed | None:

@@ -11,13 +11,13 @@ from __future__ import annotations
 import socket
 
 from palclient.core.flow import Outcome
-from palclient.transport.resolver import Search
+from palclient.transport.resolver import AddressSearch
 from palclient.transport.system import IN_PROGRESS, TransportError, describe_errno
 from palclient.values import Value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from palclient.transport.pool import Connection, ConnectionPool
+    from palclient.transport.pool import ConnectionPool, PooledConnection
     from palclient.transport.resolver import Address, Resolver
     from palclient.transport.system import NodeKey, Nudged
 
@@ -33,7 +33,7 @@ class ConnectAttempt(Value):
     """An attempt to connect to one address, which began at ``began``."""
 
     address: Address
-    connection: Connection
+    connection: PooledConnection
     began: float
 
 
@@ -58,7 +58,7 @@ class Dial:
         self._host, self._port = self._key = key
         self._connections = connections
         self._resolver = resolver
-        self._search = Search(self._host, resolver, wakeup, now=now)
+        self._search = AddressSearch(self._host, resolver, wakeup, now=now)
         self._began = now
         self._by = by
         self._next_at = now
@@ -66,20 +66,20 @@ class Dial:
         self._tries: list[ConnectAttempt] = []
         self._errors: list[TransportError] = []
 
-    def advance(self, now: float) -> Connection | None:
+    def advance(self, now: float) -> PooledConnection | None:
         """Do what is possible without blocking.
 
         Returns the connection, or None to wait and call again. Raises TransportError when no
         address is left, or the time is over.
         """
-        connected = self._connected() or self._try_next(now)
+        connected = self._find_connected() or self._try_next(now)
         if connected is not None:
             self._tries.remove(connected)
             self.cancel()
             self._resolver.prefer(self._host, connected.address)
             return connected.connection
         if now >= self._by or (self._search.is_over and not self._tries):
-            raise self._error(now)
+            raise self._make_error(now)
         return None
 
     def cancel(self) -> None:
@@ -89,7 +89,7 @@ class Dial:
             self._connections.close(each.connection)
         self._tries.clear()
 
-    def _connected(self) -> ConnectAttempt | None:
+    def _find_connected(self) -> ConnectAttempt | None:
         """Return an attempt that succeeded, and end those that failed."""
         for each in tuple(self._tries):
             sock = each.connection.sock
@@ -97,7 +97,7 @@ class Dial:
             if code:
                 self._end(each, *describe_errno(code))
             elif is_connected(sock):
-                if not is_own_echo(sock):
+                if not is_self_connected(sock):
                     return each
                 self._end(each, Outcome.REFUSED, "nobody listens there")
         return None
@@ -107,10 +107,12 @@ class Dial:
         untried = [each for each in self._search.addresses(now) if each not in self._tried]
         while untried and (now >= self._next_at or not self._tries):
             if len(self._tries) == MAX_TRIES:
-                self._end(self._tries[0], Outcome.TIMED_OUT, no_answer(now - self._tries[0].began))
+                self._end(
+                    self._tries[0], Outcome.TIMED_OUT, describe_timeout(now - self._tries[0].began)
+                )
             self._next_at = now + min(NEXT_S, max(0.0, self._by - now) / len(untried))
             self._begin(untried.pop(0), now)
-            connected = self._connected()
+            connected = self._find_connected()
             if connected is not None:
                 return connected
         self.fd = self._tries[-1].connection.fd if self._tries else -1
@@ -148,13 +150,13 @@ class Dial:
     def _note_failure(self, address: Address, outcome: Outcome, detail: str) -> None:
         self._errors.append(TransportError(outcome, f"{address[1][0]}: {detail}"))
 
-    def _error(self, now: float) -> TransportError:
+    def _make_error(self, now: float) -> TransportError:
         """Return one error for all addresses; a refusal determines its outcome."""
         if self._tries:
             # It had the least time: too little for a long path, unless it is first next time.
             self._resolver.prefer(self._host, self._tries[-1].address)
         for each in tuple(self._tries):
-            self._end(each, Outcome.TIMED_OUT, no_answer(now - each.began))
+            self._end(each, Outcome.TIMED_OUT, describe_timeout(now - each.began))
         self._resolver.expire(self._host)
         if not self._errors:
             if self._search.is_over:
@@ -167,7 +169,7 @@ class Dial:
         return TransportError(shown.outcome, "; ".join(error.detail for error in self._errors))
 
 
-def no_answer(after_s: float) -> str:
+def describe_timeout(after_s: float) -> str:
     """Describe an address that did not answer."""
     return f"no answer to the connection request within {after_s:.3g} s"
 
@@ -181,7 +183,7 @@ def is_connected(sock: socket.socket) -> bool:
     return True
 
 
-def is_own_echo(sock: socket.socket) -> bool:
+def is_self_connected(sock: socket.socket) -> bool:
     """Return whether a connected socket is its own peer.
 
     On loopback a connection to a free port of the ephemeral range can get that port as its source.

@@ -12,13 +12,13 @@ from contextlib import suppress
 from palclient.core.flow import Answered, Call, Failed, Outcome
 from palclient.transport.dial import Dial
 from palclient.transport.pool import ConnectionPool
-from palclient.transport.resolver import Resolve, Resolver, system_addresses
+from palclient.transport.resolver import Resolve, Resolver, resolve_host
 from palclient.transport.response import Response, begin_response
-from palclient.transport.system import NO_SIGNAL, TransportError, transport_error
+from palclient.transport.system import NO_SIGNAL, TransportError, convert_os_error
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from palclient.transport.pool import Connection
+    from palclient.transport.pool import PooledConnection
     from palclient.transport.system import Nudged
     from palclient.transport.tls import TlsStream, Trust
 
@@ -27,7 +27,7 @@ USER_AGENT = "palclient/0.1.0"
 READ_BYTES = 65536
 
 
-def authority(call: Call) -> str:
+def format_authority(call: Call) -> str:
     """Return host and port as in URLs and the Host header."""
     host = call.endpoint.host
     if ":" in host:
@@ -38,11 +38,11 @@ def authority(call: Call) -> str:
     return f"{host}:{call.endpoint.port}"
 
 
-def fields(call: Call) -> list[tuple[str, str]]:
+def list_headers(call: Call) -> list[tuple[str, str]]:
     """Return the headers of the request."""
     request = call.request
     found = [
-        ("Host", authority(call)),
+        ("Host", format_authority(call)),
         ("User-Agent", USER_AGENT),
         ("Accept", "application/json, application/problem+json"),
         *request.headers,
@@ -52,14 +52,14 @@ def fields(call: Call) -> list[tuple[str, str]]:
     return found
 
 
-def encoded(call: Call) -> bytes:
+def encode_request(call: Call) -> bytes:
     """Encode the request.
 
     Raises ValueError for a line break in target, host or headers: it would start another request.
     """
     lines = [
         f"{call.request.method} {call.request.target} HTTP/1.1",
-        *[f"{name}: {value}" for name, value in fields(call)],
+        *[f"{name}: {value}" for name, value in list_headers(call)],
     ]
     head = "\r\n".join(lines)
     if not head.count("\r") == head.count("\n") == len(lines) - 1:
@@ -72,11 +72,11 @@ class Transport:
 
     Thread-safe; each exchange belongs to the thread that drives it.
 
-    ``resolve`` is ``system_addresses`` or a replacement: it is called on its own thread, may block,
+    ``resolve`` is ``resolve_host`` or a replacement: it is called on its own thread, may block,
     and may raise OSError. ``trust`` decides which certificates are accepted; None: no TLS.
     """
 
-    def __init__(self, resolve: Resolve = system_addresses, trust: Trust | None = None) -> None:
+    def __init__(self, resolve: Resolve = resolve_host, trust: Trust | None = None) -> None:
         self.connections = ConnectionPool()
         self.names = Resolver(resolve)
         self.trust = trust
@@ -112,7 +112,7 @@ class Exchange:
     the call. If ``fd`` is -1, only the wakeup and ``due`` count. A call too early is harmless.
     """
 
-    is_carried = False
+    is_delegated = False
 
     def __init__(self, call: Call, wakeup: Nudged, transport: Transport) -> None:
         self.call = call
@@ -128,7 +128,7 @@ class Exchange:
         self._key = (call.endpoint.host.lower(), call.endpoint.port or 0)
         self._began = 0.0
         self._dial: Dial | None = None
-        self._connection: Connection | None = None
+        self._connection: PooledConnection | None = None
         # What is still to be sent of the request.
         self._pending = b""
         self._response: Response | None = None
@@ -147,13 +147,13 @@ class Exchange:
             else:
                 response = self._receive(connection)
                 if response is not None:
-                    return self._answered(now, connection, response)
+                    return self._finish(now, connection, response)
             if now >= self.call.answer_by:
-                return self._failed(now, self._late(now))
+                return self._fail(now, self._explain_timeout(now))
         except TransportError as error:
-            return self._failed(now, error)
+            return self._fail(now, error)
         except OSError as error:
-            return self._failed(now, transport_error(error))
+            return self._fail(now, convert_os_error(error))
         return None
 
     def cancel(self) -> None:
@@ -166,7 +166,7 @@ class Exchange:
             self._connection = None
         self.fd = -1
 
-    def _connect(self, now: float) -> Connection | None:
+    def _connect(self, now: float) -> PooledConnection | None:
         """Take an idle connection, or continue to open a new one."""
         if self._dial is None:
             self._began = now
@@ -179,26 +179,26 @@ class Exchange:
             self.due, self.fd, self.is_writing = self._dial.due, self._dial.fd, True
         if self._connection is not None:
             self._dial = None
-            self._pending = self._opening(self._connection)
+            self._pending = self._encode_opening(self._connection)
             self._sent_at = now
             self.due, self.fd = self.call.answer_by, self._connection.fd
         return self._connection
 
-    def _opening(self, connection: Connection) -> bytes:
+    def _encode_opening(self, connection: PooledConnection) -> bytes:
         """Return what to send first: the request, or the beginning of a handshake."""
         if self._trust is None:
-            return encoded(self.call)
+            return encode_request(self.call)
         if connection.tls is not None:
-            return connection.tls.encrypt(encoded(self.call))
+            return connection.tls.encrypt(encode_request(self.call))
         any_name = self._trust.stream_for_any_name(self._key) if self._asks_name else None
         connection.tls = any_name or self._trust.stream(self._key)
-        return connection.tls.shake_hands(b"")
+        return connection.tls.handshake(b"")
 
     def _new_dial(self, now: float, by: float) -> Dial:
         by = min(by, self.call.answer_by)
         return Dial(self._key, self._connections, self._names, self._wakeup, now=now, by=by)
 
-    def _send(self, connection: Connection) -> None:
+    def _send(self, connection: PooledConnection) -> None:
         # Before the request leaves: an exception may come at any point.
         self._connections.last_sent = object()
         with suppress(BlockingIOError):
@@ -208,14 +208,14 @@ class Exchange:
             self._pending = self._pending[count:]
         self.is_writing = bool(self._pending)
 
-    def _receive(self, connection: Connection) -> Response | None:
+    def _receive(self, connection: PooledConnection) -> Response | None:
         """Read once.  Returns the response when it is complete."""
         try:
             data = connection.sock.recv(READ_BYTES)
         except BlockingIOError:
             return None
         if connection.tls is not None:
-            decrypted = self._decrypted(connection.tls, data)
+            decrypted = self._decrypt(connection.tls, data)
             if decrypted is None:
                 return None
             data = decrypted
@@ -226,22 +226,22 @@ class Exchange:
         self._received_bytes += len(data)
         return self._response if self._response.feed(data) else None
 
-    def _decrypted(self, tls: TlsStream, data: bytes) -> bytes | None:
+    def _decrypt(self, tls: TlsStream, data: bytes) -> bytes | None:
         """Return what ``data`` contains; None if that was a part of the handshake."""
         was_ready = tls.is_ready
         if was_ready:
             return tls.decrypt(data)
         if not data:
             raise TransportError(Outcome.CUT_SHORT, "closed the connection during the handshake")
-        self._pending = tls.shake_hands(data)
+        self._pending = tls.handshake(data)
         if tls.is_ready:
             if self._asks_name:
                 raise TransportError(Outcome.NOT_TRUSTED, tls.describe_other_name())
-            self._pending += tls.encrypt(encoded(self.call))
+            self._pending += tls.encrypt(encode_request(self.call))
         self.is_writing = bool(self._pending)
         return None
 
-    def _answered(self, now: float, connection: Connection, response: Response) -> Answered:
+    def _finish(self, now: float, connection: PooledConnection, response: Response) -> Answered:
         if connection.tls is not None and self._trust is not None:
             self._trust.keep_session(self._key, connection.tls)
         if response.leaves_open:
@@ -259,7 +259,7 @@ class Exchange:
             signature=response.signature,
         )
 
-    def _late(self, now: float) -> TransportError:
+    def _explain_timeout(self, now: float) -> TransportError:
         """Return the error for a call that reached its deadline."""
         waited = f"within {now - self._sent_at:.3g} s"
         tls = None if self._connection is None else self._connection.tls
@@ -273,13 +273,13 @@ class Exchange:
             detail = f"no whole answer {waited}: {self._received_bytes} bytes came"
         return TransportError(Outcome.TIMED_OUT, detail)
 
-    def _failed(self, now: float, error: TransportError) -> Failed | None:
+    def _fail(self, now: float, error: TransportError) -> Failed | None:
         """End the call, or retry it if the peer had closed the idle connection."""
         connection = self._connection
         was_reused = connection is not None and connection.reused
         is_late = error.outcome is Outcome.TIMED_OUT
         if connection is not None and was_reused and is_late:
-            self._connections.condemn(connection)
+            self._connections.close_idle_to(connection)
         self.cancel()
         wants_name = error.is_other_name and not self._asks_name
         if wants_name or (was_reused and not is_late and not self._received_bytes):

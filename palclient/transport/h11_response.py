@@ -5,7 +5,7 @@ from __future__ import annotations
 import h11
 
 from palclient.core.flow import Outcome
-from palclient.transport.system import REPLY_LIMIT_BYTES, TransportError, add_bounded, too_long
+from palclient.transport.system import REPLY_LIMIT_BYTES, TransportError, add_bounded, reject_length
 
 # Shown in the error message when the peer does not speak HTTP.
 START_BYTES = 32
@@ -79,7 +79,7 @@ class H11Response:
             elif name == b"palclient-signature":
                 self.signature = value.decode("latin-1")
             elif name == b"content-length" and int(value) > REPLY_LIMIT_BYTES:
-                raise too_long(int(value))
+                raise reject_length(int(value))
 
     def _check_start(self) -> None:
         """Raise TransportError if this is not HTTP; h11 checks it only after all headers."""

@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from palclient.core.flow import Answered, Call, Failed, Outcome
 from palclient.errors import ConfigError
-from palclient.transport.exchange import authority, fields
+from palclient.transport.exchange import format_authority, list_headers
 from palclient.transport.remote_exchange import Cancel, End, OnEnd, RemoteExchange
 from palclient.transport.system import (
     TransportError,
     add_bounded,
+    classify_errno,
+    convert_os_error,
     monotonic,
-    outcome_of,
-    transport_error,
 )
 
 if TYPE_CHECKING:
@@ -75,16 +75,16 @@ class AsyncHttpxClient(Protocol):
         """Return the response."""
 
 
-def checked_kind(transport: Kind, *, is_async: bool = False) -> Kind:
+def check_transport(transport: Kind, *, is_async: bool = False) -> Kind:
     """Return the transport.  Raises ConfigError unless it is one of httpx or httpx2."""
-    library_of(transport, is_async=is_async)
+    find_library(transport, is_async=is_async)
     return transport
 
 
-def library_of(transport: object, *, is_async: bool = False) -> Any:
+def find_library(transport: object, *, is_async: bool = False) -> Any:
     """Return the module httpx or httpx2, of which the transport is.  Raises ConfigError if none."""
     kinds = ("AsyncBaseTransport", "AsyncClient") if is_async else ("BaseTransport", "Client")
-    for library in _libraries():
+    for library in _list_libraries():
         if isinstance(transport, tuple(getattr(library, kind) for kind in kinds)):
             return library
     raise ConfigError(
@@ -92,7 +92,7 @@ def library_of(transport: object, *, is_async: bool = False) -> Any:
     )
 
 
-def _libraries() -> list[Any]:
+def _list_libraries() -> list[Any]:
     """Return the libraries that the program has imported."""
     found = [sys.modules.get(name) for name in ("httpx", "httpx2")]
     # While another thread imports a library, this class is missing.
@@ -106,7 +106,7 @@ class BaseAdapter:
 
     def __init__(self, transport: Any, trust: Trust | None = None) -> None:
         self._scheme = "http" if trust is None else "https"
-        library = library_of(transport, is_async=self._is_async)
+        library = find_library(transport, is_async=self._is_async)
         self._request = library.Request
         self._owned: Any = None
         if isinstance(transport, (library.Client, library.AsyncClient)):
@@ -152,21 +152,21 @@ class HttpxTransport(BaseAdapter):
 
         def ask() -> None:
             try:
-                end: End = self._response_to(call, sent_at)
+                end: End = self._fetch(call, sent_at)
             except BaseException as error:  # noqa: BLE001 - the caller gets it
-                end = end_of(call, error)
+                end = convert_error(call, error)
             on_end(end)
 
         threading.Thread(target=ask, name="palclient-call", daemon=True).start()
         return lambda: None
 
-    def _response_to(self, call: Call, sent_at: float) -> Answered:
-        response = self._call(self._request(**arguments_of(call, sent_at, self._scheme)))
+    def _fetch(self, call: Call, sent_at: float) -> Answered:
+        response = self._call(self._request(**encode_call(call, sent_at, self._scheme)))
         body = bytearray()
         with closing(response):
             for data in response.iter_bytes():
                 add_bounded(body, data)
-        return answer(call, response, bytes(body), sent_at)
+        return make_answer(call, response, bytes(body), sent_at)
 
 
 class AsyncHttpxTransport(BaseAdapter):
@@ -201,12 +201,12 @@ class AsyncHttpxTransport(BaseAdapter):
 
         def ended(task: Future[Answered]) -> None:
             if task.cancelled():
-                on_end(failed(call, TransportError(Outcome.UNREACHABLE, NO_LOOP)))
+                on_end(make_failure(call, TransportError(Outcome.UNREACHABLE, NO_LOOP)))
             else:
                 error = task.exception()
-                on_end(task.result() if error is None else end_of(call, error))
+                on_end(task.result() if error is None else convert_error(call, error))
 
-        coroutine = self._response_to(call, sent_at)
+        coroutine = self._fetch(call, sent_at)
         try:
             task = asyncio.run_coroutine_threadsafe(coroutine, loop)
         except RuntimeError:
@@ -216,16 +216,16 @@ class AsyncHttpxTransport(BaseAdapter):
         task.add_done_callback(ended)
         return task.cancel
 
-    async def _response_to(self, call: Call, sent_at: float) -> Answered:
-        response = await self._call(self._request(**arguments_of(call, sent_at, self._scheme)))
+    async def _fetch(self, call: Call, sent_at: float) -> Answered:
+        response = await self._call(self._request(**encode_call(call, sent_at, self._scheme)))
         body = bytearray()
         async with aclosing(response):
             async for data in response.aiter_bytes():
                 add_bounded(body, data)
-        return answer(call, response, bytes(body), sent_at)
+        return make_answer(call, response, bytes(body), sent_at)
 
 
-def arguments_of(call: Call, now: float, scheme: str) -> dict[str, Any]:
+def encode_call(call: Call, now: float, scheme: str) -> dict[str, Any]:
     """Return the arguments of an httpx request for the call, with its deadlines as timeouts."""
     left_s = {
         "connect": call.connect_by - now,
@@ -235,14 +235,14 @@ def arguments_of(call: Call, now: float, scheme: str) -> dict[str, Any]:
     }
     return {
         "method": call.request.method,
-        "url": f"{scheme}://{authority(call)}{call.request.target}",
-        "headers": fields(call),
+        "url": f"{scheme}://{format_authority(call)}{call.request.target}",
+        "headers": list_headers(call),
         "content": call.request.body,
         "extensions": {"timeout": left_s},
     }
 
 
-def answer(call: Call, response: httpx.Response, body: bytes, sent_at: float) -> Answered:
+def make_answer(call: Call, response: httpx.Response, body: bytes, sent_at: float) -> Answered:
     """Return the end of a call that was answered."""
     content_type = response.headers.get("content-type", "")
     return Answered(
@@ -256,18 +256,18 @@ def answer(call: Call, response: httpx.Response, body: bytes, sent_at: float) ->
     )
 
 
-def end_of(call: Call, error: BaseException) -> End:
+def convert_error(call: Call, error: BaseException) -> End:
     """Return the end of a call that raised ``error``; other than network errors unchanged."""
-    if isinstance(error, _classes("TransportError")):
-        is_unsent = isinstance(error, _classes("ConnectError", "ConnectTimeout", "PoolTimeout"))
-        failure = TransportError(_outcome(error), str(error) or type(error).__name__)
-        return failed(call, failure, sent=not is_unsent)
+    if isinstance(error, _get_types("TransportError")):
+        is_unsent = isinstance(error, _get_types("ConnectError", "ConnectTimeout", "PoolTimeout"))
+        failure = TransportError(_classify(error), str(error) or type(error).__name__)
+        return make_failure(call, failure, sent=not is_unsent)
     if isinstance(error, OSError):
-        return failed(call, transport_error(error))
-    return failed(call, error) if isinstance(error, TransportError) else error
+        return make_failure(call, convert_os_error(error))
+    return make_failure(call, error) if isinstance(error, TransportError) else error
 
 
-def failed(call: Call, error: TransportError, *, sent: bool = True) -> Failed:
+def make_failure(call: Call, error: TransportError, *, sent: bool = True) -> Failed:
     """Return the end of a call that failed with this error."""
     return Failed(
         call_id=call.id,
@@ -278,23 +278,23 @@ def failed(call: Call, error: TransportError, *, sent: bool = True) -> Failed:
     )
 
 
-def _classes(*names: str) -> tuple[type[BaseException], ...]:
+def _get_types(*names: str) -> tuple[type[BaseException], ...]:
     """Return the errors of these names of all libraries: a mock may raise those of another one."""
-    return tuple(getattr(library, name) for library in _libraries() for name in names)
+    return tuple(getattr(library, name) for library in _list_libraries() for name in names)
 
 
-def _outcome(error: BaseException) -> Outcome:
+def _classify(error: BaseException) -> Outcome:
     """Return the outcome for an error of httpx, from the system's error number if it has one."""
     cause: BaseException | None = error
     # Bounded, since a chain of causes may contain a cycle.
     for _ in range(8):
         if isinstance(cause, OSError) and cause.errno:
-            return outcome_of(cause.errno)
+            return classify_errno(cause.errno)
         cause = cause.__cause__ or cause.__context__ if cause is not None else None
     by_class = (
-        (_classes("TimeoutException"), Outcome.TIMED_OUT),
-        (_classes("RemoteProtocolError"), Outcome.CUT_SHORT),
-        (_classes("ReadError", "WriteError"), Outcome.RESET),
+        (_get_types("TimeoutException"), Outcome.TIMED_OUT),
+        (_get_types("RemoteProtocolError"), Outcome.CUT_SHORT),
+        (_get_types("ReadError", "WriteError"), Outcome.RESET),
     )
     return next(
         (outcome for kind, outcome in by_class if isinstance(error, kind)), Outcome.UNREACHABLE

@@ -10,9 +10,9 @@ from weakref import WeakSet
 from palclient.transport.system import (
     NodeKey,
     close_socket,
+    get_unpatched,
     new_lock,
     socket_creation,
-    unpatched_socket,
 )
 
 # The highest number of threads on one client in the benchmarks.
@@ -32,13 +32,13 @@ KEEP_ALIVE = [
 """Probes of idle connections, in seconds: firewalls forget connections that say nothing."""
 
 
-class Connection:
+class PooledConnection:
     """A socket to a node, with what the pool must know of it."""
 
     __slots__ = ("__weakref__", "fd", "generation", "idle_since", "key", "reused", "sock", "tls")
 
     def __init__(self, key: NodeKey, family: int, generation: int) -> None:
-        self.sock: socket.socket = unpatched_socket("socket")(family, socket.SOCK_STREAM)
+        self.sock: socket.socket = get_unpatched("socket")(family, socket.SOCK_STREAM)
         self.fd = self.sock.fileno()
         self.key = key
         self.generation = generation
@@ -64,7 +64,7 @@ class Connection:
         return False
 
 
-def take_expired(stack: list[Connection], now: float) -> Sequence[Connection]:
+def take_expired(stack: list[PooledConnection], now: float) -> Sequence[PooledConnection]:
     """Remove and return the connections that were idle for too long."""
     if not stack or now - stack[0].idle_since < IDLE_LIMIT_S:
         return ()
@@ -86,20 +86,20 @@ class ConnectionPool:
         self._lock = new_lock()
         self._generation = 0
         self._max_idle = IDLE_PER_NODE
-        self._idle: dict[NodeKey, list[Connection]] = {}
+        self._idle: dict[NodeKey, list[PooledConnection]] = {}
         # Stands for the last request that went out.
         self.last_sent = object()
         # Weak, so that a connection whose reference KeyboardInterrupt drops is closed.
-        self._all: WeakSet[Connection] = WeakSet()
+        self._all: WeakSet[PooledConnection] = WeakSet()
 
-    def open(self, key: NodeKey, family: int) -> Connection:
+    def open(self, key: NodeKey, family: int) -> PooledConnection:
         """Create a socket that is not connected yet."""
         with socket_creation:
-            connection = Connection(key, family, self._generation)
+            connection = PooledConnection(key, family, self._generation)
             self._all.add(connection)
         return connection
 
-    def take(self, key: NodeKey, now: float) -> Connection | None:
+    def take(self, key: NodeKey, now: float) -> PooledConnection | None:
         """Return the idle connection that was used last, or None if none is usable."""
         while True:
             with self._lock:
@@ -112,7 +112,7 @@ class ConnectionPool:
                 return connection
             self.close(connection)
 
-    def keep(self, connection: Connection, now: float) -> None:
+    def keep(self, connection: PooledConnection, now: float) -> None:
         """Put back a connection whose response was complete."""
         connection.idle_since = now
         with self._lock:
@@ -125,7 +125,7 @@ class ConnectionPool:
         for each in surplus:
             self.close(each)
 
-    def close(self, connection: Connection) -> None:
+    def close(self, connection: PooledConnection) -> None:
         """Close a connection.
 
         ``shutdown`` notifies the peer at once, even while a forked child has a copy of the socket.
@@ -136,7 +136,7 @@ class ConnectionPool:
         # Last: a child that is forked just now must find the socket to close it.
         self._all.discard(connection)
 
-    def condemn(self, connection: Connection) -> None:
+    def close_idle_to(self, connection: PooledConnection) -> None:
         """Close all idle connections to a node after one of them timed out.
 
         A firewall that lost its table, or a changed address, has silenced them all. Tried one after

@@ -31,7 +31,7 @@ Address = tuple[int, tuple[Any, ...]]
 Resolve = Callable[[str, int], tuple[Address, ...]]
 
 
-def system_addresses(host: str, family: int, flags: int = 0) -> tuple[Address, ...]:
+def resolve_host(host: str, family: int, flags: int = 0) -> tuple[Address, ...]:
     """Return the addresses from the system's resolver.  Blocks without a limit; raises OSError.
 
     With ``AI_NUMERICHOST`` in ``flags`` it only parses numeric addresses, and does not block.
@@ -78,7 +78,7 @@ class Resolver:
         if addresses:
             return self.sorted(host, addresses) if resolved_at >= since else ()
         with suppress(OSError, ValueError):
-            return system_addresses(host, socket.AF_UNSPEC, socket.AI_NUMERICHOST)
+            return resolve_host(host, socket.AF_UNSPEC, socket.AI_NUMERICHOST)
         return ()
 
     def look_up(self, host: str, wakeup: Nudged) -> Lookup:
@@ -158,7 +158,7 @@ class Resolver:
             self._known[host] = (float("-inf"), addresses)
 
 
-class Search:
+class AddressSearch:
     """The addresses of one host for one attempt to connect: cached ones, or those of a look-up."""
 
     def __init__(self, host: str, resolver: Resolver, wakeup: Nudged, *, now: float) -> None:

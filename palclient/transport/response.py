@@ -10,7 +10,7 @@ import re
 
 from palclient.core.flow import Outcome
 from palclient.lazy_typing import Protocol
-from palclient.transport.system import REPLY_LIMIT_BYTES, TransportError, too_long
+from palclient.transport.system import REPLY_LIMIT_BYTES, TransportError, reject_length
 
 # The same limit as in h11.
 HEAD_LIMIT_BYTES = 16 * 1024
@@ -134,7 +134,7 @@ def begin_plain_response(data: bytes) -> PlainResponse | None:
         return None
     length = int(lengths[0])
     if length > REPLY_LIMIT_BYTES:
-        raise too_long(length)
+        raise reject_length(length)
     return PlainResponse(
         status=status,
         content_type=content_type.decode("ascii"),

@@ -11,7 +11,7 @@ from palclient.core.signatures import SignedLicense, Verifier
 from palclient.errors import LicenseFileError
 from palclient.formats.license.feature_lines import FeatureLine
 from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.signing import Signature, look_at_signature, verify
+from palclient.formats.license.signing import Signature, check_signature, verify
 from palclient.values import replace
 
 TYPE_CHECKING = False
@@ -41,10 +41,9 @@ def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedL
         if line.superseded_by is not None:
             continue
         if any(
-            look_at_signature(license_file, line, by=key) is Signature.FITS
-            for key in publisher_keys
+            check_signature(license_file, line, by=key) is Signature.FITS for key in publisher_keys
         ):
-            seats[line.name] = (*seats.get(line.name, ()), _seats_of(line))
+            seats[line.name] = (*seats.get(line.name, ()), _get_seats(line))
         else:
             tampered.add(line.name)
     if not seats:
@@ -53,7 +52,7 @@ def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedL
     return SignedLicense(server_keys=keys, seats=seats, tampered=frozenset(tampered))
 
 
-def _seats_of(line: FeatureLine) -> tuple[int | None, date | None]:
+def _get_seats(line: FeatureLine) -> tuple[int | None, date | None]:
     return line.count or None, line.expiry
 
 
@@ -90,7 +89,7 @@ class SignedExchange:
         self._verifier = verifier
         self._nonce = nonce
         self.call = exchange.call
-        self.is_carried = exchange.is_carried
+        self.is_delegated = exchange.is_delegated
         self.cancel = exchange.cancel
 
     @property

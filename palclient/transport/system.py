@@ -31,7 +31,7 @@ else:
     monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 
 
-def unpatched_socket(name: str) -> Any:
+def get_unpatched(name: str) -> Any:
     """Return a function of the module ``socket``, as it was before gevent replaced it.
 
     All sockets here are non-blocking and watched by their runners; those of gevent also belong to
@@ -55,7 +55,7 @@ def close_socket(sock: socket.socket) -> None:
         sock.close()
 
 
-class _SurvivingLock(type(threading.RLock())):  # type: ignore[misc]
+class _InterruptSafeLock(type(threading.RLock())):  # type: ignore[misc]
     """A lock for ``with`` that KeyboardInterrupt never leaves taken.
 
     Python 3.14 may raise it after the lock was taken and before the block begins (seen in half of
@@ -75,7 +75,7 @@ class _SurvivingLock(type(threading.RLock())):  # type: ignore[misc]
 
 
 new_lock: Callable[[], threading.RLock] = (
-    _SurvivingLock if sys.version_info[:2] == (3, 14) else threading.RLock
+    _InterruptSafeLock if sys.version_info[:2] == (3, 14) else threading.RLock
 )
 """Return a lock for ``with``.  Re-entrant, because a signal handler may interrupt its holder."""
 
@@ -87,7 +87,7 @@ because a signal handler may fork.
 """
 
 
-def _codes(*names: str) -> frozenset[int]:
+def _find_codes(*names: str) -> frozenset[int]:
     """Return the system's numbers of these errors, by both names that Windows has."""
     spellings = (spelling for name in names for spelling in (name, f"WSA{name}"))
     return frozenset(getattr(errno, spelling) for spelling in spellings if hasattr(errno, spelling))
@@ -96,15 +96,15 @@ def _codes(*names: str) -> frozenset[int]:
 NO_SIGNAL = getattr(socket, "MSG_NOSIGNAL", 0)
 """For ``send``: a program that embeds Python may die of SIGPIPE when the server has hung up."""
 
-IN_PROGRESS = _codes("EINPROGRESS", "EWOULDBLOCK", "EALREADY")
+IN_PROGRESS = _find_codes("EINPROGRESS", "EWOULDBLOCK", "EALREADY")
 _OUTCOMES = (
-    (_codes("ECONNREFUSED"), Outcome.REFUSED),
-    (_codes("ECONNRESET", "ECONNABORTED", "EPIPE", "ESHUTDOWN"), Outcome.RESET),
-    (_codes("ETIMEDOUT"), Outcome.TIMED_OUT),
+    (_find_codes("ECONNREFUSED"), Outcome.REFUSED),
+    (_find_codes("ECONNRESET", "ECONNABORTED", "EPIPE", "ESHUTDOWN"), Outcome.RESET),
+    (_find_codes("ETIMEDOUT"), Outcome.TIMED_OUT),
 )
 
 
-def outcome_of(code: int) -> Outcome:
+def classify_errno(code: int) -> Outcome:
     """Return the outcome for an error number of the system."""
     return next((outcome for codes, outcome in _OUTCOMES if code in codes), Outcome.UNREACHABLE)
 
@@ -113,7 +113,7 @@ def describe_errno(code: int) -> tuple[Outcome, str]:
     """Return the outcome for an error number, and the system's text for it."""
     # os.strerror does not know the socket errors of Windows.
     words = getattr(socket, "errorTab", {}).get(code) or os.strerror(code)
-    return outcome_of(code), f"{words} (errno {code})"
+    return classify_errno(code), f"{words} (errno {code})"
 
 
 class TransportError(Exception):
@@ -129,7 +129,7 @@ class TransportError(Exception):
         self.is_other_name = is_other_name
 
 
-def transport_error(error: OSError) -> TransportError:
+def convert_os_error(error: OSError) -> TransportError:
     """Convert an error; on Windows its class may be right while its number is not."""
     outcome, detail = describe_errno(error.errno or 0)
     if outcome is Outcome.UNREACHABLE:
@@ -161,7 +161,7 @@ class Nudged(Protocol):
 REPLY_LIMIT_BYTES = 4 * 1024 * 1024
 
 
-def too_long(length: int | str) -> TransportError:
+def reject_length(length: int | str) -> TransportError:
     """Return the error for a longer one."""
     detail = f"an answer of {length} bytes; the protocol allows {REPLY_LIMIT_BYTES}"
     return TransportError(Outcome.NOT_OURS, detail)
@@ -171,4 +171,4 @@ def add_bounded(body: bytearray, data: bytes) -> None:
     """Add received bytes to a body.  Raises TransportError when it gets too long."""
     body += data
     if len(body) > REPLY_LIMIT_BYTES:
-        raise too_long(f"more than {REPLY_LIMIT_BYTES}")
+        raise reject_length(f"more than {REPLY_LIMIT_BYTES}")

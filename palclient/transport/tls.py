@@ -147,7 +147,7 @@ class TlsStream:
         names = ", ".join(str(entry[1]) for entry in entries) or "no name"
         return f"its certificate is for {printable(names, limit=500)}, not {self._host}"
 
-    def shake_hands(self, received: bytes) -> bytes:
+    def handshake(self, received: bytes) -> bytes:
         """Continue the handshake; at first without received bytes.  Returns the bytes to send.
 
         Afterwards ``is_ready`` is True when it is complete. Raises TransportError.
@@ -194,7 +194,7 @@ class TlsStream:
 def describe_tls_error(error: ssl.SSLError, host: str) -> TransportError:
     """Return the error of a call for one of ``ssl``, in words for an administrator."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        detail = _certificate_words(error, host)
+        detail = _explain_certificate(error, host)
         return TransportError(
             Outcome.NOT_TRUSTED, detail, is_other_name=error.verify_code in OTHER_NAMES
         )
@@ -210,7 +210,7 @@ def describe_tls_error(error: ssl.SSLError, host: str) -> TransportError:
     return TransportError(Outcome.NO_TLS, detail)
 
 
-def _certificate_words(error: ssl.SSLCertVerificationError, host: str) -> str:
+def _explain_certificate(error: ssl.SSLCertVerificationError, host: str) -> str:
     code = error.verify_code
     if code in OTHER_NAMES:
         return f"its certificate is for another name than {host}"

@@ -69,7 +69,7 @@ def held(port: int) -> dict[str, float]:
         gc.collect()
         each_bytes = tracemalloc.get_traced_memory()[0] / LEASES
         tracemalloc.stop()
-        threads = sum(thread.name == "palclient-keeper" for thread in threading.enumerate())
+        threads = sum(thread.name == "palclient-renewal" for thread in threading.enumerate())
         cpu_s, began = time.process_time(), time.monotonic()
         while client.counters.renewals < LEASES:
             if time.monotonic() - began > 2 * RENEWAL_S:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from fakeserver.http.codec import write_reply
 from fakeserver.http.guard import new_signer
-from palclient.cli.license.new import signed_license
+from palclient.cli.license.new import sign_license
 from palclient.core.flow import Answered, HttpRequest
 from palclient.formats.license.signing import new_key
 from palclient.transport.signed import new_verifier
@@ -72,7 +72,7 @@ def _call_s(call: Callable[[], None]) -> float:
 def verified(rounds: int) -> list[Row]:
     """Measure the check of a signed grant whose license is known, as in each warm checkout."""
     publisher, server = new_key(), new_key()
-    text = signed_license(
+    text = sign_license(
         f"SERVER lic1 001122334455 27000 KEY={server.public.hex()}\nVENDOR palisade\n"
         "FEATURE X palisade 1.0 permanent 5\n",
         publisher,

@@ -10,7 +10,7 @@ import re
 from pathlib import Path
 
 from palclient.diagnosis.catalog import CheckKind
-from palclient.diagnosis.checks import JUDGES
+from palclient.diagnosis.checks import CHECKS
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "doctor.md"
 PART = re.compile(r"(?<=<!-- checks -->\n).*?(?=<!-- end -->)", re.DOTALL)
@@ -30,9 +30,9 @@ def section(kind: CheckKind) -> str:
 def test_the_page_lists_every_check() -> None:
     """Issue "ready for people": every code, made anew by a test."""
     page = PAGE.read_text("utf-8")
-    now = PART.sub(lambda _: "".join(section(kind) for kind, _ in JUDGES), page)
+    now = PART.sub(lambda _: "".join(section(kind) for kind, _ in CHECKS), page)
     if os.environ.get("PALCLIENT_REWRITE"):
         PAGE.write_text(now, "utf-8", newline="\n")
         page = now
     assert now == page
-    assert page.count("\n### PAL-D") == len(JUDGES)
+    assert page.count("\n### PAL-D") == len(CHECKS)

@@ -12,8 +12,8 @@ from pathlib import Path
 import palclient
 from fakeserver.model.problems import PROBLEMS
 from palclient import errors
-from palclient.cli.exit_codes import ExitCode, exit_code_of
-from palclient.core.error_messages import ADVICE, OUR_FAULT, SEATS
+from palclient.cli.exit_codes import ExitCode, get_exit_code
+from palclient.core.error_messages import ADVICE, CLIENT_ERRORS, SEATS
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "failures.md"
 FOLDER = PAGE.with_suffix("")
@@ -28,7 +28,7 @@ EXIT_CODES = [f"exit-code-{code.value}" for code in ExitCode]
 
 def facts(kind: type[errors.PalError]) -> str:
     """Say how a command ends with this error, which number it has, and whether to retry."""
-    code = exit_code_of(kind.__new__(kind))
+    code = get_exit_code(kind.__new__(kind))
     number = "no number" if kind.code is None else f"number {kind.code}"
     if issubclass(kind, errors.CheckoutDenied):
         number = "the number of its reason"
@@ -46,7 +46,7 @@ def numbers() -> str:
     for reason in SEATS | set(ADVICE):
         name = "SeatsTaken" if reason in SEATS else "CheckoutDenied"
         rows[PROBLEMS[reason].code, f"`{reason}`", name] = ADVICE[reason]
-    for reason in OUR_FAULT:
+    for reason in CLIENT_ERRORS:
         rows[PROBLEMS[reason].code, f"`{reason}`", "ProtocolError"] = (
             "Compare the versions of client and servers: `palclient status` shows them."
         )

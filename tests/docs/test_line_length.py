@@ -23,3 +23,14 @@ def test_prose_is_within_the_line_length() -> None:
     """Style, "Words on the page": lines of at most 100 columns, code and prose."""
     pages = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
     assert not [place for page in pages for place in long_lines(page)]
+
+
+def test_code_is_within_the_line_length() -> None:
+    """ruff does not count a trailing ``noqa`` or ``type: ignore`` comment."""
+    assert not [
+        f"{path.relative_to(ROOT)}:{number}"
+        for folder in ("palclient", "fakeserver", "tests", "tools", "examples")
+        for path in (ROOT / folder).rglob("*.py")
+        for number, line in enumerate(path.read_text("utf-8").splitlines(), 1)
+        if len(line) > COLUMNS
+    ]

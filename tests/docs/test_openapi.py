@@ -27,7 +27,7 @@ from fakeserver.model.peer_messages import Message
 from fakeserver.model.roles import Role as ServerRole
 from fakeserver.node.node import Node
 from palclient.core import protocol, reports
-from palclient.core.error_messages import ADVICE, OUR_FAULT
+from palclient.core.error_messages import ADVICE, CLIENT_ERRORS
 from palclient.core.flow import Answered, HttpRequest, Outcome
 from palclient.core.protocol import NOT_SERVING, ROLE_INDEPENDENT
 from palclient.models import Grant, Holder, Role
@@ -483,7 +483,7 @@ def test_the_client_reads_every_problem_of_the_table(name: str) -> None:
     reply = protocol.decode(CHECKOUT, _answered(min(statuses), body, "application/problem+json"))
     assert isinstance(reply, protocol.Problem)
     assert (reply.name, reply.code, reply.retry_after_s, reply.words) == (name, code, 2.5, "Words")
-    assert name in NOT_SERVING | ROLE_INDEPENDENT | OUR_FAULT | ADVICE.keys()
+    assert name in NOT_SERVING | ROLE_INDEPENDENT | CLIENT_ERRORS | ADVICE.keys()
 
 
 def test_each_failure_outcome_is_on_the_page() -> None:
@@ -859,10 +859,10 @@ def test_each_reply_of_a_node_conforms_to_the_document() -> None:
         talk.ask(primary, protocol.RenewRequest(ids=(MANY[1], MANY[9]))), protocol.Renewed
     )
     assert isinstance(
-        talk.ask(primary, protocol.ReturnRequest(ids=(MANY[3],))), protocol.ReturnsTaken
+        talk.ask(primary, protocol.ReturnRequest(ids=(MANY[3],))), protocol.ReturnReply
     )
     assert isinstance(
-        talk.ask(primary, protocol.ReturnRequest(ids=(MANY[2], MANY[8]))), protocol.ReturnsTaken
+        talk.ask(primary, protocol.ReturnRequest(ids=(MANY[2], MANY[8]))), protocol.ReturnReply
     )
     assert _problem(talk.ask(primary, _checkout(2))) == "id-returned"
 

@@ -181,7 +181,7 @@ def test_the_documented_commands_exist(capsys: pytest.CaptureFixture[str]) -> No
         <= set(re.findall(r"^make ([a-z-]+)", shown, flags=re.MULTILINE))
         <= targets
     )
-    commands = {command.__name__.rpartition(".")[2] for command in cli.commands()}
+    commands = {command.__name__.rpartition(".")[2] for command in cli.import_commands()}
     rows = re.findall(r"^\| `palclient ([a-z]+) ?([^`]*)`", API, flags=re.MULTILINE)
     assert {command for command, _ in rows} == commands
     for command, options in rows:

@@ -172,7 +172,7 @@ def test_the_last_task_notices_that_the_budget_has_lost_a_seat(
     monkeypatch.setattr(ray, "HeldSeats", lambda *_, **__: held)
 
     async def lose_a_seat() -> list[bool]:
-        lender = ray.Lender(loan_s=30.0)
+        lender = ray.LenderActor(loan_s=30.0)
         await lender.begin(FEATURE, 2, {})
         loans = [await lender.borrow(), await lender.borrow()]
         held.count = 1

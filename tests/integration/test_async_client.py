@@ -88,7 +88,7 @@ async def until(condition: Callable[[], bool], what: str) -> None:
 
 def renewal_threads() -> int:
     """Return the number of renewal threads."""
-    return sum(thread.name == "palclient-keeper" for thread in threading.enumerate())
+    return sum(thread.name == "palclient-renewal" for thread in threading.enumerate())
 
 
 # ----------------------------------------------------------------------------------- how it is used
@@ -891,7 +891,7 @@ def test_an_injected_transport_serves_checkout_renewal_and_return(
             async with client.checkout("X") as lease:
                 assert lease.valid
             lease = await client.checkout("X")
-            lease._session.leases.all_due(monotonic())  # renew at once, on this loop
+            lease._session.leases.make_all_due(monotonic())  # renew at once, on this loop
             await until(lambda: "POST" in seen, "it is renewed")
             lease.ensure_held()
             await client.aclose()

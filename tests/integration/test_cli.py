@@ -334,7 +334,7 @@ def test_config_reports_what_outranks_a_missing_servername(
     options = Namespace(
         servers=None, ini=None, app=None, program_dir=None, ini_name=None, json=False
     )
-    assert run_config(options, surroundings=there) == 2
+    assert run_config(options, environment=there) == 2
     printed = capsys.readouterr().err
     assert "config directory of the user: /none/palclient/palclient.ini: no such file" in printed
     assert "note: LM_LICENSE_FILE is 27000@old (environment); palclient ignores it" in printed

@@ -810,7 +810,7 @@ def test_another_renewal_thread_follows_one_that_an_error_ended(
             renewal_thread = first._session.renewal_thread
             wait_until(lambda: renewal_thread._loop is None, "the thread has ended")
         second = client.checkout("X")
-        first._session.leases.all_due(monotonic())
+        first._session.leases.make_all_due(monotonic())
         wait_until(lambda: client.counters.renewals >= 2, "both are renewed")
         first.checkin()
         second.checkin()
@@ -886,7 +886,7 @@ def test_both_threads_of_a_client_end_when_it_is_closed(whole: FakeTriad) -> Non
     others = threads_of_ours()
     with Client(whole.servername, on_event=lambda _: None) as client, client.checkout("X"):
         assert {thread.name for thread in threads_of_ours() - others} == {
-            "palclient-keeper",
+            "palclient-renewal",
             "palclient-events",
         }
     wait_until(lambda: not threads_of_ours() - others, "both threads have ended")

@@ -18,7 +18,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client, ConfigError, Diagnosis, Verdict, cli, doctor
 from palclient.core.identity import compare_links
-from palclient.diagnosis.checks import JUDGES, run_checks
+from palclient.diagnosis.checks import CHECKS, run_checks
 from palclient.values import replace
 from tests import hostile
 from tests.children import wait_until
@@ -76,7 +76,7 @@ def test_a_healthy_triad_passes_every_check(triad: FakeTriad) -> None:
     skipped = [check.name for check in diagnosis.checks if check.verdict is not Verdict.OK]
     assert skipped == ["TLS", "signatures", "license file"]
     assert [check.code for check in diagnosis.checks] == [
-        f"PAL-D{number:02}" for number in range(1, len(JUDGES) + 1)
+        f"PAL-D{number:02}" for number in range(1, len(CHECKS) + 1)
     ]
     assert steps[-1] == (5, 5)
     assert triad.usage()["features"][0]["in_use"] == 0

@@ -574,7 +574,7 @@ def test_hundreds_of_leases_share_a_thread_and_use_at_most_1_kib_each() -> None:
         renewal_threads = [
             thread
             for thread in threading.enumerate()
-            if thread.name == "palclient-keeper" and thread not in others
+            if thread.name == "palclient-renewal" and thread not in others
         ]
         assert len(renewal_threads) == 1
         assert each_bytes <= 1024

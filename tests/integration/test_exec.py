@@ -13,7 +13,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import cli
-from palclient.cli.exec import Command
+from palclient.cli.exec import ChildProcess
 from palclient.cli.exit_codes import ExitCode
 from tests import hostile
 from tests.canned import CannedMaster
@@ -150,7 +150,7 @@ def test_a_signal_during_the_start_of_the_command_is_forwarded(
             return process
 
         monkeypatch.setattr(subprocess, "Popen", start)
-        with Command(["cat"]) as command:
+        with ChildProcess(["cat"]) as command:
             assert command.run() == ExitCode.SIGNALED + signal.SIGTERM
 
 
@@ -264,7 +264,7 @@ def test_a_seat_that_is_lost_while_the_command_starts_ends_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """``--on-loss stop``: the listener runs on another thread, and finds no process yet."""
-    command = Command([sys.executable, "-c", f"import time; time.sleep({LIMIT_S})"])
+    command = ChildProcess([sys.executable, "-c", f"import time; time.sleep({LIMIT_S})"])
     started: list[subprocess.Popen[bytes]] = []
     popen = subprocess.Popen
 

@@ -224,7 +224,7 @@ def test_an_unexpected_error_on_the_renewal_thread_is_logged_and_ends_no_lease(
         Client("1@a", transport=httpx.MockTransport(mistaken)) as client,
         client.checkout("X", on_event=heard.append) as lease,
     ):
-        lease._session.leases.all_due(monotonic())
+        lease._session.leases.make_all_due(monotonic())
         wait_until(lambda: client.counters.renewals == 1, "it is renewed all the same")
         lease.ensure_held()
     assert not [event for event in heard if isinstance(event, Lost)]
@@ -314,7 +314,8 @@ def test_errors_of_both_libraries_are_network_errors() -> None:
     def refuses(request: httpx2.Request) -> httpx2.Response:
         raise httpx2.ConnectError("unplugged", request=request)
 
-    for mock in (httpx2.MockTransport(refuses), httpx.MockTransport(refuses)):  # type: ignore[arg-type]
+    second = httpx.MockTransport(refuses)  # type: ignore[arg-type]
+    for mock in (httpx2.MockTransport(refuses), second):
         end = ended(HttpxTransport(mock))
         assert isinstance(end, Failed)
         assert (end.outcome, end.sent, end.detail) == (Outcome.UNREACHABLE, False, "unplugged")

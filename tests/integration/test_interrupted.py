@@ -120,7 +120,7 @@ def test_ctrl_c_during_checkout_or_return_leaves_no_seat_and_no_lock() -> None:
         "drive",
     }
     # The number of moments before the return varies by a few, so a short function may be missed.
-    assert places & {"Lease.checkin", "Session.return_flow", "Session._returned"}
+    assert places & {"Lease.checkin", "Session.return_flow", "Session._finish_return"}
 
 
 @pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")

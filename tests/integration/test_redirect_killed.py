@@ -12,7 +12,7 @@ from subprocess import PIPE
 
 import pytest
 
-from palclient.redirect.apply import scratch_name
+from palclient.redirect.apply import name_scratch
 from palclient.redirect.plan import plan_redirect, undo_redirect
 from palclient.redirect.results import Status
 from palclient.redirect.undo_journal import read_journal
@@ -143,10 +143,10 @@ def test_the_run_after_an_interrupted_one_cleans_up_and_names_the_journal(
         assert undo in first.stdout
         assert not scratch_files(folders)
     content = read_journal(str(journal))
-    open_ = [each for number, each in content.changes if not content.became[number]]
+    open_ = [each for number, each in content.changes if not content.states[number]]
     if how is KILL:
         # Where it may be left by a kill that comes at the right moment.
-        scratch = Path(open_[0].target).parent / scratch_name(open_[0], content.run)
+        scratch = Path(open_[0].target).parent / name_scratch(open_[0], content.run)
         scratch.write_bytes(b"half")
     else:
         assert not open_

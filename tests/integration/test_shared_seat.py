@@ -107,7 +107,7 @@ def test_a_failed_use_leaves_nothing_behind(master: CannedMaster) -> None:
 def test_a_lost_seat_that_was_replaced_is_returned_by_its_own_users(master: CannedMaster) -> None:
     """A lost lease may be reacquired; the fixture sees both seats returned."""
     first = palclient.seat("X")
-    first._session.leases.cluster_replaced("another", monotonic())
+    first._session.leases.replace_cluster("another", monotonic())
     second = palclient.seat("X")
     assert second.id != first.id
     first.checkin()

@@ -14,7 +14,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, ConfigError, Lease, NoServerReachable, PalError
-from palclient.cli.license.new import signed_license
+from palclient.cli.license.new import sign_license
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.signing import SigningKey, new_key
 from tests import hostile
@@ -36,7 +36,7 @@ def license_text(
     lines = [
         "FEATURE {} palisade 1.0 {} {}\n".format(*sold.split()) for sold in (feature, other) if sold
     ]
-    return signed_license(
+    return sign_license(
         f"SERVER lic1 001122334455 27000 KEY={server.public.hex()}\nVENDOR palisade\n"
         + "".join(lines),
         publisher,
@@ -46,7 +46,7 @@ def license_text(
 def increment(publisher: SigningKey) -> str:
     """Return a signed line that adds a seat of X."""
     head = license_text().partition("FEATURE")[0]
-    text = signed_license(f"{head}INCREMENT X palisade 1.0 permanent 1\n", publisher)
+    text = sign_license(f"{head}INCREMENT X palisade 1.0 permanent 1\n", publisher)
     return text.removeprefix(head)
 
 
@@ -120,7 +120,7 @@ def test_signed_seats_are_taken_renewed_and_returned() -> None:
     master = SigningMaster()
     with client_of(master) as client:
         with client.checkout("X") as lease:
-            lease._session.leases.all_due(0)
+            lease._session.leases.make_all_due(0)
             wait_until(lambda: client.counters.renewals > 0, "the lease is renewed")
         client.checkout("X", count=5).checkin()
     assert master.licenses_sent == 1
@@ -223,7 +223,7 @@ def test_an_unsigned_renewal_neither_keeps_nor_ends_a_lease() -> None:
         until = lease._record.valid_until
         master.spoil = lambda reply: re.sub(rb"Palclient-Signature: \S+\r\n", b"", reply)
         asked = len(master.master.asked)
-        lease._session.leases.all_due(0)
+        lease._session.leases.make_all_due(0)
         wait_until(lambda: len(master.master.asked) > asked, "a renewal is sent")
         assert lease._record.valid_until == until
         assert lease.valid
@@ -265,7 +265,7 @@ def test_of_a_batch_only_the_licensed_features_are_renewed() -> None:
         until = gone._record.valid_until
         master.text = OTHER_FEATURE
         before = kept._record.valid_until
-        kept._session.leases.all_due(0)
+        kept._session.leases.make_all_due(0)
         wait_until(lambda: kept._record.valid_until > before, "the licensed feature is renewed")
         renew_twice(gone, master)
         assert (gone._record.valid_until, gone.valid) == (until, True)
@@ -319,7 +319,7 @@ def renew_twice(lease: Lease, master: SigningMaster) -> None:
         return [target for _, _, target in master.master.asked].count("/v1/renewals")
 
     asked = renewals()
-    lease._session.leases.all_due(0)
+    lease._session.leases.make_all_due(0)
     wait_until(lambda: renewals() > asked + 1, "two renewals are sent")
 
 

@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from fakeserver.http.ports import bound
-from palclient.transport.pool import Connection
+from palclient.transport.pool import PooledConnection
 
 
 def test_sockets_work_without_times_for_keep_alive(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -20,4 +20,4 @@ def test_sockets_work_without_times_for_keep_alive(monkeypatch: pytest.MonkeyPat
 
     monkeypatch.setattr(socket.socket, "setsockopt", refuse)
     with bound("127.0.0.1", 0) as port:
-        Connection(port.getsockname(), socket.AF_INET, 0).sock.close()
+        PooledConnection(port.getsockname(), socket.AF_INET, 0).sock.close()

@@ -108,7 +108,7 @@ def test_seats_are_taken_renewed_and_returned_over_tls(ca_file: Path) -> None:
     ):
         with client.checkout("X") as lease:
             assert lease.valid
-            lease._session.leases.all_due(0)
+            lease._session.leases.make_all_due(0)
             wait_until(lambda: client.counters.renewals > 0, "the lease is renewed")
         assert [method for _, method, _ in behaviour.asked] == ["PUT", "POST", "DELETE"]
 
@@ -315,7 +315,7 @@ def test_records_arrive_whole_in_pieces_of_any_size(size: int, ca_file: Path) ->
     client = Trust(str(ca_file)).stream(("127.0.0.1", 1))
     received = b""
     while not client.is_ready:
-        to_server.write(client.shake_hands(received))
+        to_server.write(client.handshake(received))
         with suppress(ssl.SSLWantReadError):
             server.do_handshake()
         received = to_client.read()

@@ -19,8 +19,8 @@ from palclient.core.flow import Answered, Call, Failed, Flow, HttpRequest, Outco
 from palclient.models import Endpoint
 from palclient.runtime.threads import Wakeup, run, wait
 from palclient.transport import Exchange, Transport, monotonic
-from palclient.transport.dial import is_own_echo
-from palclient.transport.exchange import USER_AGENT, encoded
+from palclient.transport.dial import is_self_connected
+from palclient.transport.exchange import USER_AGENT, encode_request
 from palclient.transport.pool import IDLE_LIMIT_S, IDLE_PER_NODE
 from palclient.transport.resolver import Address, Resolve, Resolver
 from palclient.transport.response import begin_response
@@ -709,12 +709,12 @@ def test_a_self_connection_is_detected() -> None:
     with socket.socket() as sock:
         sock.bind(("127.0.0.1", port))
         sock.connect(("127.0.0.1", port))
-        assert is_own_echo(sock)
+        assert is_self_connected(sock)
     with (
         hostile.Server(hostile.is_silent) as server,
         socket.create_connection(("127.0.0.1", server.port)) as sock,
     ):
-        assert not is_own_echo(sock)
+        assert not is_self_connected(sock)
 
 
 @pytest.mark.skipif(not socket.has_ipv6, reason="no IPv6 in this Python")
@@ -740,7 +740,7 @@ def test_the_request_has_only_the_required_headers() -> None:
         body=b"{}",
         headers=(("Prefer", "wait=20"), ("After-Term", "7")),
     )
-    assert encoded(call_to(27000, request, host="Lic1.example")).split(b"\r\n") == [
+    assert encode_request(call_to(27000, request, host="Lic1.example")).split(b"\r\n") == [
         b"PUT /v1/checkouts/x HTTP/1.1",
         b"Host: Lic1.example:27000",
         f"User-Agent: {USER_AGENT}".encode(),
@@ -752,8 +752,8 @@ def test_the_request_has_only_the_required_headers() -> None:
         b"",
         b"{}",
     ]
-    assert b"Content" not in encoded(call_to(27000, GET))
-    assert b"Content-Length: 0\r\n" in encoded(
+    assert b"Content" not in encode_request(call_to(27000, GET))
+    assert b"Content-Length: 0\r\n" in encode_request(
         call_to(27000, HttpRequest(method="POST", target="/v1/returns"))
     )
 
@@ -765,17 +765,17 @@ def test_the_user_agent_contains_the_version() -> None:
 
 def test_non_ascii_hosts_and_link_local_zones_are_encoded() -> None:
     """RFC 5890 for names; RFC 6874: a zone is valid on this machine only."""
-    assert b"Host: xn--lizenz-gva.example:27000\r\n" in encoded(
+    assert b"Host: xn--lizenz-gva.example:27000\r\n" in encode_request(
         call_to(27000, host="lizenz\u00e9.example")
     )
-    assert b"Host: [fe80::1]:27000\r\n" in encoded(call_to(27000, host="fe80::1%eth0"))
+    assert b"Host: [fe80::1]:27000\r\n" in encode_request(call_to(27000, host="fe80::1%eth0"))
 
 
 @pytest.mark.parametrize("target", ["/a\r\nX: y", "/a\nX: y", "/a\rb"])
 def test_a_line_break_cannot_be_injected_into_the_head(target: str) -> None:
     """RFC 9112, 11.1: a line break in a header value would start another request."""
     with pytest.raises(ValueError, match="line break"):
-        encoded(call_to(27000, HttpRequest(method="GET", target=target)))
+        encode_request(call_to(27000, HttpRequest(method="GET", target=target)))
 
 
 def test_a_request_larger_than_the_socket_buffers_is_sent_completely(transport: Transport) -> None:

@@ -19,9 +19,9 @@ from palclient import config
 from palclient.config import (
     Config,
     Environment,
-    current_environment,
     find_outranking,
     find_servername,
+    get_environment,
     is_frozen,
 )
 from palclient.errors import ConfigError, IniError, ServerNameError
@@ -240,9 +240,9 @@ def test_without_platformdirs_the_same_places_are_searched(
     """R9: the one-file tool has the standard library alone, and finds what applications find."""
     monkeypatch.setenv("XDG_CONFIG_HOME", home)
     monkeypatch.setenv("XDG_CONFIG_DIRS", sites)
-    expected = current_environment().config_directories("risk")
+    expected = get_environment().config_directories("risk")
     monkeypatch.setitem(sys.modules, "platformdirs", None)
-    assert current_environment().config_directories("risk") == expected
+    assert get_environment().config_directories("risk") == expected
 
 
 def test_a_change_of_the_file_is_noticed(tmp_path: Path) -> None:
@@ -344,7 +344,7 @@ def test_the_real_folders_are_those_of_the_application(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """I4: that of the executable if frozen, and those of platformdirs."""
-    real = current_environment()
+    real = get_environment()
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     monkeypatch.setattr(sys, "executable", str(tmp_path / "risk.exe"))
     assert real.application_directory() == str(tmp_path.resolve())
@@ -379,14 +379,14 @@ def test_an_ini_file_is_found_beside_a_program_that_nuitka_compiled(
     monkeypatch.setattr(main, "__compiled__", compiled, raising=False)
     monkeypatch.setattr(main, "__file__", str(tmp_path / "unpacked/program.py"), raising=False)
     monkeypatch.setattr(sys, "executable", str(tmp_path / executable))
-    assert current_environment().application_directory() == str(tmp_path.resolve() / "programs")
+    assert get_environment().application_directory() == str(tmp_path.resolve() / "programs")
     assert is_frozen() == (mode != "accelerated")
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="a real registry may hold anything")
 def test_there_is_no_registry_off_windows() -> None:
     """I5."""
-    assert current_environment().registry() == ()
+    assert get_environment().registry() == ()
 
 
 @pytest.mark.parametrize("named", [True, False])
@@ -435,5 +435,5 @@ def test_the_working_directory_is_no_config_directory(monkeypatch: pytest.Monkey
     site = str(Path("/etc/xdg/palclient").absolute())
     entries = os.pathsep.join(["", "relative", site])
     monkeypatch.setattr("platformdirs.PlatformDirs.site_config_dir", property(lambda _: entries))
-    _user, *sites = [path for _, path in config._config_directories("palclient")]
+    _user, *sites = [path for _, path in config._list_config_directories("palclient")]
     assert sites == [site]

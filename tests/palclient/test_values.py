@@ -88,7 +88,8 @@ def test_values_cannot_be_changed() -> None:
 def test_copies_and_pickles_are_equal() -> None:
     """Errors and events travel between processes with their values."""
     point = Point(x=1, label="a")
-    copies = [copy.copy(point), copy.deepcopy(point), pickle.loads(pickle.dumps(point))]  # noqa: S301
+    unpickled = pickle.loads(pickle.dumps(point))  # noqa: S301
+    copies = [copy.copy(point), copy.deepcopy(point), unpickled]
     assert all(each == point and each.label == "a" for each in copies)
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from palclient.errors import LicenseFileError
 from palclient.formats.diagnostics import Diagnostic
-from palclient.formats.license.checks import expiry_problems, servername_problems
+from palclient.formats.license.checks import check_expiry, check_servername
 from palclient.formats.license.feature_lines import FeatureLine, PackageLine
 from palclient.formats.license.hostid import is_hostid_of
 from palclient.formats.license.lexer import split_lines
@@ -18,7 +18,7 @@ from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.server_lines import ServerLine
 from palclient.formats.license.signing import read_sign, signed_text
-from palclient.formats.options_file import OptionsFile, options_problems, read_options_file
+from palclient.formats.options_file import OptionsFile, check_options, read_options_file
 from palclient.models import Endpoint, ServerName
 
 WORDS = (
@@ -82,8 +82,8 @@ def test_any_bytes_are_a_license_file_with_problems_or_the_documented_error(cont
         is_hostid_of(server.hostid, ["0A0027000001"])
     for feature in license_file.features:
         assert feature.count is None or feature.count > 0
-    expiry_problems(license_file, date(2030, 12, 31))
-    servername_problems(license_file, ServerName(endpoints=(Endpoint(host="lic1", port=27000),)))
+    check_expiry(license_file, date(2030, 12, 31))
+    check_servername(license_file, ServerName(endpoints=(Endpoint(host="lic1", port=27000),)))
 
 
 @given(CONTENTS)
@@ -97,7 +97,7 @@ def test_any_bytes_are_an_options_file_with_problems_or_the_documented_error(
         assert b"\0" in content
         return
     check_problems(options.problems, options.text)
-    options_problems(options, LicenseFile())
+    check_options(options, LicenseFile())
     for rule in options.rules:
         assert (rule.type is None) == (rule.name is None) == (rule.keyword == "LINGER")
         options.is_meant(rule, user="ann", host="lic1", address="10.0.0.7")

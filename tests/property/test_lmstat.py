@@ -9,7 +9,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from palclient import read_lmstat
-from palclient.cli.lmstat import lines
+from palclient.cli.lmstat import format_report
 from palclient.errors import ConfigError
 from palclient.models import (
     ROLES,
@@ -104,7 +104,7 @@ def comparable(triad: TriadStatus) -> list[NodeStatus]:
 @given(triads(), st.lists(pools(), max_size=3).map(tuple))
 def test_our_reports_are_read_back(triad: TriadStatus, usage: tuple[FeatureUsage, ...]) -> None:
     """Issue 14: ``--lmstat`` and ``read_lmstat`` agree on every value."""
-    report = "\n".join(lines(triad, usage, at=AT))
+    report = "\n".join(format_report(triad, usage, at=AT))
     status, found = read_lmstat(report.encode())
     assert comparable(status) == comparable(triad)
     assert found == (usage if triad.master else ())

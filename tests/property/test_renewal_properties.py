@@ -176,7 +176,7 @@ class RenewalFlows(RuleBasedStateMachine):
     @rule()
     def sleeps(self) -> None:
         """Sleep; afterwards all leases need confirmation."""
-        self.renewer.leases.all_due(self.renewer.net.now)
+        self.renewer.leases.make_all_due(self.renewer.net.now)
 
     @rule()
     def wakes(self) -> None:
@@ -193,13 +193,13 @@ class RenewalFlows(RuleBasedStateMachine):
             if isinstance(event, Reacquired)
         }
         self.checked = len(self.renewer.events)
-        for lease_id, record in self.renewer.leases.kept.items():
+        for lease_id, record in self.renewer.leases.records.items():
             is_valid = record.is_valid(now)
             assert not is_valid or now < self.promises.until[lease_id]
             assert not is_valid or self.was_valid.get(lease_id, True) or lease_id in news
             self.was_valid[lease_id] = is_valid
         assert all(
-            record.phase is not Phase.RETURNED for record in self.renewer.leases.kept.values()
+            record.phase is not Phase.RETURNED for record in self.renewer.leases.records.values()
         )
 
     def teardown(self) -> None:

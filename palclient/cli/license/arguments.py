@@ -8,7 +8,7 @@ from datetime import date
 from palclient.formats.license.feature_lines import MONTHS
 
 
-def iso_or_license_date(text: str) -> date:
+def parse_day(text: str) -> date:
     """Parse 2030-12-31, or 31-dec-2030 as license files write it."""
     day, _, rest = text.partition("-")
     month, _, year = rest.partition("-")
@@ -20,12 +20,12 @@ def iso_or_license_date(text: str) -> date:
         raise ArgumentTypeError(f"must be a date such as 2030-12-31, got {text!a}") from error
 
 
-def expiry_date(text: str) -> date | None:
+def parse_expiry(text: str) -> date | None:
     """Parse a date, or ``permanent``, which gives None."""
-    return None if text.lower() == "permanent" else iso_or_license_date(text)
+    return None if text.lower() == "permanent" else parse_day(text)
 
 
-def public_key(text: str) -> bytes:
+def parse_public_key(text: str) -> bytes:
     """Parse a public key, as ``palclient license keygen`` prints it."""
     try:
         key = bytes.fromhex(text)

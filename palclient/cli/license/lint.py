@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 from palclient.cli.arguments import file_name
 from palclient.cli.exit_codes import ExitCode
-from palclient.cli.license.arguments import iso_or_license_date, public_key
+from palclient.cli.license.arguments import parse_day, parse_public_key
 from palclient.cli.output import pluralize, print_json, print_message, print_result
 from palclient.errors import ConfigError
 from palclient.formats.diagnostics import Diagnostic, format_diagnostic
-from palclient.formats.license.checks import expiry_problems, servername_problems
+from palclient.formats.license.checks import check_expiry, check_servername
 from palclient.formats.license.lexer import split_lines
 from palclient.formats.license.reader import read_license_file
-from palclient.formats.options_file import is_options_text, options_problems, read_options_file
+from palclient.formats.options_file import check_options, is_options_text, read_options_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -56,13 +56,13 @@ def add_to(parts: Any) -> None:
     parser.add_argument(
         "--publisher-key",
         metavar="KEY",
-        type=public_key,
+        type=parse_public_key,
         help="the public key, 64 hexadecimal digits, that must have signed the lines",
     )
     parser.add_argument(
         "--on",
         metavar="DATE",
-        type=iso_or_license_date,
+        type=parse_day,
         help="check expiry for this day (default today)",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
@@ -75,7 +75,7 @@ def run(options: argparse.Namespace) -> int:
         options.parser.error("one of FILE or --options is required")
     if options.file is None and (options.ini or options.key or options.publisher_key):
         options.parser.error("--ini, --key and --publisher-key require FILE")
-    found = _problems_of_files(options)
+    found = _check_files(options)
     problems = [problem for _, _, problem in found]
     counts = Counter(problem.severity for problem in problems)
     if options.json:
@@ -83,7 +83,7 @@ def run(options: argparse.Namespace) -> int:
             {
                 "errors": counts["error"],
                 "warnings": counts["warning"],
-                "problems": [problem_as_json(path, problem) for path, _, problem in found],
+                "problems": [encode_problem(path, problem) for path, _, problem in found],
             }
         )
     else:
@@ -102,12 +102,12 @@ def count_problems(problems: Iterable[Diagnostic]) -> str:
     )
 
 
-def problem_as_json(path: str, problem: Diagnostic) -> dict[str, object]:
+def encode_problem(path: str, problem: Diagnostic) -> dict[str, object]:
     """Return a problem of the file ``path`` for JSON."""
     return {"path": path, **asdict(problem)}
 
 
-def _problems_of_files(options: argparse.Namespace) -> list[tuple[str, list[str], Diagnostic]]:
+def _check_files(options: argparse.Namespace) -> list[tuple[str, list[str], Diagnostic]]:
     """Return each problem with the name and the lines of its file."""
     found: list[tuple[str, list[str], Diagnostic]] = []
     license_file = read_license_file(options.file) if options.file else None
@@ -115,13 +115,13 @@ def _problems_of_files(options: argparse.Namespace) -> list[tuple[str, list[str]
         license_file, options.options = None, options.file
     if license_file is not None:
         lines = split_lines(license_file.text)
-        problems = sorted(_license_problems(license_file, options), key=_position)
+        problems = sorted(_check_license(license_file, options), key=_get_position)
         found += [(options.file, lines, problem) for problem in problems]
     if options.options:
         rules = read_options_file(options.options)
-        more = options_problems(rules, license_file, _today(options)) if license_file else ()
+        more = check_options(rules, license_file, _get_today(options)) if license_file else ()
         lines = split_lines(rules.text)
-        problems = sorted([*rules.problems, *more], key=_position)
+        problems = sorted([*rules.problems, *more], key=_get_position)
         found += [(options.options, lines, problem) for problem in problems]
     return found
 
@@ -133,31 +133,31 @@ def _is_options_file(license_file: LicenseFile, options: argparse.Namespace) -> 
     ) and is_options_text(license_file.text)
 
 
-def _license_problems(license_file: LicenseFile, options: argparse.Namespace) -> list[Diagnostic]:
-    problems = [*license_file.problems, *expiry_problems(license_file, _today(options))]
-    problems += _signature_problems(license_file, options)
+def _check_license(license_file: LicenseFile, options: argparse.Namespace) -> list[Diagnostic]:
+    problems = [*license_file.problems, *check_expiry(license_file, _get_today(options))]
+    problems += _check_signatures(license_file, options)
     if options.ini:
         from palclient.formats.ini import read_ini
 
-        problems += servername_problems(license_file, read_ini(options.ini).servername())
+        problems += check_servername(license_file, read_ini(options.ini).servername())
     return problems
 
 
-def _today(options: argparse.Namespace) -> date:
+def _get_today(options: argparse.Namespace) -> date:
     day: date | None = options.on
     return day or datetime.now().astimezone().date()
 
 
-def _position(problem: Diagnostic) -> tuple[int, int]:
+def _get_position(problem: Diagnostic) -> tuple[int, int]:
     return problem.line, problem.column
 
 
-def _signature_problems(license_file: LicenseFile, options: argparse.Namespace) -> list[Diagnostic]:
+def _check_signatures(license_file: LicenseFile, options: argparse.Namespace) -> list[Diagnostic]:
     """Return the lines that the given key has not signed; without a key, those that were altered.
 
     If signatures cannot be checked, print a message and return nothing.
     """
-    from palclient.formats.license.signing import Signature, look_at_signature, read_key
+    from palclient.formats.license.signing import Signature, check_signature, read_key
 
     messages = {
         Signature.ALTERED: (
@@ -176,7 +176,7 @@ def _signature_problems(license_file: LicenseFile, options: argparse.Namespace) 
     problems = []
     for line in lines:
         try:
-            found = look_at_signature(license_file, line, by=public)
+            found = check_signature(license_file, line, by=public)
         except ConfigError as error:
             print_message(f"Signatures were not checked. {error.advice}")
             return []

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 from palclient.cli.arguments import file_name, integer
 from palclient.cli.exit_codes import ExitCode
-from palclient.cli.license.arguments import expiry_date
+from palclient.cli.license.arguments import parse_expiry
 from palclient.cli.output import print_result
 from palclient.errors import ConfigError, explain
 from palclient.formats.diagnostics import format_diagnostic
-from palclient.formats.license.feature_lines import date_text
+from palclient.formats.license.feature_lines import format_date
 from palclient.formats.license.lexer import split_lines
 from palclient.formats.license.reader import read_license_file
 
@@ -81,7 +81,7 @@ def _add_feature_lines(group: Any) -> None:
     group.add_argument(
         "--expires",
         metavar="DATE",
-        type=expiry_date,
+        type=parse_expiry,
         help="the last day of all features, such as 2030-12-31 (default: permanent)",
     )
     group.add_argument(
@@ -101,10 +101,10 @@ def run(options: argparse.Namespace) -> int:
     Raises:
         ConfigError: the license would have errors, or the file cannot be written.
     """
-    unsigned = _unsigned_license(options)
+    unsigned = _format_license(options)
     _check_license(unsigned)
-    key = _signing_key(options.key)
-    text = signed_license(unsigned, key)
+    key = _load_key(options.key)
+    text = sign_license(unsigned, key)
     try:
         with Path(options.file).open("x", encoding="utf-8", newline="\n") as file:
             file.write(text)
@@ -119,7 +119,7 @@ def run(options: argparse.Namespace) -> int:
     return ExitCode.OK
 
 
-def signed_license(text: str, key: SigningKey) -> str:
+def sign_license(text: str, key: SigningKey) -> str:
     """Return the license ``text`` with a signature on each FEATURE line.
 
     These lines must be unsigned and not continued.
@@ -133,7 +133,7 @@ def signed_license(text: str, key: SigningKey) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def _signing_key(path: str | None) -> SigningKey:
+def _load_key(path: str | None) -> SigningKey:
     from palclient.formats.license.signing import new_key, read_key, write_key
 
     if path is not None and Path(path).exists():
@@ -144,10 +144,10 @@ def _signing_key(path: str | None) -> SigningKey:
     return key
 
 
-def _unsigned_license(options: argparse.Namespace) -> str:
+def _format_license(options: argparse.Namespace) -> str:
     day = options.expires
-    expires = date_text(day) if day else "permanent"
-    lines = [*_server_lines(options), f"VENDOR {options.vendor}"]
+    expires = format_date(day) if day else "permanent"
+    lines = [*_format_server_lines(options), f"VENDOR {options.vendor}"]
     for feature in options.features:
         name, _, seats = feature.partition("=")
         lines.append(f"FEATURE {name} {options.vendor} {options.version} {expires} {seats}")
@@ -156,11 +156,11 @@ def _unsigned_license(options: argparse.Namespace) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def _server_lines(options: argparse.Namespace) -> list[str]:
+def _format_server_lines(options: argparse.Namespace) -> list[str]:
     from palclient.formats.servername import parse_servername
 
     endpoints = parse_servername(options.servers, source="--servers").endpoints
-    hostids = _listed(options.hostids)
+    hostids = _split_list(options.hostids)
     if len(hostids) != len(endpoints):
         raise ConfigError(
             f"--servers names {len(endpoints)} servers, but --hostids has {len(hostids)} host IDs.",
@@ -170,7 +170,7 @@ def _server_lines(options: argparse.Namespace) -> list[str]:
         f"SERVER {endpoint.host} {hostid} {endpoint.port or ''}".rstrip()
         for endpoint, hostid in zip(endpoints, hostids, strict=True)
     ]
-    keys = _listed(options.server_keys or "")
+    keys = _split_list(options.server_keys or "")
     if keys and len(keys) != len(lines):
         raise ConfigError(
             f"--servers names {len(lines)} servers, but --server-keys has {len(keys)} keys.",
@@ -185,7 +185,7 @@ def _server_lines(options: argparse.Namespace) -> list[str]:
     return lines
 
 
-def _listed(text: str) -> list[str]:
+def _split_list(text: str) -> list[str]:
     """Split at commas.  An empty host ID would make the port the host ID."""
     return [part.strip() for part in text.split(",") if part.strip()]
 

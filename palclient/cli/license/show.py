@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from palclient.cli.arguments import file_name
 from palclient.cli.exit_codes import ExitCode
-from palclient.cli.license.lint import count_problems, problem_as_json
+from palclient.cli.license.lint import count_problems, encode_problem
 from palclient.cli.output import print_json, print_message, print_result, print_table
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.server_lines import compute_silence_s
@@ -87,7 +87,7 @@ def _print_features(license_file: LicenseFile) -> None:
                 feature.name,
                 feature.version,
                 "uncounted" if feature.count is None else feature.count,
-                _validity(feature),
+                _format_validity(feature),
                 feature.hostid or "none",
             )
             for feature in license_file.features
@@ -105,7 +105,7 @@ def _print_features(license_file: LicenseFile) -> None:
     )
 
 
-def _validity(feature: FeatureLine) -> str:
+def _format_validity(feature: FeatureLine) -> str:
     """Return the last valid day, and why the line licenses nothing now."""
     until = str(feature.expiry or "permanent")
     if feature.superseded_by:
@@ -152,6 +152,6 @@ def _as_json(license_file: LicenseFile) -> dict[str, object]:
             for p in license_file.packages
         ],
         "problems": [
-            problem_as_json(license_file.path or "", problem) for problem in license_file.problems
+            encode_problem(license_file.path or "", problem) for problem in license_file.problems
         ],
     }

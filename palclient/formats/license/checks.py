@@ -9,7 +9,7 @@ from palclient.formats.diagnostics import Diagnostic, DiagnosticLog, Token, sort
 from palclient.formats.excerpt import clip
 from palclient.formats.lexical import comparable_host, find_duplicate
 from palclient.formats.license.feature_lines import FeatureLine, PackageLine, is_served
-from palclient.formats.license.hostid import comparable_hostid
+from palclient.formats.license.hostid import normalize_hostid
 from palclient.formats.license.lexer import Record
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.server_lines import INTERVAL_KEYS, ServerLine, VendorLine
@@ -76,7 +76,7 @@ def _check_duplicates(servers: list[tuple[Record, ServerLine]], log: DiagnosticL
     for index, (record, server) in enumerate(servers):
         at, host = record.tokens[0], clip(server.host)
         for _, other in servers[:index]:
-            same_id = comparable_hostid(server.hostid) == comparable_hostid(other.hostid) != "any"
+            same_id = normalize_hostid(server.hostid) == normalize_hostid(other.hostid) != "any"
             if comparable_host(server.host) == comparable_host(other.host):
                 if find_duplicate([(one.host, one.port) for one in (other, server)]):
                     log.error(at, f"Server {host} is named twice.", copied)
@@ -176,7 +176,7 @@ def check_packages(draft: Draft, log: DiagnosticLog) -> None:
 # ------------------------------------------------------------------- checks against the outside
 
 
-def expiry_problems(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ...]:
+def check_expiry(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ...]:
     """Return a warning for each line that has expired or will expire within 30 days."""
     log = DiagnosticLog()
     for feature in license_file.features:
@@ -190,9 +190,7 @@ def expiry_problems(license_file: LicenseFile, today: date) -> tuple[Diagnostic,
     return sorted_diagnostics(log)
 
 
-def servername_problems(
-    license_file: LicenseFile, servername: ServerName
-) -> tuple[Diagnostic, ...]:
+def check_servername(license_file: LicenseFile, servername: ServerName) -> tuple[Diagnostic, ...]:
     """Return where SERVERNAME differs from the SERVER lines: in hosts, order or ports."""
     log = DiagnosticLog()
     servers, endpoints = license_file.servers, servername.endpoints

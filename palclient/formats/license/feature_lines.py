@@ -13,7 +13,7 @@ from datetime import date
 from palclient.formats.diagnostics import DiagnosticLog, Token
 from palclient.formats.excerpt import clip
 from palclient.formats.lexical import is_number
-from palclient.formats.license.hostid import check_hostid, hostid_fault
+from palclient.formats.license.hostid import check_hostid, find_id_error
 from palclient.formats.license.lexer import Record
 
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
@@ -78,7 +78,7 @@ class FeatureLine:
 
     def attribute(self, keyword: str) -> str | None:
         """Return the first value of an attribute, ``""`` if it has none, None if it is absent."""
-        return _attribute(self.attributes, keyword)
+        return _look_up(self.attributes, keyword)
 
     def is_expired(self, today: date) -> bool:
         """Return whether the last valid day is before ``today``."""
@@ -114,12 +114,12 @@ class PackageLine:
     @property
     def is_suite(self) -> bool:
         """Whether checking out a component also checks out the package."""
-        return "SUITE" in (_attribute(self.attributes, "OPTIONS") or "").upper().split()
+        return "SUITE" in (_look_up(self.attributes, "OPTIONS") or "").upper().split()
 
     @property
     def sign(self) -> str | None:
         """The value of ``SIGN=``, or None."""
-        return _attribute(self.attributes, "SIGN")
+        return _look_up(self.attributes, "SIGN")
 
 
 def is_served(line: FeatureLine | PackageLine, vendors: Collection[str]) -> bool:
@@ -128,11 +128,11 @@ def is_served(line: FeatureLine | PackageLine, vendors: Collection[str]) -> bool
     Lines with AUTH= are served by a common daemon, whose name is not their vendor's.
     """
     return line.vendor in vendors or (
-        bool(vendors) and _attribute(line.attributes, "AUTH") is not None
+        bool(vendors) and _look_up(line.attributes, "AUTH") is not None
     )
 
 
-def _attribute(attributes: Iterable[tuple[str, str]], keyword: str) -> str | None:
+def _look_up(attributes: Iterable[tuple[str, str]], keyword: str) -> str | None:
     return next((value for key, value in attributes if key.upper() == keyword.upper()), None)
 
 
@@ -188,7 +188,7 @@ def parse_date(text: str) -> date | None:
     return _read_date(Token(text=text), DiagnosticLog())
 
 
-def date_text(day: date) -> str:
+def format_date(day: date) -> str:
     """Return the day as license files have it, such as ``31-dec-2030``."""
     return f"{day.day:02}-{MONTHS[day.month - 1]}-{day.year:04}"
 
@@ -244,7 +244,7 @@ def _read_attributes(tokens: tuple[Token, ...], log: DiagnosticLog) -> tuple[tup
             found.append(("KEY", token.text))
         elif token.upper in _FLAGS:
             found.append((token.text, ""))
-        elif any(key == "KEY" for key, _ in found) and hostid_fault(token.text) is None:
+        elif any(key == "KEY" for key, _ in found) and find_id_error(token.text) is None:
             found.append(("HOSTID", token.text))
         else:
             advice = "Check for a missing quote, or a blank next to '='."

@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 from palclient.formats.diagnostics import DiagnosticLog, Token
 from palclient.formats.excerpt import clip
-from palclient.formats.lexical import ipv6_bytes
+from palclient.formats.lexical import parse_ipv6
 
 FORMS = (
     "A host ID is an Ethernet address without separators (12 hexadecimal digits), a number of up to"
@@ -23,7 +23,7 @@ _match_ipv4 = re.compile(r"(?:[0-9]{1,3}|\*)(?:\.(?:[0-9]{1,3}|\*)){3}").fullmat
 def check_hostid(at: Token, text: str, log: DiagnosticLog, *, of_server: bool = False) -> None:
     """Check one or more host IDs, separated by blanks; log what is wrong at the token ``at``."""
     for hostid in text.split() or [""]:
-        fault = hostid_fault(hostid)
+        fault = find_id_error(hostid)
         if fault is not None:
             log.error(at, f"Invalid host ID '{clip(hostid)}': {fault}.", FORMS)
         elif _match_hex(hostid) and len(hostid) not in _HEX_LENGTHS:
@@ -34,7 +34,7 @@ def check_hostid(at: Token, text: str, log: DiagnosticLog, *, of_server: bool = 
             log.error(at, "A server cannot have the host ID DEMO.", advice)
 
 
-def hostid_fault(text: str) -> str | None:
+def find_id_error(text: str) -> str | None:
     """Return what is wrong with one host ID in a few words, or None.
 
     Valid are hexadecimal digits, ``#`` and decimal digits, ANY, DEMO, and KEYWORD=VALUE. Only the
@@ -58,7 +58,7 @@ def hostid_fault(text: str) -> str | None:
 
 def _is_internet(value: str) -> bool:
     if ":" in value:
-        return ipv6_bytes(value) is not None
+        return parse_ipv6(value) is not None
     octets = value.split(".")
     return bool(_match_ipv4(value)) and all(one == "*" or int(one) < 256 for one in octets)
 
@@ -68,8 +68,8 @@ def is_hostid_of(hostid: str, own: Collection[str]) -> bool:
 
     ``hostid`` may be several, separated by blanks; one that matches is enough.
     """
-    owned = {comparable_hostid(one) for one in own}
-    return any(_matches(comparable_hostid(one), owned) for one in hostid.split())
+    owned = {normalize_hostid(one) for one in own}
+    return any(_matches(normalize_hostid(one), owned) for one in hostid.split())
 
 
 def _matches(wanted: str, owned: set[str]) -> bool:
@@ -79,7 +79,7 @@ def _matches(wanted: str, owned: set[str]) -> bool:
     return any(pattern.fullmatch(one) for one in owned)
 
 
-def comparable_hostid(text: str) -> str:
+def normalize_hostid(text: str) -> str:
     """Return what all spellings of a host ID have in common.
 
     Case, the dashes of ``ID=``, and decimal or hexadecimal notation do not matter.

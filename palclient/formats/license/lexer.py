@@ -107,14 +107,14 @@ def read_records(text: str, keywords: frozenset[str], log: DiagnosticLog) -> Ite
     in_comment = in_quotes = False
     for line in _read_lines(text, log):
         is_open = bool(parts) and parts[-1].is_continued
-        starts = _first_word(line.text) in keywords
+        starts = _get_keyword(line.text) in keywords
         is_comment = (in_comment and not starts) or bool(
             _match_comment(line.text) and not (is_open and _match_decimal_id(line.text))
         )
         in_comment = is_comment and line.is_continued and not is_open
         if is_comment and is_open:
             continue
-        joinable = parts and not is_comment and (is_open or _first_word(parts[0].text) in keywords)
+        joinable = parts and not is_comment and (is_open or _get_keyword(parts[0].text) in keywords)
         if joinable and _joins(line, is_open=is_open, starts=starts, in_quotes=in_quotes, log=log):
             parts.append(line)
         else:
@@ -150,7 +150,7 @@ def _joins(
     """
     at = Token(line=line.number, column=len(line.text) - len(line.text.lstrip(_BLANKS)) + 1)
     if is_open and starts:
-        what = f"The backslash above makes this {_first_word(line.text)} line part of that line."
+        what = f"The backslash above makes this {_get_keyword(line.text)} line part of that line."
         log.warning(at, what, "Delete the backslash at the end of the line above.")
     if is_open or starts or not line.text or not (in_quotes or _match_rest(line.text)):
         return is_open and not starts
@@ -159,7 +159,7 @@ def _joins(
     return True
 
 
-def _first_word(text: str) -> str:
+def _get_keyword(text: str) -> str:
     return next(iter(text.upper().split(None, 1)), "")
 
 

@@ -59,7 +59,7 @@ def read_license_file(source: Source) -> LicenseFile:
     is_whole = True
     server_lines: set[int] = set()
     for record in read_records(text, _KEYWORDS, log):
-        if _reports_joined_lines(record, log, server_log):
+        if _report_joined_lines(record, log, server_log):
             is_whole = False
         elif record.keyword == "SERVER":
             _add_server(record, draft, server_log)
@@ -91,7 +91,7 @@ def read_license_file(source: Source) -> LicenseFile:
     )
 
 
-def _reports_joined_lines(record: Record, log: DiagnosticLog, server_log: DiagnosticLog) -> bool:
+def _report_joined_lines(record: Record, log: DiagnosticLog, server_log: DiagnosticLog) -> bool:
     """Report a line into which others were copied without their line ends; return whether it is.
 
     Such a line has a keyword in the middle, as in ``SERVER lic1 ANY 27000 VENDOR palisade``.
@@ -133,14 +133,14 @@ def _add(record: Record, draft: Draft, log: DiagnosticLog) -> None:
         if record.rest:
             log.warning(record.rest[0], "USE_SERVER takes no arguments.", "Delete them.")
     elif keyword in {"FEATURE", "INCREMENT", "UPGRADE"}:
-        draft.features.append((record, _if_valid(read_feature, record, log)))
+        draft.features.append((record, _read_if_valid(read_feature, record, log)))
     elif keyword == "PACKAGE":
-        draft.packages.append((record, _if_valid(read_package, record, log)))
+        draft.packages.append((record, _read_if_valid(read_package, record, log)))
     elif keyword != "FEATURESET":  # an old line that only the vendor daemon reads
         _report_keyword(first, log)
 
 
-def _if_valid(
+def _read_if_valid(
     read: Callable[[Record, DiagnosticLog], Line | None], record: Record, log: DiagnosticLog
 ) -> Line | None:
     """Return the value of a line, or None if it has any error: then it licenses nothing.

@@ -179,7 +179,7 @@ def read_vendor(record: Record, log: DiagnosticLog) -> VendorLine | None:
         return None
     fields: dict[str, tuple[Token, str]] = {}
     for token in record.rest[1:]:
-        name, value = _vendor_field(token, fields)
+        name, value = _read_vendor_field(token, fields)
         if name in fields:
             what = f"Unexpected {clip(token.text)} on a {record.keyword} line."
             log.warning(token, what, "Valid are a path, OPTIONS=FILE and PORT=NUMBER.")
@@ -195,7 +195,7 @@ def read_vendor(record: Record, log: DiagnosticLog) -> VendorLine | None:
     return VendorLine(name=name, path=path, options=options, port=port, line=first.line)
 
 
-def _vendor_field(token: Token, taken: Collection[str]) -> tuple[str, str]:
+def _read_vendor_field(token: Token, taken: Collection[str]) -> tuple[str, str]:
     """Return the name of a field, which may follow from its place, and its value."""
     # Not token.key: the field may be quoted as a whole.
     name, _, value = token.text.partition("=")

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from palclient.errors import ConfigError, explain
 from palclient.formats.license.feature_lines import FeatureLine, PackageLine
-from palclient.formats.license.hostid import comparable_hostid
+from palclient.formats.license.hostid import normalize_hostid
 from palclient.formats.license.model import LicenseFile
 
 TYPE_CHECKING = False
@@ -128,7 +128,7 @@ def read_key(path: str) -> SigningKey:
     return _with_public(private)
 
 
-def look_at_signature(
+def check_signature(
     license_file: LicenseFile, line: FeatureLine | PackageLine, *, by: bytes | None = None
 ) -> Signature:
     """Check the signature of a line; ``by`` is the public key that must have made it, None for any.
@@ -139,7 +139,7 @@ def look_at_signature(
     parts = read_sign(line.sign or "")
     if parts is None:
         return Signature.FOREIGN if line.sign else Signature.MISSING
-    if not _is_by(*parts, signed_text(license_file, line)):
+    if not _is_signed_by(*parts, signed_text(license_file, line)):
         return Signature.ALTERED
     return Signature.STRANGER if by not in {None, parts[0]} else Signature.FITS
 
@@ -152,7 +152,7 @@ def _read_public(public_key: bytes) -> Ed25519PublicKey:
     return Ed25519PublicKey.from_public_bytes(public_key)
 
 
-def _is_by(public_key: bytes, signature: bytes, text: bytes) -> bool:
+def _is_signed_by(public_key: bytes, signature: bytes, text: bytes) -> bool:
     require_cryptography()
     from cryptography.exceptions import InvalidSignature
 
@@ -170,7 +170,7 @@ def verify(public_key: str, signature: str, text: bytes) -> bool:
         ConfigError: The extra ``signing`` is not installed.
     """
     try:
-        return _is_by(bytes.fromhex(public_key), bytes.fromhex(signature), text)
+        return _is_signed_by(bytes.fromhex(public_key), bytes.fromhex(signature), text)
     except ValueError:
         return False
 
@@ -197,7 +197,7 @@ def signed_text(license_file: LicenseFile, line: FeatureLine | PackageLine) -> b
     hostids = sorted(
         " ".join(
             [
-                *sorted(map(comparable_hostid, server.hostid.split())),
+                *sorted(map(normalize_hostid, server.hostid.split())),
                 *([f"key={server.key}"] if server.key else []),
             ]
         )

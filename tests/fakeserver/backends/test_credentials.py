@@ -97,7 +97,8 @@ def test_nodes_with_certificates_need_no_secret(
     own = AUTHORITY.issue_cert("127.0.0.1")
     assert settings_of(tmp_path, own, own).credentials.secret == ""
     monkeypatch.setenv("FAKESERVER_SECRET", "0123456789abcdef")
-    assert settings_of(tmp_path, own, own).credentials.secret == "0123456789abcdef"  # noqa: S105 - of this test
+    credentials = settings_of(tmp_path, own, own).credentials
+    assert credentials.secret == "0123456789abcdef"  # noqa: S105 - of this test
 
 
 @pytest.mark.parametrize(

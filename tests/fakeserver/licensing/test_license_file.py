@@ -18,10 +18,10 @@ from fakeserver.licensing.license_file import (
     objection,
     serving_order,
 )
-from palclient.cli.license.new import signed_license
+from palclient.cli.license.new import sign_license
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.signing import Signature, look_at_signature, new_key
+from palclient.formats.license.signing import Signature, check_signature, new_key
 
 PLAIN = """SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER
 SERVER lic2 0A0027000002 27000
@@ -30,7 +30,7 @@ VENDOR palisade
 FEATURE RISK_IND80 palisade 8.0 31-dec-2030 5
 INCREMENT RISK_IND80 palisade 8.0 permanent 2
 """
-SIGNED = signed_license(PLAIN, new_key())
+SIGNED = sign_license(PLAIN, new_key())
 
 
 def read(text: str) -> LicenseFile:
@@ -170,7 +170,7 @@ def test_signing_and_checking_agree(old: str, new: str) -> None:
     looked = [
         line
         for line in license_file.features
-        if look_at_signature(license_file, line) != Signature.FITS
+        if check_signature(license_file, line) != Signature.FITS
     ]
     assert looked == altered_lines(license_file)
 

@@ -123,7 +123,7 @@ def test_a_client_is_served_through_a_failover(triad: FakeTriad, tmp_path: Path)
     ):
         triad.primary.kill()
         triad.wait_for_master(LIMIT_S)
-        lease._session.leases.all_due(0)
+        lease._session.leases.make_all_due(0)
         wait_until(
             lambda: lease.term == triad.secondary.term, "the lease is renewed at the new master"
         )

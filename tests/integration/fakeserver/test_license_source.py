@@ -15,7 +15,7 @@ from fakeserver import FakeNode, FakeTriad, FakeTriadError
 from fakeserver.__main__ import main
 from fakeserver.runtime import driver
 from palclient import CheckoutDenied, Client, cli
-from palclient.cli.license.new import signed_license
+from palclient.cli.license.new import sign_license
 from palclient.core.identity import compare_configuration
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.signing import new_key
@@ -24,7 +24,7 @@ from tests.integration.fakeserver.test_triad import ASKED, ask
 
 pytestmark = pytest.mark.real
 
-LICENSE = signed_license(
+LICENSE = sign_license(
     """\
 SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=10
 SERVER lic2 0A0027000002 27000

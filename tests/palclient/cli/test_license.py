@@ -15,14 +15,14 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from palclient import cli
-from palclient.cli.license.arguments import expiry_date, iso_or_license_date
-from palclient.cli.license.new import signed_license
+from palclient.cli.license.arguments import parse_day, parse_expiry
+from palclient.cli.license.new import sign_license
 from palclient.errors import ConfigError
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.signing import (
     Signature,
     SigningKey,
-    look_at_signature,
+    check_signature,
     new_key,
     read_key,
     require_cryptography,
@@ -102,7 +102,7 @@ def test_a_new_license_has_no_problems_and_a_valid_signature(
         ("RISK_IND80", "8.0", 5, date(2030, 12, 31))
     ]
     assert (
-        look_at_signature(license_file, license_file.features[0], by=read_key("key.pem").public)
+        check_signature(license_file, license_file.features[0], by=read_key("key.pem").public)
         == Signature.FITS
     )
     assert run(capsys, "lint", "license.dat", "--key", "key.pem", "--on", "2030-01-01") == (
@@ -162,15 +162,15 @@ def test_a_license_with_errors_is_not_written(
 def test_dates_may_be_in_iso_or_license_form() -> None:
     """ISO 8601, and that of license files."""
     assert (
-        iso_or_license_date("2030-12-31")
-        == iso_or_license_date("31-dec-2030")
-        == iso_or_license_date("31-DEC-2030")
+        parse_day("2030-12-31")
+        == parse_day("31-dec-2030")
+        == parse_day("31-DEC-2030")
         == date(2030, 12, 31)
     )
-    assert expiry_date("permanent") is None
+    assert parse_expiry("permanent") is None
     for text in ("", "x", "31-dec-", "31-foo-2030", "2030-02-31", "31/12/2030"):
         with pytest.raises(ArgumentTypeError, match="must be a date such as 2030-12-31, got "):
-            iso_or_license_date(text)
+            parse_day(text)
 
 
 WITHOUT_EXTRA = """
@@ -533,4 +533,4 @@ def test_the_example_in_the_docs_is_what_new_writes() -> None:
     key = SigningKey(private=private, public=private.public_key().public_bytes_raw())
     specimen = examples("license-file.md", "license")[0]
     plain = specimen.partition(" \\\n")[0] + "\n"
-    assert signed_license(plain, key) == specimen
+    assert sign_license(plain, key) == specimen

@@ -69,7 +69,7 @@ def in_utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 def lines(triad: TriadStatus, usage: tuple[FeatureUsage, ...]) -> list[str]:
     """Return the lines of a report."""
-    return list(lmstat.lines(triad, usage, source="app.ini, line 2", at=AT))
+    return list(lmstat.format_report(triad, usage, source="app.ini, line 2", at=AT))
 
 
 def test_the_report_has_the_shape_of_lmstat() -> None:

@@ -18,11 +18,11 @@ from palclient.client.arguments import (
     MAX_NAME,
     MAX_TTL_S,
     MAX_WORD,
-    check_asked,
     check_holder,
-    checked_timeout,
-    checked_ttl,
-    this_process,
+    check_request,
+    check_timeout,
+    check_ttl,
+    describe_process,
 )
 from palclient.errors import ConfigError
 
@@ -31,29 +31,29 @@ from palclient.errors import ConfigError
 def test_a_count_that_is_not_a_positive_integer_is_refused(count: Any) -> None:
     """api.md, Errors: a wrong argument raises ConfigError before any request."""
     with pytest.raises(ConfigError, match="count must be a positive integer"):
-        check_asked("X", count)
+        check_request("X", count)
 
 
 def test_a_number_that_cannot_be_printed_is_refused() -> None:
     """Issue 14: Python refuses to write so many digits."""
     with pytest.raises(ConfigError, match="got a number of thousands of digits"):
-        check_asked("X", 10**5000)
+        check_request("X", 10**5000)
 
 
 @pytest.mark.parametrize("feature", ["", "two\nlines", "x" * (MAX_NAME + 1), 5, None, b"X"])
 def test_an_invalid_feature_name_is_refused(feature: Any) -> None:
     """Protocol, checkouts: a name of at most 100 characters on one line."""
     with pytest.raises(ConfigError, match="feature"):
-        check_asked(feature, 1)
-    check_asked("x" * MAX_NAME, 1)
+        check_request(feature, 1)
+    check_request("x" * MAX_NAME, 1)
 
 
 @pytest.mark.parametrize("version", ["", "1\n2", "1" * (MAX_NAME + 1), 2026.1, None])
 def test_an_invalid_version_is_refused(version: Any) -> None:
     """Protocol, checkouts: printable characters, at most 100."""
     with pytest.raises(ConfigError, match="version"):
-        check_asked("X", 1, version)
-    check_asked("X", 1, "1" * MAX_NAME)
+        check_request("X", 1, version)
+    check_request("X", 1, "1" * MAX_NAME)
 
 
 @pytest.mark.parametrize(
@@ -95,9 +95,9 @@ def test_a_service_has_the_name_of_its_account(
     """Without variables: else status shows 'unknown', and no rule for a USER applies."""
     for name in ("USERNAME", "USER", "LOGNAME"):
         monkeypatch.delenv(name, raising=False)
-    assert this_process().user == tmp_path.owner()
+    assert describe_process().user == tmp_path.owner()
     monkeypatch.setattr("os.getuid", lambda: 2**31 - 7)
-    assert this_process().user == "unknown"
+    assert describe_process().user == "unknown"
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
@@ -136,7 +136,7 @@ def test_a_transport_of_the_wrong_kind_is_refused() -> None:
 def test_an_invalid_timeout_is_refused(seconds: Any) -> None:
     """api.md, timeout: seconds, 0 or more."""
     with pytest.raises(ConfigError, match="time in seconds"):
-        checked_timeout(seconds)
+        check_timeout(seconds)
 
 
 @pytest.mark.parametrize(
@@ -151,16 +151,16 @@ def test_an_invalid_timeout_is_refused(seconds: Any) -> None:
 )
 def test_a_timeout_is_a_number_of_any_type(seconds: Any, expected: float) -> None:
     """Issue 14: it is a float from then on, since others cannot be added to the clock."""
-    assert checked_timeout(seconds) == expected
-    assert type(checked_timeout(seconds)) is float
+    assert check_timeout(seconds) == expected
+    assert type(check_timeout(seconds)) is float
 
 
 @pytest.mark.parametrize("seconds", [0, -1, float("inf"), 10**400, float("nan"), "3", True])
 def test_an_invalid_ttl_is_refused(seconds: Any) -> None:
     """Protocol, checkouts: more than 0, at most a day."""
     with pytest.raises(ConfigError, match="ttl must be more than 0 and at most"):
-        checked_ttl(seconds)
-    assert checked_ttl(MAX_TTL_S) == MAX_TTL_S
+        check_ttl(seconds)
+    assert check_ttl(MAX_TTL_S) == MAX_TTL_S
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="a device of Linux")

@@ -69,7 +69,7 @@ def keep_granted(session: Session) -> Lease:
     """Have the session keep a lease that was granted just now."""
     own = Grant(**grant("id-1"), node="27000@lic1", role=None, cluster="one", term=7)
     result = CheckoutResult(grant=own, sent_at=monotonic())
-    return session.keep(request(), result, partial(Lease, session), reacquire=False)
+    return session.start_lease(request(), result, partial(Lease, session), reacquire=False)
 
 
 def test_a_grant_after_close_raises_client_closed() -> None:

@@ -23,7 +23,7 @@ from palclient.core.flow import Answered, Call, Flow, Outcome, Result
 from palclient.core.protocol import CheckoutRequest, NodeInfo
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
-from palclient.core.topology import Knowledge, NodeAnswered, fresh
+from palclient.core.topology import Knowledge, NodeAnswered, new_topology
 from palclient.events import MasterChanged, Waiting
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, Holder, Role
@@ -325,7 +325,7 @@ class ScriptedTriad:
         self.changes: list[MasterChanged] = []
         self.on_replaced: Callable[[], None] = lambda: None
         self.knowledge = Knowledge(
-            fresh(servername), nullcontext(), self.changes.append, self._tell_replaced
+            new_topology(servername), nullcontext(), self.changes.append, self._tell_replaced
         )
         self.random = random
         self.context = RequestContext(

@@ -8,7 +8,7 @@ import pytest
 
 from palclient.core.borrowing import Borrowed, BorrowRequest, Owner, SeatFile, read_seat_file
 from palclient.core.flow import Answered
-from palclient.core.protocol import CheckoutRequest, NotOursError, decode
+from palclient.core.protocol import CheckoutRequest, InvalidReplyError, decode
 from palclient.models import Holder
 from palclient.values import replace
 
@@ -166,5 +166,5 @@ def test_a_clock_behind_that_of_the_servers_gains_no_time() -> None:
 )
 def test_an_answer_that_is_not_in_the_protocol_lends_nothing(members: dict[str, object]) -> None:
     """Protocol, Borrowing."""
-    with pytest.raises(NotOursError):
+    with pytest.raises(InvalidReplyError):
         decode(BorrowRequest(checkout=ASKED, for_s=10.0), answered(**members))

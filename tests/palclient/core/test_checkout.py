@@ -9,7 +9,7 @@ import pytest
 from palclient.core.checkout import give_back
 from palclient.core.flow import Call
 from palclient.core.protocol import MAX_PARK_S
-from palclient.core.reports import status, usage
+from palclient.core.reports import fetch_status, fetch_usage
 from palclient.core.topology import NodeFailed
 from palclient.errors import (
     CheckoutDenied,
@@ -421,7 +421,7 @@ def test_usage_comes_from_the_master() -> None:
     one = ScriptedTriad()
     one.says("primary", standby("secondary", 8))
     one.says("secondary", master(8))
-    assert one.run(usage(one.context, now=one.net.now, timeout_s=5.0)) == ()
+    assert one.run(fetch_usage(one.context, now=one.net.now, timeout_s=5.0)) == ()
     assert one.counts() == {"primary": 1, "secondary": 1}
 
 
@@ -431,10 +431,10 @@ def test_usage_ends_as_a_checkout_does() -> None:
     for name in ("primary", "secondary", "tertiary"):
         one.says(name, down())
     with pytest.raises(NoServerReachable, match="tried usage"):
-        one.run(usage(one.context, now=one.net.now, timeout_s=1.0))
+        one.run(fetch_usage(one.context, now=one.net.now, timeout_s=1.0))
     odd = one_node(denying(7, "feature-unknown"))
     with pytest.raises(ProtocolError):
-        odd.run(usage(odd.context, now=odd.net.now, timeout_s=1.0))
+        odd.run(fetch_usage(odd.context, now=odd.net.now, timeout_s=1.0))
 
 
 def state(name: str, *, term: int = 7, quorum: bool = True) -> Part:
@@ -453,7 +453,7 @@ def seen(
     one = ScriptedTriad(servers=servers)
     for name, part in zip(("primary", "secondary", "tertiary"), parts, strict=False):
         one.says(name, part)
-    return one, one.run(status(one.context, now=one.net.now, timeout_s=2.0))
+    return one, one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0))
 
 
 def test_a_status_asks_every_node_at_once() -> None:
@@ -503,15 +503,17 @@ def test_a_status_finds_a_server_without_a_port_among_ten_and_forgets_one_that_i
     one = ScriptedTriad(servers="@lic1")
     one.listens[0] = 27003
     one.says("primary", state("master"))
-    found = one.run(status(one.context, now=one.net.now, timeout_s=2.0))
+    found = one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0))
     assert (found.nodes[0].endpoint.port, found.nodes[0].state) == (27003, "master")
     assert one.knowledge.topology.nodes[0].port == 27003
     one.listens[0] = 27004
     assert (
-        one.run(status(one.context, now=one.net.now, timeout_s=2.0)).nodes[0].state == "unreachable"
+        one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0)).nodes[0].state
+        == "unreachable"
     )
     assert (
-        one.run(status(one.context, now=one.net.now, timeout_s=2.0)).nodes[0].endpoint.port == 27004
+        one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0)).nodes[0].endpoint.port
+        == 27004
     )
 
 
@@ -520,7 +522,7 @@ def test_an_answer_on_one_port_outweighs_silence_on_the_others() -> None:
     one = ScriptedTriad(servers="@lic1")
     one.listens[0], one.elsewhere = 27003, SILENCE
     one.says("primary", state("master"))
-    found = one.run(status(one.context, now=one.net.now, timeout_s=2.0))
+    found = one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0))
     assert (found.nodes[0].state, found.nodes[0].endpoint.port) == ("master", 27003)
     assert one.knowledge.topology.nodes[0].port == 27003
 
@@ -530,7 +532,7 @@ def test_after_a_failed_master_a_status_is_still_asked_of_all() -> None:
     one = ScriptedTriad()
     one.knows_master()
     one.knowledge.learn(NodeFailed(node=0, term=7))
-    one.run(status(one.context, now=one.net.now, timeout_s=2.0))
+    one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0))
     assert one.counts() == {"primary": 1, "secondary": 1, "tertiary": 1}
 
 

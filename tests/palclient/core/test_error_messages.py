@@ -64,7 +64,7 @@ def ended(*probes: Probe, answered: int = 0, master_named: bool = False) -> Unan
 
 def test_every_server_has_a_line_in_the_order_in_which_it_was_asked() -> None:
     """Style 14."""
-    error = error_messages.unavailable(
+    error = error_messages.explain_unavailable(
         request(),
         ended(
             probe("lic2", "refused", "errno 111"),
@@ -87,9 +87,9 @@ def test_ports_of_one_server_with_equal_outcomes_share_a_line() -> None:
     searched = [
         probe("lic1", "name unknown", "no such host", port=port) for port in range(27000, 27010)
     ]
-    lines = str(error_messages.unavailable(request(), ended(*searched, *searched))).splitlines()[
-        1:-1
-    ]
+    lines = str(
+        error_messages.explain_unavailable(request(), ended(*searched, *searched))
+    ).splitlines()[1:-1]
     assert lines == [
         (
             "  lic1, 10 ports from 27000 to 27009: name unknown after 0.01 s (no such host),"
@@ -98,7 +98,7 @@ def test_ports_of_one_server_with_equal_outcomes_share_a_line() -> None:
     ]
     other = probe("lic1", "not HTTP", "SSH-2.0", port=27003)
     lines = str(
-        error_messages.unavailable(
+        error_messages.explain_unavailable(
             request(), ended(*searched[:3], other, *searched[4:], probe("lic2", "reset"))
         )
     ).splitlines()[1:-1]
@@ -115,17 +115,19 @@ def test_ports_of_one_server_with_equal_outcomes_share_a_line() -> None:
 def test_an_overloaded_master_is_no_problem_of_the_network() -> None:
     """Issue "what administrators are told": it has answered."""
     busy = [probe("lic1", "overloaded", answered=True), probe("lic2", "not-master", answered=True)]
-    error = error_messages.unavailable(request(), ended(*busy, answered=2, master_named=True))
+    error = error_messages.explain_unavailable(
+        request(), ended(*busy, answered=2, master_named=True)
+    )
     assert error.message.startswith("The license server that serves has too much to do (tried")
     assert "firewall" not in str(error)
     silent = ended(*busy, probe("lic1", "timed out"), answered=2, master_named=True)
-    assert "firewall" in str(error_messages.unavailable(request(), silent))
+    assert "firewall" in str(error_messages.explain_unavailable(request(), silent))
 
 
 def test_a_triad_on_one_host_has_a_line_for_each_server() -> None:
     """Style 14: three entries of SERVERNAME are three servers, also where all say the same."""
     lines = str(
-        error_messages.unavailable(
+        error_messages.explain_unavailable(
             request(),
             ended(*(probe("lic1", "refused", port=port) for port in (27000, 27001, 27002))),
         )
@@ -139,7 +141,7 @@ def test_a_triad_on_one_host_has_a_line_for_each_server() -> None:
 
 def test_an_answer_is_shown_rather_than_a_later_timeout() -> None:
     """The answer is more informative."""
-    error = error_messages.unavailable(
+    error = error_messages.explain_unavailable(
         request(),
         ended(
             probe("lic1", "no-quorum", "I see nobody.", answered=True),
@@ -154,14 +156,18 @@ def test_an_answer_is_shown_rather_than_a_later_timeout() -> None:
 def test_three_causes_have_their_own_errors() -> None:
     """api: none answered; some answered and none serves; the master stopped answering."""
     some = probe("lic1", "not-master", answered=True)
-    assert type(error_messages.unavailable(request(), ended(some))) is NoServerReachable
-    assert type(error_messages.unavailable(request(), ended(some, answered=1))) is NoQuorum
+    assert type(error_messages.explain_unavailable(request(), ended(some))) is NoServerReachable
+    assert type(error_messages.explain_unavailable(request(), ended(some, answered=1))) is NoQuorum
     assert (
-        type(error_messages.unavailable(request(), ended(some, answered=1, master_named=True)))
+        type(
+            error_messages.explain_unavailable(
+                request(), ended(some, answered=1, master_named=True)
+            )
+        )
         is CheckoutTimeout
     )
     assert (
-        type(error_messages.unavailable(request(), ended(some), master_answered=True))
+        type(error_messages.explain_unavailable(request(), ended(some), master_answered=True))
         is CheckoutTimeout
     )
 
@@ -173,7 +179,7 @@ def test_the_longest_attempt_at_a_silent_server_is_shown() -> None:
         for took_s in (1.3, 3.0, 0.18)
     ]
     assert "27000@lic1: timed out after 3.00 s (no answer within 3 s), asked 3 times" in str(
-        error_messages.unavailable(request(), ended(*silent))
+        error_messages.explain_unavailable(request(), ended(*silent))
     )
 
 
@@ -181,15 +187,18 @@ def test_a_name_that_is_unknown_gets_advice_on_dns() -> None:
     """Issue "every network"; also when the other servers answer."""
     unknown = [probe(host, "name unknown", "no such host") for host in ("lic2", "lic3", "lic2")]
     for answered in (0, 1):
-        error = error_messages.unavailable(request(), ended(*unknown, answered=answered))
+        error = error_messages.explain_unavailable(request(), ended(*unknown, answered=answered))
         assert "cannot resolve lic2, lic3: check the spelling, the DNS settings" in error.advice
-    assert "DNS" not in error_messages.unavailable(request(), ended(probe("a", "refused"))).advice
+    assert (
+        "DNS"
+        not in error_messages.explain_unavailable(request(), ended(probe("a", "refused"))).advice
+    )
 
 
 def test_a_resolver_that_is_silent_gets_the_same_advice() -> None:
     """Issue "every network": no firewall between here and the license servers matters yet."""
     detail = "the name lic2 was not resolved within 1.2 s"
-    error = error_messages.unavailable(request(), ended(probe("lic2", "timed out", detail)))
+    error = error_messages.explain_unavailable(request(), ended(probe("lic2", "timed out", detail)))
     assert "cannot resolve lic2" in error.advice
 
 
@@ -204,7 +213,9 @@ def test_a_resolver_that_is_silent_gets_the_same_advice() -> None:
 )
 def test_an_unreachable_host_may_be_a_firewall(detail: str, *, may_be_firewall: bool) -> None:
     """Issue "every network": a firewall that rejects answers EHOSTUNREACH."""
-    error = error_messages.unavailable(request(), ended(probe("lic1", "unreachable", detail)))
+    error = error_messages.explain_unavailable(
+        request(), ended(probe("lic1", "unreachable", detail))
+    )
     assert ("A firewall may have rejected the connection to lic1" in error.advice) is (
         may_be_firewall
     )
@@ -227,19 +238,21 @@ def test_an_invalid_answer_is_shown_rather_than_a_later_timeout() -> None:
     """It is more informative than the last, shortened attempt."""
     attempts = probe("lic1", "not HTTP", "SSH-2.0"), probe("lic1", "timed out", took_s=3.0)
     assert "27000@lic1: not HTTP after 0.01 s (SSH-2.0), asked 2 times" in str(
-        error_messages.unavailable(request(), ended(*attempts))
+        error_messages.explain_unavailable(request(), ended(*attempts))
     )
 
 
 def test_an_error_about_another_request_names_it() -> None:
     """What was tried."""
-    assert "tried renewal" in str(error_messages.unavailable(RenewRequest(ids=("a",)), ended()))
+    assert "tried renewal" in str(
+        error_messages.explain_unavailable(RenewRequest(ids=("a",)), ended())
+    )
 
 
 @pytest.mark.parametrize("name", STATUS_OF)
 def test_the_error_for_a_problem_has_the_server_and_its_message(name: str) -> None:
     """Protocol, Problems."""
-    error = error_messages.denied(
+    error = error_messages.explain_denial(
         request(),
         Problem(
             sender=node_info(), name=name, status=STATUS_OF[name], code=-5, detail="The words."
@@ -254,7 +267,9 @@ def test_the_error_for_a_problem_has_the_server_and_its_message(name: str) -> No
 @pytest.mark.parametrize("name", [name for name in STATUS_OF if name in error_messages.ADVICE])
 def test_every_denial_comes_with_advice(name: str) -> None:
     """api: what to do next."""
-    error = error_messages.denied(request(), Problem(sender=node_info(), name=name, status=409))
+    error = error_messages.explain_denial(
+        request(), Problem(sender=node_info(), name=name, status=409)
+    )
     assert isinstance(error, CheckoutDenied)
     assert isinstance(error, SeatsTaken) is (name in error_messages.SEATS)
     assert error.advice.endswith((".", ")."))
@@ -263,7 +278,7 @@ def test_every_denial_comes_with_advice(name: str) -> None:
 def test_a_denial_without_a_message_is_named_by_its_type() -> None:
     """A server may send the type alone."""
     assert "seats-taken" in str(
-        error_messages.denied(
+        error_messages.explain_denial(
             request(), Problem(sender=node_info(), name="seats-taken", status=409)
         )
     )
@@ -271,7 +286,7 @@ def test_a_denial_without_a_message_is_named_by_its_type() -> None:
 
 def test_the_error_of_a_queued_checkout_has_the_position() -> None:
     """api: SeatsTaken while queued."""
-    error = error_messages.denied(
+    error = error_messages.explain_denial(
         request(), Queued(sender=node_info(), position=3, of=5, poll_s=2.0)
     )
     assert isinstance(error, SeatsTaken)
@@ -282,7 +297,7 @@ def test_the_error_of_a_queued_checkout_has_the_position() -> None:
 def test_an_answer_of_another_kind_is_a_protocol_error() -> None:
     """A peer broke the protocol."""
     odd = Queued(sender=node_info(), position=1, of=1, poll_s=1.0)
-    error = error_messages.unexpected(RenewRequest(ids=("a",)), odd)
+    error = error_messages.explain_unexpected(RenewRequest(ids=("a",)), odd)
     assert isinstance(error, ProtocolError)
     assert "answered a renewal with an answer of another kind (Queued)" in str(error)
     assert Granted.__name__ not in str(error)

@@ -285,7 +285,7 @@ def test_a_batch_that_does_not_pass_the_network_is_halved_until_it_does(ttl_s: f
     assert direct == [40, 20, 20]
     renewer.until(50 * ttl_s)
     assert renewer.times_of(Lost) == []
-    assert all(record.phase is Phase.HELD for record in renewer.leases.kept.values())
+    assert all(record.phase is Phase.HELD for record in renewer.leases.records.values())
     # A larger batch is tried again, and ever more rarely.
     direct = [len(ids_of(call)) for _, call in renewer.asked("renewals") if call.node == 0]
     assert 3 <= direct.count(40) <= 5
@@ -341,7 +341,7 @@ def test_after_a_sleep_all_leases_are_renewed_at_once() -> None:
     renewer = VirtualRenewer()
     renewer.hold("a", "b")
     renewer.until(10.0)
-    renewer.leases.all_due(renewer.net.now)
+    renewer.leases.make_all_due(renewer.net.now)
     renewer.until(10.1)
     assert [(at, ids_of(call)) for at, call in renewer.asked("renewals")] == [(10.0, ("a", "b"))]
 
@@ -768,7 +768,7 @@ def test_the_end_of_a_borrowed_seat_is_reported_without_a_request() -> None:
     """B2: nobody renews it."""
     renewer = VirtualRenewer()
     renewer.hold("a")
-    record = renewer.leases.kept.pop("a")
+    record = renewer.leases.records.pop("a")
     record.valid_until = renewer.start + 86400.0
     renewer.leases.add_borrowed("a", Borrowed(record=record))
     assert renewer.leases.states(renewer.net.now) == {"a": LeaseState.HELD}

@@ -17,15 +17,15 @@ from palclient.core.protocol import (
     MAX_TEXT,
     CheckoutRequest,
     Granted,
-    NotOursError,
+    InvalidReplyError,
     Parking,
     Problem,
     Queued,
     Renewed,
     RenewRequest,
     Request,
+    ReturnReply,
     ReturnRequest,
-    ReturnsTaken,
     decode,
     encode,
 )
@@ -63,7 +63,7 @@ def read(asked: Request, body: dict[str, Any], status: int = 200) -> Any:
 
 def refusal(asked: Request, body: dict[str, Any] | bytes, status: int = 200) -> str:
     """Return why the answer is refused."""
-    with pytest.raises(NotOursError) as caught:
+    with pytest.raises(InvalidReplyError) as caught:
         decode(asked, answered(body, status=status))
     return str(caught.value)
 
@@ -249,7 +249,7 @@ def test_returns_are_read_in_both_forms() -> None:
     """Protocol: DELETE answers ``returned``, POST one word per id; False is no error."""
     assert read(ReturnRequest(ids=("a",)), {"returned": False}).results == {"a": False}
     reply = read(ReturnRequest(ids=("a", "b")), {"results": {"a": True, "b": False}})
-    assert isinstance(reply, ReturnsTaken)
+    assert isinstance(reply, ReturnReply)
     assert reply.results == {"a": True, "b": False}
 
 
@@ -455,7 +455,7 @@ def reads_or_refuses(asked: Request, body: bytes, status: int) -> None:
     """Check that an answer is either read or refused."""
     try:
         decode(asked, answered(body, status=status))
-    except NotOursError as error:
+    except InvalidReplyError as error:
         str(error).encode()
 
 

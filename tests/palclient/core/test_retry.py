@@ -64,7 +64,11 @@ def test_renewals_probe_steadily_and_so_often_that_a_failover_fits_into_the_leas
 
 def test_numbers_of_any_type_are_accepted() -> None:
     """Issue 14: Decimal and float cannot be multiplied, and that would fail in a thread."""
-    policy = RetryPolicy(probe_s=Decimal("0.5"), stagger_s=Fraction(1, 20), longest_s=10**400)  # type: ignore[arg-type]
+    policy = RetryPolicy(
+        probe_s=Decimal("0.5"),  # type: ignore[arg-type]
+        stagger_s=Fraction(1, 20),  # type: ignore[arg-type]
+        longest_s=10**400,
+    )
     assert policy.delay_s(1, steady) == 0.5
     assert (policy.stagger_s, policy.longest_s) == (0.05, float("inf"))
 

@@ -16,7 +16,7 @@ from palclient.core.protocol import (
     Queued,
     Renewed,
     Reply,
-    ReturnsTaken,
+    ReturnReply,
 )
 from palclient.core.reports import StatusReply, UsageReply
 from palclient.core.topology import (
@@ -25,9 +25,9 @@ from palclient.core.topology import (
     NodeFailed,
     Observation,
     Topology,
-    fresh,
     is_current,
-    observed,
+    new_topology,
+    observe,
     updated,
 )
 from palclient.events import MasterChanged
@@ -35,7 +35,7 @@ from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, Grant, Role
 from tests.palclient.core.script import CLUSTER, SERVERS, node_info
 
-TRIAD = fresh(parse_servername(SERVERS))
+TRIAD = new_topology(parse_servername(SERVERS))
 P, S, T = range(3)
 
 
@@ -68,7 +68,7 @@ def test_at_first_only_the_roles_are_known() -> None:
     """Protocol, Identity: the n-th entry has the n-th role."""
     assert [node.role for node in TRIAD.nodes] == list(ROLES)
     assert (TRIAD.master, TRIAD.term, TRIAD.cluster) == (None, 0, None)
-    assert [node.role for node in fresh(parse_servername("27000@lic1")).nodes] == [None]
+    assert [node.role for node in new_topology(parse_servername("27000@lic1")).nodes] == [None]
 
 
 def test_the_node_that_served_in_the_highest_term_is_master() -> None:
@@ -146,7 +146,7 @@ def test_the_silence_of_a_node_that_was_not_master_proves_nothing() -> None:
 
 def test_a_found_port_is_dropped_when_the_node_does_not_answer() -> None:
     """T13: a node takes the first free port at its start; a port in SERVERNAME is kept."""
-    portless = fresh(parse_servername("@lic1"))
+    portless = new_topology(parse_servername("@lic1"))
     assert len(portless.nodes[0].addresses) == 10
     found = after(says(P, 7, is_master=True, port=27004), of=portless)
     assert found.nodes[0].addresses == (Endpoint(host="lic1", port=27004),)
@@ -205,7 +205,7 @@ def test_a_single_server_can_report_another_cluster() -> None:
     known = after(
         says(P, 7, is_master=True),
         says(P, 1, is_master=True, cluster="new"),
-        of=fresh(parse_servername("27000@lic1")),
+        of=new_topology(parse_servername("27000@lic1")),
     )
     assert (known.cluster, known.master, known.term, known.generation) == ("new", 0, 1, 1)
 
@@ -259,7 +259,7 @@ STATUS = StatusReply(
         Granted(sender=node_info(), grant=GRANT),
         Queued(sender=node_info(), position=1, of=1, poll_s=1.0),
         Renewed(sender=node_info(), results={}, waited_s=0.0),
-        ReturnsTaken(sender=node_info(), results={}),
+        ReturnReply(sender=node_info(), results={}),
         UsageReply(sender=node_info(), features=()),
         STATUS,
         *(
@@ -279,7 +279,7 @@ def test_a_node_that_grants_or_denies_is_master(reply: Reply) -> None:
         connect_by=0.0,
         answer_by=0.0,
     )
-    assert observed(call, reply) == says(P, 7, is_master=True)
+    assert observe(call, reply) == says(P, 7, is_master=True)
 
 
 @pytest.mark.parametrize("name", ["not-master", "no-quorum", "electing"])

@@ -9,7 +9,7 @@ from typing import Any
 from palclient.core.flow import Call
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import RENEWABLE, LeaseRecord, LeaseTable
-from palclient.core.renewal import keep_claiming, keep_renewing, keep_returning, keep_watch
+from palclient.core.renewal import keep_claiming, keep_renewing, keep_returning, keep_watching
 from palclient.events import Event
 from palclient.models import Grant
 from tests.palclient.core.script import CLUSTER, NAMES, ScriptedTriad, grant, kind_of, request
@@ -36,7 +36,7 @@ class VirtualRenewer:
         self.tasks: list[Any] = []
         self.tasks += [
             self.triad.spawn(keep_renewing(self.leases, context, now=now)),
-            self.triad.spawn(keep_watch(self.leases, context)),
+            self.triad.spawn(keep_watching(self.leases, context)),
         ]
         self.tasks += [
             self.triad.spawn(keep_claiming(self.leases, context, now=now)),
@@ -64,7 +64,7 @@ class VirtualRenewer:
             )
             asked = request(lease_id=lease_id)
             self.leases.add(LeaseRecord(own, asked, sent_at=self.net.now, reacquire=reacquire))
-        return self.leases.kept[first]
+        return self.leases.records[first]
 
     def until(self, after_s: float) -> None:
         """Run the flows until this time."""
@@ -77,7 +77,7 @@ class VirtualRenewer:
 
     def _is_idle(self, index: int) -> bool:
         """Return whether the flow waits for nothing but a wake-up."""
-        phases = {record.phase for record in self.leases.kept.values()}
+        phases = {record.phase for record in self.leases.records.values()}
         has_work = (
             not phases.isdisjoint(RENEWABLE),
             not phases.isdisjoint(RENEWABLE),

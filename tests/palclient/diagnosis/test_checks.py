@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from palclient import Check, NodeStatus, Verdict, find_servername
-from palclient.diagnosis.checks import JUDGES, run_checks
+from palclient.diagnosis.checks import CHECKS, run_checks
 from palclient.diagnosis.facts import Facts
 from palclient.models import ROLES, FeatureUsage, Grant, TriadStatus
 from palclient.values import replace
@@ -164,5 +164,5 @@ def test_failures_come_before_warnings_in_one_check() -> None:
 
 def test_codes_are_in_order() -> None:
     """The codes are stable: new checks get new numbers, and the order is that of the causes."""
-    codes = [kind.code for kind, _ in JUDGES]
+    codes = [kind.code for kind, _ in CHECKS]
     assert codes == sorted(set(codes))

@@ -14,8 +14,8 @@ from palclient.errors import LicenseFileError
 from palclient.formats import options_file
 from palclient.formats.diagnostics import DIAGNOSTICS_LIMIT, Diagnostic, format_diagnostic
 from palclient.formats.license import reader
-from palclient.formats.license.checks import expiry_problems, servername_problems
-from palclient.formats.license.hostid import hostid_fault, is_hostid_of
+from palclient.formats.license.checks import check_expiry, check_servername
+from palclient.formats.license.hostid import find_id_error, is_hostid_of
 from palclient.formats.license.lexer import SIZE_LIMIT_BYTES
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.reader import read_license_file
@@ -532,7 +532,7 @@ def test_a_superseded_line_is_reported_once_and_not_as_expired() -> None:
         f"FEATURE f palisade 1.0 permanent 5 SUPERSEDE ISSUED=1-jan-2009 {SIGN}\n"
     )
     assert messages(text) == ["5:9 warning: f is superseded by line 6."]
-    assert expiry_problems(read(text), date(2030, 1, 1)) == ()
+    assert check_expiry(read(text), date(2030, 1, 1)) == ()
 
 
 @pytest.mark.parametrize("servers", [SERVERS.partition("VENDOR")[0], "SERVER this_host ANY\n"])
@@ -667,7 +667,7 @@ def test_an_unusual_name_is_no_placeholder(host: str) -> None:
 )
 def test_valid_host_ids(text: str) -> None:
     """Issue 6: host ID forms."""
-    assert hostid_fault(text) is None
+    assert find_id_error(text) is None
 
 
 @pytest.mark.parametrize(
@@ -688,7 +688,7 @@ def test_valid_host_ids(text: str) -> None:
 )
 def test_invalid_host_ids(text: str) -> None:
     """Issue 6: host ID forms."""
-    assert hostid_fault(text)
+    assert find_id_error(text)
 
 
 @pytest.mark.parametrize(
@@ -746,7 +746,7 @@ def test_servername_lists_the_same_hosts_in_the_same_order(
     """Issue 6: given an INI, whether SERVERNAME lists the same hosts in the same order."""
     assert [
         f"{one.severity}: {one.message}"
-        for one in servername_problems(read(SERVERS), parse_servername(servername))
+        for one in check_servername(read(SERVERS), parse_servername(servername))
     ] == expected
 
 
@@ -759,20 +759,18 @@ def test_two_spellings_of_an_address_are_one_host() -> None:
     ]
     assert messages(lines.format(27001)) == ["2:1 warning: Two servers are on 2001:DB8:0::7."]
     here = read("SERVER [2001:db8::7] ANY 27000\nVENDOR d\n")
-    assert servername_problems(here, parse_servername("27000@[2001:db8:0::7]")) == ()
+    assert check_servername(here, parse_servername("27000@[2001:db8:0::7]")) == ()
 
 
 def test_servername_and_a_port_that_only_one_of_the_two_names() -> None:
     """T13: ``@host`` looks at 27000 to 27009, and a server without a port is there."""
     here = read("SERVER lic1 ANY\nVENDOR d\n")
     there = read("SERVER lic1 ANY 28000\nVENDOR d\n")
-    assert [one.severity for one in servername_problems(here, parse_servername("27000@lic1"))] == [
+    assert [one.severity for one in check_servername(here, parse_servername("27000@lic1"))] == [
         "warning"
     ]
-    assert [one.severity for one in servername_problems(there, parse_servername("@lic1"))] == [
-        "error"
-    ]
-    assert servername_problems(here, parse_servername("@lic1")) == ()
+    assert [one.severity for one in check_servername(there, parse_servername("@lic1"))] == ["error"]
+    assert check_servername(here, parse_servername("@lic1")) == ()
 
 
 def test_a_line_is_valid_on_its_last_day_and_gets_a_warning_a_month_before() -> None:
@@ -780,11 +778,11 @@ def test_a_line_is_valid_on_its_last_day_and_gets_a_warning_a_month_before() -> 
     license_file = feature(f"8.0 31-dec-2030 5 {SIGN}")
     line = license_file.features[0]
     assert [line.is_expired(date(2030, 12, 31)), line.is_expired(date(2031, 1, 1))] == [False, True]
-    assert expiry_problems(license_file, date(2030, 11, 30)) == ()
-    assert [one.message for one in expiry_problems(license_file, date(2030, 12, 1))] == [
+    assert check_expiry(license_file, date(2030, 11, 30)) == ()
+    assert [one.message for one in check_expiry(license_file, date(2030, 12, 1))] == [
         "A expires in 30 days, on 2030-12-31."
     ]
-    assert [one.message for one in expiry_problems(license_file, date(2031, 1, 1))] == [
+    assert [one.message for one in check_expiry(license_file, date(2031, 1, 1))] == [
         "A expired on 2030-12-31."
     ]
 

@@ -13,7 +13,7 @@ from palclient.formats.license.reader import read_license_file
 from palclient.formats.options_file import (
     OptionRule,
     OptionsFile,
-    options_problems,
+    check_options,
     read_options_file,
 )
 from tests.docs.pages import check_page, examples
@@ -368,7 +368,7 @@ def test_options_are_checked_against_the_license(text: str, expected: list[str])
     """Issue 6: lint with --options beside a license."""
     assert LICENSE.problems == ()
     assert [
-        f"{problem.line}: {problem.message}" for problem in options_problems(read(text), LICENSE)
+        f"{problem.line}: {problem.message}" for problem in check_options(read(text), LICENSE)
     ] == expected
 
 
@@ -380,8 +380,8 @@ def test_lines_out_of_force_bring_no_seats_to_reserve() -> None:
         b"INCREMENT f v 1.0 1-jan-2026 4 ISSUED=1-jan-2025 SIGN=1\n"
     )
     options = read("RESERVE 3 f USER a\n")
-    assert options_problems(options, license_file, date(2026, 1, 1)) == ()
-    (problem,) = options_problems(options, license_file, date(2026, 1, 2))
+    assert check_options(options, license_file, date(2026, 1, 1)) == ()
+    (problem,) = check_options(options, license_file, date(2026, 1, 2))
     assert problem.message == "3 seats of f are reserved, but only 2 exist."
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from palclient.redirect.job_limit import MOST, JobLimit
+from palclient.redirect.job_limit import MAX_JOBS, JobLimit
 
 
 def chosen(speed: Callable[[int], float], *, fixed: int | None = None, seconds: int) -> list[int]:
@@ -23,7 +23,7 @@ def chosen(speed: Callable[[int], float], *, fixed: int | None = None, seconds: 
 
 def test_a_slow_share_gets_as_many_jobs_as_possible() -> None:
     """R8: it takes half a second for each file, however many are asked for."""
-    assert chosen(lambda jobs: 2 * jobs, seconds=60) == [8, 16, 32, MOST]
+    assert chosen(lambda jobs: 2 * jobs, seconds=60) == [8, 16, 32, MAX_JOBS]
 
 
 def test_a_disk_that_is_busy_gets_no_more_jobs() -> None:

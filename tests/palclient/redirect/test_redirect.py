@@ -22,7 +22,7 @@ from palclient.cli.exit_codes import ExitCode
 from palclient.errors import ConfigError, ServerNameError
 from palclient.formats.servername import parse_servername
 from palclient.redirect import run_history, spooled_plan
-from palclient.redirect.apply import apply_change, scratch_name
+from palclient.redirect.apply import apply_change, name_scratch
 from palclient.redirect.discovery import host_or_folder
 from palclient.redirect.plan import plan_redirect, plan_undo, undo_redirect
 from palclient.redirect.results import (
@@ -33,13 +33,13 @@ from palclient.redirect.results import (
     Status,
     Why,
 )
-from palclient.redirect.run_history import clean_up_killed_runs, past_runs, remember_run
+from palclient.redirect.run_history import clean_up_killed_runs, list_runs, remember_run
 from palclient.redirect.undo_journal import (
-    Journal,
-    default_path,
-    journal_directory,
-    lock,
+    UndoJournal,
+    choose_path,
+    get_directory,
     read_journal,
+    try_lock,
 )
 from palclient.redirect.worker_pool import TIMEOUTS_LIMIT, TimedOut, WorkerPool
 from tests.privileges import NOBODY, as_nobody, give_away, named_pipe, open_folder, room_for
@@ -959,7 +959,7 @@ def test_undo_restores_a_killed_run(tmp_path: Path) -> None:
 
     plan = plan_undo(journal)
     for change in plan.changes:
-        scratch.append(tmp_path / scratch_name(change, run))
+        scratch.append(tmp_path / name_scratch(change, run))
         scratch[-1].write_bytes(b"half")
     undone = plan.apply(on_progress=spy)
     assert [outcome.status for outcome in undone.outcomes] == [
@@ -1015,7 +1015,7 @@ def test_an_interrupted_run_reports_what_it_has_done(tmp_path: Path, done: int) 
     assert {outcome.why for outcome in report.of(Status.FAILED)} <= {Why.INTERRUPTED}
     assert len(report.outcomes) == 20
     assert not list(tmp_path.glob(".palclient-*"))
-    assert [(run.state, run.written) for run in past_runs()] == [
+    assert [(run.state, run.written) for run in list_runs()] == [
         ("complete" if len(written) == 20 else "incomplete", len(written))
     ]
     assert clean_up_killed_runs() == ()
@@ -1035,7 +1035,7 @@ def test_a_run_that_is_interrupted_before_its_first_file_leaves_no_journal(
     monkeypatch.setattr(os, "fsync", interrupt)
     assert cli.main(["redirect", "--to", NEW, str(path)]) == ExitCode.INTERRUPTED
     assert "No INI file was changed." in capsys.readouterr().err
-    assert past_runs() == ()
+    assert list_runs() == ()
     assert path.read_bytes() == TEXT.encode()
 
 
@@ -1058,7 +1058,7 @@ def test_a_later_run_continues_the_journal_of_a_killed_one(tmp_path: Path, kept:
     remember_run(str(journal), "ab")
     remember_run(str(journal), "cd")
     clean_up_killed_runs()
-    assert [(run.written, run.files, run.state) for run in past_runs()] == [(4, 4, "complete")]
+    assert [(run.written, run.files, run.state) for run in list_runs()] == [(4, 4, "complete")]
     assert len(undo_redirect(journal).of(Status.CHANGED)) == 4
     assert [path.read_text()[-2:] for path in sorted(tmp_path.glob("*.ini"))] == [
         f"1{number}" for number in range(4)
@@ -1068,12 +1068,12 @@ def test_a_later_run_continues_the_journal_of_a_killed_one(tmp_path: Path, kept:
 def killed_run(folder: Path, journal: Path, written: int) -> None:
     """Leave what a run leaves that is killed after so many files: also a scratch file."""
     changes = plan_redirect(folder, to=NEW).changes
-    Journal.create(str(journal), "ab", changes).close()
+    UndoJournal.create(str(journal), "ab", changes).close()
     journal.write_bytes(b"".join(journal.read_bytes().splitlines(keepends=True)[:-1]))
     remember_run(str(journal), "ab")
     for change in changes[:written]:
         apply_change(change, "ab", lambda: True)
-    (folder / scratch_name(changes[written], "ab")).touch()
+    (folder / name_scratch(changes[written], "ab")).touch()
 
 
 def test_each_kill_of_a_run_is_noticed(tmp_path: Path) -> None:
@@ -1103,10 +1103,10 @@ def test_undo_restores_a_file_that_was_saved_between_two_runs(tmp_path: Path, wr
 def test_a_run_does_not_keep_the_changes_of_earlier_runs_in_memory(tmp_path: Path) -> None:
     """Issue 18: its own plan for 100,000 files takes most of the 150 MB."""
     changes, journal = plan_redirect(ini(tmp_path), to=NEW).changes, str(tmp_path / "journal")
-    Journal.create(journal, "ab", changes * 2000).close()
+    UndoJournal.create(journal, "ab", changes * 2000).close()
     tracemalloc.start()
     try:
-        Journal.create(journal, "cd", changes).close()
+        UndoJournal.create(journal, "cd", changes).close()
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
@@ -1140,11 +1140,11 @@ def test_a_killed_run_that_continued_a_journal_is_cleaned_up(tmp_path: Path) -> 
     """R5: the line about the end of the first run says nothing about the second."""
     journal = Path(redirected(ini(tmp_path, "first.ini")).journal or "")
     (change,) = plan_redirect(ini(tmp_path), to=NEW).changes
-    second = Journal.create(str(journal), "ab", [change])
+    second = UndoJournal.create(str(journal), "ab", [change])
     when_killed = journal.read_bytes()
     second.close()
     journal.write_bytes(when_killed)
-    scratch = ini(tmp_path, scratch_name(change, second.run), "half")
+    scratch = ini(tmp_path, name_scratch(change, second.run), "half")
     assert [(run.written, run.files) for run in clean_up_killed_runs()] == [(1, 2)]
     assert not scratch.exists()
 
@@ -1157,14 +1157,14 @@ def test_a_journal_on_a_windows_share_without_locks_is_written_from_its_start(
     with (tmp_path / "journal").open("w+b") as file, pytest.MonkeyPatch.context() as patch:
         patch.setitem(sys.modules, "msvcrt", msvcrt)
         patch.setattr(sys, "platform", "win32")
-        assert (lock(file), file.tell()) == (None, 0)
+        assert (try_lock(file), file.tell()) == (None, 0)
 
 
 def test_two_runs_cannot_use_one_journal_at_the_same_time(tmp_path: Path) -> None:
     """Issue 18."""
     path, name = ini(tmp_path), str(tmp_path / "journal")
     plan = plan_redirect(path, to=NEW)
-    first = Journal.create(name, "ab", plan.changes)
+    first = UndoJournal.create(name, "ab", plan.changes)
     before = Path(name).read_bytes()
     with pytest.raises(ConfigError, match="this run has not ended yet"):
         plan.apply(journal=name)
@@ -1216,7 +1216,7 @@ def test_what_an_interrupted_undo_leaves_is_removed_by_the_next_run(
     ini(tmp_path, "0.ini")
 
     def hang(change: FileChange, run: str, *_: object) -> FileOutcome:
-        (tmp_path / scratch_name(change, run)).write_bytes(b"half")
+        (tmp_path / name_scratch(change, run)).write_bytes(b"half")
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
@@ -1226,27 +1226,27 @@ def test_what_an_interrupted_undo_leaves_is_removed_by_the_next_run(
     assert len(list(tmp_path.glob(".palclient-*"))) == 1
     assert clean_up_killed_runs() == ()
     assert not list(tmp_path.glob(".palclient-*"))
-    assert [(run.state, run.written, run.files) for run in past_runs()] == [("partly undone", 0, 1)]
+    assert [(run.state, run.written, run.files) for run in list_runs()] == [("partly undone", 0, 1)]
 
 
 def test_past_runs_are_listed_with_their_state(tmp_path: Path) -> None:
     """R5: also those with a journal elsewhere; undone ones say so."""
     path = ini(tmp_path)
     first = redirected(path).journal or ""
-    (run,) = past_runs()
+    (run,) = list_runs()
     assert (run.journal, run.state, run.written, run.files) == (first, "complete", 1, 1)
     undo_redirect(first)
-    assert [run.state for run in past_runs()] == ["undone"]
+    assert [run.state for run in list_runs()] == ["undone"]
     plan = plan_redirect(path, to=NEW)
     remember_run(str(tmp_path / "elsewhere"), plan.run)
-    assert len(past_runs()) == 1
+    assert len(list_runs()) == 1
     plan.apply(journal=tmp_path / "elsewhere")
-    assert str(tmp_path / "elsewhere") in [run.journal for run in past_runs()]
+    assert str(tmp_path / "elsewhere") in [run.journal for run in list_runs()]
     path.write_text("[mine]")
     undo_redirect(tmp_path / "elsewhere")
-    assert sorted(run.state for run in past_runs()) == ["complete", "undone"]
+    assert sorted(run.state for run in list_runs()) == ["complete", "undone"]
     undo_redirect(first)
-    assert [(run.written, run.files) for run in past_runs()] == [(1, 1), (1, 1)]
+    assert [(run.written, run.files) for run in list_runs()] == [(1, 1), (1, 1)]
 
 
 @posix
@@ -1257,7 +1257,7 @@ def test_a_folder_of_journals_that_belongs_to_somebody_else_stops_no_run(
     with open_folder() as folder:
         for name in ("XDG_STATE_HOME", "HOME"):
             monkeypatch.setenv(name, str(folder))
-        private = journal_directory()
+        private = get_directory()
         private.mkdir(parents=True)
         private.chmod(0)
         with as_nobody():
@@ -1289,12 +1289,12 @@ def test_a_run_that_has_not_ended_is_left_alone(tmp_path: Path) -> None:
     """R5: its scratch files are in use, and undoing it would race with it."""
     ini(tmp_path)
     (change,) = plan_redirect(tmp_path, to=NEW).changes
-    journal = Journal.create(default_path("ab"), "ab", [change])
-    scratch = tmp_path / scratch_name(change, "ab")
+    journal = UndoJournal.create(choose_path("ab"), "ab", [change])
+    scratch = tmp_path / name_scratch(change, "ab")
     scratch.write_bytes(b"half")
     assert clean_up_killed_runs() == ()
     with pytest.raises(ConfigError, match="this run has not ended yet"):
-        undo_redirect(default_path("ab"))
+        undo_redirect(choose_path("ab"))
     assert scratch.exists()
     journal.close()
 

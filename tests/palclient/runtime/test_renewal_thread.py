@@ -37,8 +37,8 @@ def test_a_thread_that_ends_late_leaves_the_log_records_of_its_successor_alone()
         )
         renewal_thread._run(StubLoop(run_first), threading.Event())
         try:
-            assert [number in logs.carriers for number in numbers] == [False, True]
+            assert [number in logs.forwarders for number in numbers] == [False, True]
         finally:
             may_end.set()
             second.join(30)
-        assert not logs.carriers.keys() & set(numbers)
+        assert not logs.forwarders.keys() & set(numbers)

@@ -17,10 +17,10 @@ from palclient.core.borrowing import Borrowed, BorrowRequest, Owner, SeatFile
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, Outcome, Step, Woke
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import CheckoutRequest
-from palclient.core.renewal import keep_claiming, keep_renewing, keep_returning, keep_watch
+from palclient.core.renewal import keep_claiming, keep_renewing, keep_returning, keep_watching
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext, Served, Unanswered
-from palclient.core.topology import Knowledge, fresh
+from palclient.core.topology import Knowledge, new_topology
 from palclient.errors import PalError
 from palclient.events import Event as LeaseEvent
 from palclient.models import Holder, ServerName
@@ -90,7 +90,7 @@ class VirtualClient:
         )
         self.after_turn: Callable[[VirtualClient], None] = lambda _client: None
         random = world.rng.random
-        self.knowledge = Knowledge(fresh(servername), nullcontext(), self._emit)
+        self.knowledge = Knowledge(new_topology(servername), nullcontext(), self._emit)
         self.leases = LeaseTable(nullcontext(), random, self._emit, self._wake)
         self.context = RequestContext(knowledge=self.knowledge, policy=RetryPolicy(), random=random)
         self._renewal_tasks: list[Task] = []
@@ -98,7 +98,7 @@ class VirtualClient:
         now = self.local_now
         for flow in (
             keep_renewing(self.leases, self.context, now=now),
-            keep_watch(self.leases, self.context),
+            keep_watching(self.leases, self.context),
             keep_claiming(self.leases, self.context, now=now),
             keep_returning(self.leases, self.context, now=now),
         ):
@@ -277,7 +277,7 @@ class VirtualClient:
             return
         self.world.record(self.name, "wakes")
         self.is_asleep = False
-        self.leases.all_due(self.local_now)
+        self.leases.make_all_due(self.local_now)
         for task in [*self._tasks, *self._renewal_tasks]:
             self._drain(task)
 

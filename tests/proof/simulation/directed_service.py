@@ -212,7 +212,7 @@ def handed_over() -> tuple[str, ...]:
     sim.checkout(sim.clients[0], count=sim.profile.seats, timeout_s=0.5)
     primary.start()
     for _ in range(200):
-        sim.clients[0].leases.all_due(sim.clients[0].local_now)
+        sim.clients[0].leases.make_all_due(sim.clients[0].local_now)
         sim.world.run_until(sim.world.now + 0.05)
         if not may_serve(secondary):
             break
@@ -267,7 +267,7 @@ def late_try() -> tuple[str, ...]:
     sim = DirectedHistory()
     client = sim.clients[0]
     lease_id, _ = sim.checkout(client, timeout_s=0.5)
-    request = replace(client.leases.kept[lease_id].request(), reclaim=None)
+    request = replace(client.leases.records[lease_id].request(), reclaim=None)
     client.checkin(lease_id)
     sim.world.run_until(sim.world.now + 0.1)
     sim.nodes[0].crash()

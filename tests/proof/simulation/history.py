@@ -458,7 +458,7 @@ class History:
         Every one of these requests must be granted.
         """
         for client in self.clients:
-            for lease_id in list(client.leases.kept):
+            for lease_id in list(client.leases.records):
                 client.checkin(lease_id)
         newcomer = VirtualClient(NEWCOMER, self.world, self.nodes, self.servername, self._clock())
         self.clients.append(newcomer)

@@ -34,7 +34,7 @@ from fakeserver.node.pending import ParkedRequests, UnackedReplies
 from fakeserver.runtime import driver
 from palclient import values
 from palclient.core import borrowing, checkout, lease_table, protocol, server_selection, signatures
-from palclient.core.borrowing import SeatFile, _instant
+from palclient.core.borrowing import SeatFile, _read_time
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.formats.license.signing import Signature
@@ -526,7 +526,7 @@ def _both(*offs: Patched) -> Patched:
 
 _OBJECTION = signatures.Verifier.objection
 _CHECKED = signatures.Verifier.checked
-_LICENSE_OF = signatures.Verifier._license_of
+_LICENSE_OF = signatures.Verifier._find_license
 _SEAT_OBJECTION = SeatFile.objection
 _LEASE_ENDLESS: Patched = _attribute(
     Replica, "lease_until", property(lambda self: NEVER if self.replication else LONG_AGO)
@@ -749,12 +749,12 @@ _ALL = (
     ),
     Mutation(
         rule="a return is repeated until a master confirms it",
-        off=_attribute(LeaseTable, "taken_back", _all_taken_back),
+        off=_attribute(LeaseTable, "confirm_returns", _all_taken_back),
         directed="given up",
     ),
     Mutation(
         rule="K1 only the publisher's key makes a license",
-        off=_attribute(signed, "look_at_signature", lambda *_args, **_members: Signature.FITS),
+        off=_attribute(signed, "check_signature", lambda *_args, **_members: Signature.FITS),
         profiles=("strangers",),
     ),
     Mutation(
@@ -818,7 +818,7 @@ _ALL = (
     ),
     Mutation(
         rule="K6 only the check of the license is cached, not that of an answer",
-        off=_attribute(signatures.Verifier, "_license_of", _known_license_suffices),
+        off=_attribute(signatures.Verifier, "_find_license", _known_license_suffices),
         profiles=("strangers",),
     ),
     Mutation(
@@ -862,7 +862,9 @@ _ALL = (
     Mutation(
         rule="B5 a clock behind that of the servers gains no time",
         off=_attribute(
-            borrowing, "_own_end", lambda body, _sent_at: _instant(body, "borrowed_until")
+            borrowing,
+            "_compute_local_end",
+            lambda body, _sent_at: _read_time(body, "borrowed_until"),
         ),
         profiles=("borrowed",),
     ),

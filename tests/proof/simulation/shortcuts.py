@@ -44,7 +44,7 @@ def values_for_bytes() -> Iterator[None]:
     with (
         patch.object(checkout, "encode", carried),
         patch.object(server_selection, "encode", carried),
-        patch.object(protocol, "_object", lambda body: body),
+        patch.object(protocol, "_parse_object", lambda body: body),
     ):
         yield
 

@@ -16,7 +16,7 @@ from fakeserver.http.codec import Reply, write_reply
 from fakeserver.http.guard import Signer, new_signer
 from fakeserver.http.server import Request, _signed
 from palclient import values
-from palclient.cli.license.new import signed_license
+from palclient.cli.license.new import sign_license
 from palclient.core.flow import Answered, Call, Failed
 from palclient.formats.license.signing import SigningKey, new_key
 from palclient.transport.signed import SignedExchange, SignedTransport, new_verifier
@@ -45,7 +45,7 @@ def keys(feature: str) -> Keys:
             f"SERVER lic1 001122334455 27000 KEY={licensed.public.hex()}\nVENDOR palisade\n"
             f"FEATURE {line}\n"
         )
-        return new_signer(key.private.private_bytes_raw().hex(), signed_license(text, by))
+        return new_signer(key.private.private_bytes_raw().hex(), sign_license(text, by))
 
     sold = f"{feature} palisade 1.0 permanent {SEATS}"
     return Keys(
@@ -72,7 +72,7 @@ def keys(feature: str) -> Keys:
 class Delivered:
     """A call whose answer the simulated network brings; see ``AnyExchange``."""
 
-    due, fd, is_writing, is_carried = 0.0, -1, False, False
+    due, fd, is_writing, is_delegated = 0.0, -1, False, False
 
     def __init__(self, call: Call) -> None:
         self.call = call
