@@ -57,7 +57,7 @@ class TlsSettings(Value):
 
     @property
     def argument(self) -> bool | str:
-        """The same for the argument ``tls`` of a client."""
+        """These settings as the ``tls`` argument of a client."""
         return (self.ca_file or True) if self.wanted else False
 
 
@@ -152,9 +152,9 @@ def find_overridden(
     ini_names: Iterable[str] | None = None,
     environment: Environment | None = None,
 ) -> Config | None:
-    """Return the SERVERNAME that would count without the variable that sets ``found``.
+    """Return the SERVERNAME that would apply without the variable that sets ``found``.
 
-    None if no variable does, or the value is the same. This is why an edited file changes nothing.
+    None if no variable does, or the value is the same. Explains why editing a file has no effect.
     """
     if not found.source.startswith("variable "):
         return None
@@ -205,7 +205,7 @@ def _read_tls_settings(environment: Environment, document: IniDocument | None) -
         # Relative to the INI file, so that both can be copied together.
         ca_file = os.path.join(os.path.dirname(document.path), ca_file)
     return TlsSettings(
-        # Whoever names trusted certificates wants them to be checked.
+        # A CA file implies TLS.
         wanted=wanted.lower() in _YES if wanted else bool(ca_file),
         ca_file=ca_file or None,
         source=source,

@@ -61,7 +61,7 @@ class Recovered(Value):
 
 
 class MasterChanged(Value):
-    """Another node is master, in a new ``term``.  ``old`` is None if none was known."""
+    """Another node is master, in a new ``term``. ``old`` is None if none was known."""
 
     old: Endpoint | None
     new: Endpoint
@@ -87,7 +87,7 @@ class Lost(Value):
 
 
 class Returned(Value):
-    """The seat was returned.  ``confirmed`` is False if no master has confirmed it yet."""
+    """The seat was returned. ``confirmed`` is False if no master has confirmed it yet."""
 
     lease_id: str
     confirmed: bool

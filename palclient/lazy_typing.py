@@ -1,4 +1,4 @@
-"""What classes need of ``typing`` when they are created, without its import (some 5 ms).
+"""Run-time stand-ins for the parts of ``typing`` that classes need; its import takes 5 ms.
 
 Type checkers see ``typing`` itself.
 """

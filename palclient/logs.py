@@ -21,8 +21,8 @@ VARIABLE = "PALCLIENT_LOG"
 # The numbers of the levels in ``logging``.
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40, "critical": 50}
 
-# By the number of a thread that must not wait for a handler: calls a function with a record, on
-# another thread.
+# Keyed by the id of a thread that must not block in a log handler. Each value calls a function with
+# a record on another thread.
 forwarders: dict[int, Callable[[Any, Any], None]] = {}
 
 
@@ -45,7 +45,7 @@ def _get_logger() -> Logger | None:
 
     This function, ``is_shown`` and ``write`` do not take the lock of all loggers, so that it cannot
     delay renewals: an application may hold it for long, and before Python 3.13 KeyboardInterrupt in
-    ``getLogger`` leaves it locked for ever. If the logger is not registered yet, an unregistered
+    ``getLogger`` leaves it locked forever. If the logger is not registered yet, an unregistered
     child of the root logger is returned, which has the same handlers.
     """
     logging = sys.modules.get("logging")
@@ -125,11 +125,11 @@ def write(level: str, message: str, *values: object, error: BaseException | None
         except Exception as failure:  # noqa: BLE001 - see ``_handle``
             sys.excepthook(type(failure), failure, failure.__traceback__)
             return True
-        carry = forwarders.get(record.thread or 0)
-        if carry is None:
+        forward = forwarders.get(record.thread or 0)
+        if forward is None:
             _handle(found, record)
         else:
-            carry(partial(_handle, found), record)
+            forward(partial(_handle, found), record)
     return True
 
 

@@ -39,7 +39,7 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
     taken again.
 
     Args:
-        watched: A lease, or a client, all of whose leases are watched. Those of asyncio as well.
+        watched: A lease, or a client, all of whose leases are watched. May be asynchronous.
         parent: The QObject that owns this one, or None.
     """
 
@@ -65,10 +65,10 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
 
     @Slot()  # type: ignore[untyped-decorator]
     def cancel(self) -> None:
-        """Return the lease, or close the client with its checkouts under way.  Does not block."""
+        """Return the lease, or close the client with its checkouts under way. Does not block."""
         session = self._session
         if isinstance(self._watched, Lease):
-            # Also that of a shared seat, which others may use.
+            # For a shared seat this ends only this use.
             self._watched.checkin(wait=False)
         elif isinstance(self._watched, BaseLease):
             session.return_later(self._watched.id)

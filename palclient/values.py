@@ -29,7 +29,7 @@ _BOOLEANS = ("bool", "bool_")  # also those of NumPy
 def as_float(number: object) -> float | None:
     """Return a number of any type, such as ``Decimal``, as a float; None for anything else.
 
-    A number that is too large for a float is infinite. True and False are no numbers.
+    A number that is too large for a float is infinite. Booleans are rejected.
     """
     if not hasattr(type(number), "__float__") or type(number).__name__ in _BOOLEANS:
         return None
@@ -83,7 +83,7 @@ def field(
 class ValueType(type):
     """Turns the annotated names of a class into members."""
 
-    # For each member how to set it, in the order of the class.
+    # The setter of each member, in declaration order.
     _setters: Mapping[str, Callable[[object, object], None]]
     _defaults: Mapping[str, object]
     # Returns the members to compare.
@@ -162,7 +162,7 @@ class Value(metaclass=ValueType):
             self.__post_init__()
 
     def __post_init__(self) -> None:
-        """Check the members; raise an error if they do not fit together."""
+        """Check the members; raise an error if they are inconsistent."""
 
     def __setattr__(self, name: str, value: object) -> None:
         raise AttributeError(f"{type(self).__name__} is frozen: use replace() to change {name!r}")
@@ -197,7 +197,7 @@ def _describe_mismatch(cls: ValueType, members: Mapping[str, object]) -> str:
 
 
 def replace(value: AnyValue, **changes: Any) -> AnyValue:
-    """Return a copy with other members."""
+    """Return a copy with the given members replaced."""
     names = value._setters  # noqa: SLF001 - this module creates it
     members = {name: getattr(value, name) for name in names}
     return type(value)(**{**members, **changes})

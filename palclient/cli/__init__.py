@@ -1,4 +1,4 @@
-"""The command line: one file per command.  Nothing else in palclient prints.
+"""The command line: one file per command. Nothing else in palclient prints.
 
 Belongs here: options, output and exit codes.
 Does not: what a program can also do through the library (`client`, `diagnosis`, `redirect`).
@@ -33,7 +33,7 @@ def import_commands(names: Collection[str] = COMMANDS) -> tuple[ModuleType, ...]
 
 
 def _import_command(name: str) -> ModuleType | None:
-    """Import a command.  Each import is a plain statement, for tools that freeze programs."""
+    """Import a command. Each import is a plain statement, for tools that freeze programs."""
     module: ModuleType | None = None
     match name:
         case "exec":
@@ -98,7 +98,7 @@ def _run_command(started: argparse.Namespace) -> int:
 
         argv, rest = split(argv)
     with json_if_interrupted(argv):
-        # The others would take most of the time in which a short command runs.
+        # Importing the other commands would dominate the run time of a short one.
         parser = new_parser(argv[:1] if argv[:1] and argv[0] in COMMANDS else COMMANDS)
         options = parse_arguments(parser, argv)
     if options.print_completion:
@@ -110,7 +110,7 @@ def _run_command(started: argparse.Namespace) -> int:
     try:
         code: int = options.run(options)
     except errors.PalError as error:
-        # The redirect reports every exception so, also those that are no PalError.
+        # The redirect command prints the JSON itself, for all exceptions.
         if getattr(options, "json", False) and argv[:1] != ["redirect"]:
             print_error_json(error)
         raise
@@ -132,7 +132,7 @@ def run_guarded(run: Callable[[argparse.Namespace], int], options: argparse.Name
     """
     try:
         code = run(options)
-        # It is None if whoever started this process closed it.
+        # It is None if the parent process closed it.
         if sys.stdout is not None:
             sys.stdout.flush()
     except errors.PalError as error:

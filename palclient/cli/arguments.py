@@ -37,7 +37,7 @@ def json_if_interrupted(argv: list[str]) -> Iterator[None]:
 
 
 def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argparse.Namespace:
-    """Parse the command line.  With ``--json``, wrong usage is reported as JSON, too."""
+    """Parse the command line. With ``--json``, wrong usage is reported as JSON, too."""
     messages = StringIO()
     try:
         with redirect_stderr(messages):

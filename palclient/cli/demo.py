@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 FEATURE, SEATS = "RISK_IND80", 5
 WAIT_S = 10.0  # for a step of the triad; it takes a tenth of that
-BROWSER_LIMIT_S = 5.0  # own: a browser starts in one or two seconds
+BROWSER_LIMIT_S = 5.0  # a browser starts in one or two seconds
 PROMISES = 5 * 3 + 2 + 1  # three in each state of the triad, one after each loss, one at the end
 
 

@@ -29,14 +29,14 @@ def encode_member(name: str, brackets: str, batches: Iterable[object]) -> Iterat
 
 
 class JsonReader:
-    """A position in a text that comes in chunks.  Methods raise ValueError if it is no JSON."""
+    """A position in a text that comes in chunks. Methods raise ValueError if it is not JSON."""
 
     def __init__(self, chunks: Iterable[str]) -> None:
         self._chunks = iter(chunks)
         self._text = ""
 
     def peek(self) -> str:
-        """Return the next character that is no blank; at the end, an empty string."""
+        """Return the next character that is not whitespace; at the end, an empty string."""
         self._skip_all(_BLANKS)
         return self._text[:1]
 

@@ -121,7 +121,7 @@ def _format_pool(pool: FeatureUsage, server: str) -> Iterator[str]:
 
 
 def _format_expiry(expires: str) -> str:
-    """Return the date as in license files; or the server's text if it is no date."""
+    """Return the date as in license files; or the server's text if it is not a date."""
     try:
         return format_date(date.fromisoformat(expires))
     except ValueError:
@@ -166,7 +166,7 @@ def _count(number: int) -> str:
 
 
 def _format_start(since: str) -> str:
-    """Return day, month/day and hour:minute; or the server's text if it is no date."""
+    """Return day, month/day and hour:minute; or the server's text if it is not a date."""
     try:
         at = datetime.fromisoformat(since).astimezone()
     except (ValueError, OverflowError, OSError):

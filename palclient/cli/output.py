@@ -55,7 +55,7 @@ def print_result(text: str = "") -> None:
 
 
 def print_json(value: object) -> None:
-    """Print the result as JSON to stdout.  Ctrl-C would leave half a document, and is ignored."""
+    """Print the result as JSON to stdout. Ctrl-C would leave half a document, and is ignored."""
     print_json_parts([json.dumps(value, indent=2)])
 
 
@@ -241,7 +241,7 @@ def _open_console(stream: TextIO | None) -> Console | None:
 
 
 def _print(text: str, stream: TextIO | None, end: str = "\n") -> None:
-    # A stream is None if whoever started this process closed it.
+    # A stream is None if the parent process closed it.
     if stream is not None:
         print(_make_encodable(_with_options(text), stream), end=end, file=stream, flush=bool(end))
 

@@ -191,7 +191,7 @@ def _add_output(group: Any) -> None:
         "--jobs",
         metavar="N",
         type=integer(1, MAX_JOBS),
-        help=f"files at a time, 1 to {MAX_JOBS} (default: as many as speed it up)",
+        help=f"files at a time, 1 to {MAX_JOBS} (default: tuned automatically)",
     )
     group.add_argument(
         "--path-timeout",
@@ -203,7 +203,7 @@ def _add_output(group: Any) -> None:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run the one-file tool (R9).  Without the name of a command it redirects."""
+    """Run the one-file tool (R9). Without the name of a command it redirects."""
     from palclient.cli import run_guarded
 
     words = sys.argv[1:] if argv is None else argv
@@ -377,7 +377,7 @@ def _verify(values: Iterable[str], options: argparse.Namespace) -> None:
     except (TriadUnavailable, ConfigError) as error:
         if not options.force:
             raise
-        print_message(f"warning: {error.message}\nWriting all the same (--force).")
+        print_message(f"warning: {error.message}\nWriting anyway (--force).")
 
 
 def _make_ini(options: argparse.Namespace) -> int:

@@ -39,7 +39,7 @@ def read_path_list(name: str, *, only_failed: bool = False) -> Spool[str]:
             changed meanwhile.
 
     Raises:
-        ConfigError: the list cannot be read, is too long, or is no report.
+        ConfigError: the list cannot be read, is too long, or is not a report.
     """
     text = Spool(_decode(name, _read(name)))
     if not only_failed and any("\0" in chunk for chunk in text):
@@ -48,7 +48,7 @@ def read_path_list(name: str, *, only_failed: bool = False) -> Spool[str]:
         rows = _read_rows(text)
         return Spool(str(row["path"]) for row in rows if not only_failed or _has_failed(row))
     if only_failed:
-        message = f"{name}: this is no report of palclient redirect."
+        message = f"{name}: this is not a report of palclient redirect."
         raise ConfigError(message, path=name, advice="Name a file of --report, or saved --json.")
     lines = (line.strip() for line in _split(text, "[\r\n]+"))
     return Spool(_unquote(line) for line in lines if line and line[0] not in "#;")

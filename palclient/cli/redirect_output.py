@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 _SHOWN = 20  # files of each kind in the summary; the CSV table and the JSON have all
 _PRINTED = 256  # files or machines that are printed at once, as a diff or as JSON
 _COLUMNS = ("path", "status", "why", "reason", "line", "old", "new", "warnings", "machine")
-# Of every report, also of one without the last column.
+# The start of every report, with or without the last column.
 _HEAD = ",".join(_COLUMNS[:-1]).encode("utf-8-sig")
 # A spreadsheet takes such a cell for a formula and runs it. A quote before it makes it text. In
 # many languages a semicolon begins a new cell. The last four characters are the wide forms.
@@ -76,7 +76,7 @@ def print_summary(
     """Print warnings, skipped and failed files to stderr, and then the counts.
 
     Args:
-        report: what became of the files.
+        report: the outcomes of the run.
         words: what to call each status.
         command: how the user calls the tool, for the line that explains how to undo the run.
         to_stderr: print the counts to stderr, too.
@@ -188,7 +188,7 @@ def open_table(path: str) -> TextIO:
     keeps its content until `write_table`, since there may be nothing to write.
 
     Raises:
-        ConfigError: the file cannot be written, or is no table.
+        ConfigError: the file cannot be written, or is not a table.
     """
     try:
         is_old = Path(path).is_file()
@@ -196,7 +196,7 @@ def open_table(path: str) -> TextIO:
             with open(path, "rb") as file:
                 head = file.read(len(_HEAD))
             if head not in {b"", _HEAD}:
-                raise FileExistsError(None, "the file exists and is no report")
+                raise FileExistsError(None, "the file exists and is not a report")
         # Spreadsheets recognize UTF-8 by the byte order mark.
         mode: Literal["r+", "w"] = "r+" if is_old else "w"
         return open(path, mode, encoding="utf-8-sig", errors="backslashreplace", newline="")

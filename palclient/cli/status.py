@@ -188,7 +188,7 @@ def _print_status(triad: TriadStatus) -> None:
 
 def _explain_no_master(triad: TriadStatus) -> str:
     if sum(node.state == "master" for node in triad.nodes) > 1:
-        return "Two servers report to be master of one term: neither is trusted until a later term."
+        return "Two servers claim to be master in one term: neither is trusted until a later term."
     named = next((node.master for node in triad.nodes if node.master is not None), None)
     if named is not None:
         return (

@@ -1,7 +1,8 @@
 """Check that new servers are a triad with a master before INI files name them (R3).
 
 Requests and answers are those of ``palclient status``, from ``core``. They are sent by the standard
-library's HTTP client, since the one-file tool has no other (R9).
+library's HTTP client, because the one-file tool lacks h11 and could otherwise read only plain
+responses (R9).
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def require_triad(
     Raises:
         NoServerReachable: no server answers, or not all three do.
         NoQuorum: some answer, and none is master.
-        ConfigError: a server is another one than SERVERNAME says.
+        ConfigError: a server does not match its entry in SERVERNAME.
     """
     nodes = _query(servername, timeout_s=timeout_s).nodes
     states = "".join(

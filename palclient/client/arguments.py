@@ -22,7 +22,7 @@ MAX_NAME, MAX_WORD = 100, 256
 FORBIDDEN = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 # The protocol admits a day. The license servers allow less.
 MAX_TTL_S = 24 * 3600
-# Ours: ten years. The license servers allow less.
+# Our own limit: ten years. The license servers allow less.
 MAX_BORROW_S = 10 * 365 * 24 * 3600
 UNKNOWN = "unknown"
 
@@ -48,7 +48,7 @@ class Defaults(Value):
             check_holder(self.holder)
 
     def limit_s(self, timeout: float | None) -> float:
-        """Return the argument ``timeout`` in seconds, or its default.  Raises ConfigError."""
+        """Return the argument ``timeout`` in seconds, or its default. Raises ConfigError."""
         return self.timeout_s if timeout is None else check_timeout(timeout)
 
     def changed(
@@ -60,7 +60,7 @@ class Defaults(Value):
         reacquire: str | None,
         on_event: Listener | None,
     ) -> Defaults:
-        """Return a copy with the arguments that are not None.  Raises ConfigError."""
+        """Return a copy with the arguments that are not None. Raises ConfigError."""
         return replace(
             self,
             timeout_s=self.limit_s(timeout),
@@ -97,7 +97,7 @@ def check_arguments(
     offline: str = "auto",
     ttl: float | None = None,
 ) -> CheckoutArguments:
-    """Check the arguments of a checkout, and give it a new id.  Raises ConfigError.
+    """Check the arguments of a checkout, and give it a new id. Raises ConfigError.
 
     None stands for the default of the client, as ``holder`` does if it has none.
     """
@@ -112,7 +112,7 @@ def check_arguments(
             version=version,
             count=seats,
             holder=defaults.holder or holder,
-            # As random as another text, without the memory of one for each lease.
+            # The id is random too, and reusing it saves a string per lease.
             nonce=lease_id,
             ttl_s=None if ttl is None else check_ttl(ttl),
         ),
@@ -133,7 +133,7 @@ def new_id() -> str:
 
 
 def check_request(feature: str, count: int, version: str = "0") -> int:
-    """Return the count.  Raises ConfigError unless feature, count and version are valid."""
+    """Return the count. Raises ConfigError unless feature, count and version are valid."""
     if feature == "":
         raise ConfigError(
             "feature must not be empty: use the name in the FEATURE line of the license file."
@@ -170,14 +170,14 @@ def _check_word(what: str, text: object, shape: str) -> None:
 
 
 def check_listener(on_event: Listener | None) -> Listener | None:
-    """Return the listener.  Raises ConfigError unless it is callable or None."""
+    """Return the listener. Raises ConfigError unless it is callable or None."""
     if on_event is not None and not callable(on_event):
         raise ConfigError(f"on_event must be callable, got {on_event!r}.")
     return on_event
 
 
 def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
-    """Return public keys as bytes.  Raises ConfigError unless each has 64 hexadecimal digits."""
+    """Return public keys as bytes. Raises ConfigError unless each has 64 hexadecimal digits."""
     if isinstance(keys, str):
         raise ConfigError("publisher_keys must be a list of keys, got a single text.")
     for key in keys:
@@ -190,7 +190,7 @@ def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
 
 
 def check_timeout(seconds: float) -> float:
-    """Return the time as a float.  Raises ConfigError unless it is a number from 0."""
+    """Return the time as a float. Raises ConfigError unless it is a number from 0."""
     value = as_float(seconds)
     if value is None or not value >= 0:
         raise ConfigError(f"A time in seconds must be a number from 0, got {quoted(seconds)}.")
@@ -198,12 +198,12 @@ def check_timeout(seconds: float) -> float:
 
 
 def check_ttl(seconds: float) -> float:
-    """Return the time as a float.  Raises ConfigError unless the protocol admits it."""
+    """Return the time as a float. Raises ConfigError unless the protocol admits it."""
     return _check_period("ttl", seconds, MAX_TTL_S)
 
 
 def check_borrow_time(seconds: float) -> float:
-    """Return the time of a borrowing as a float.  Raises ConfigError unless it is possible."""
+    """Return the time of a borrowing as a float. Raises ConfigError unless it is possible."""
     return _check_period("for_s", seconds, MAX_BORROW_S)
 
 
@@ -217,7 +217,7 @@ def _check_period(name: str, seconds: float, limit_s: int) -> float:
 
 
 def check_reacquire(text: str) -> str:
-    """Return the value.  Raises ConfigError unless it is "auto" or "never"."""
+    """Return the value. Raises ConfigError unless it is "auto" or "never"."""
     if text not in ("auto", "never"):
         raise ConfigError(f'reacquire must be "auto" or "never", got {text!r}.')
     return text
@@ -257,5 +257,5 @@ def _get_account() -> str:
 
 
 def _sanitize(text: str) -> str:
-    """Return a text of the system in a form that the protocol admits, whatever it contains."""
+    """Truncate text from the system and replace the characters that the protocol forbids."""
     return FORBIDDEN.sub("?", text[:MAX_WORD])

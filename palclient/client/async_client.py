@@ -126,7 +126,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         count: int = 1,
         timeout: float | None = None,
     ) -> BorrowedSeat:
-        """Borrow seats for ``for_s`` seconds.  See `Client.borrow`."""
+        """Borrow seats for ``for_s`` seconds. See `Client.borrow`."""
         session, defaults = self._shared.open(), self._defaults
         arguments = check_arguments(
             defaults, session.holder, feature=feature, version=version, count=count, timeout=timeout
@@ -135,22 +135,22 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         return await run(flow, session.transport, session.runs)
 
     async def borrowed(self) -> tuple[BorrowedSeat, ...]:
-        """Return the seats that this user has borrowed.  See `Client.borrowed`."""
+        """Return the seats that this user has borrowed. See `Client.borrowed`."""
         return self._borrowed_seats()
 
     async def return_borrowed(
         self, feature: str, *, timeout: float | None = None
     ) -> tuple[BorrowedSeat, ...]:
-        """Return the borrowed seats of a feature before they end.  See `Client.return_borrowed`."""
+        """Return the borrowed seats of a feature before they end. See `Client.return_borrowed`."""
         timeout_s = self._defaults.limit_s(timeout)
         session = self._shared.open()
         flow = session.return_borrowed_flow(feature, self._defaults.retry, timeout_s)
         return await run(flow, session.transport, session.runs)
 
     async def aclose(self, *, timeout: float = CHECKIN_S) -> None:
-        """Return all seats and stop, in ``timeout`` seconds at most.  See `Client.close`.
+        """Return all seats and stop, in ``timeout`` seconds at most. See `Client.close`.
 
-        Checkouts under way fail with ClientClosed, as does all that is asked of a closed client.
+        Checkouts in progress and all later calls raise ClientClosed.
         """
         timeout_s = check_timeout(timeout)
         session = self._shared.close()

@@ -20,9 +20,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import BinaryIO
 
-# Ours: a seat has a few thousand bytes, mostly the license. A larger file is none of palclient's.
+# Our own limit: a real file has a few thousand bytes, mostly the license.
 MAX_BYTES = 4 * 1024 * 1024
-# Ours: nobody borrows so many; the rest of a flooded directory is not read.
+# Our own limit, far above real use; further files are ignored.
 MAX_FILES = 1000
 
 
@@ -40,7 +40,7 @@ def get_owner() -> Owner:
 
 
 def _read_machine_id() -> str:
-    """Return what names this computer: the id of its system, else its first network address."""
+    """Return the id of this computer: its machine id, or else its first network address."""
     if sys.platform == "win32":
         import winreg
 
@@ -65,7 +65,7 @@ class StoredSeat:
         self._lock: BinaryIO | None = None
 
     def write(self, content: SeatFile) -> None:
-        """Write the file as a whole.  Raises ConfigError."""
+        """Write the file atomically. Raises ConfigError."""
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write = replace_file if self.path.exists() else create_file
@@ -79,7 +79,7 @@ class StoredSeat:
         self.content = content
 
     def remove(self) -> None:
-        """Remove the file, and let go of the seat."""
+        """Remove the file, and release the seat."""
         self.release()
         discard(str(self.path))
         discard(str(self._lock_path))
@@ -102,14 +102,14 @@ class StoredSeat:
         return True
 
     def release(self) -> None:
-        """Let other uses have the seat."""
+        """Unlock the seat for other programs."""
         if self._lock is not None:
             self._lock.close()
             self._lock = None
 
 
 def new_file(content: SeatFile) -> StoredSeat:
-    """Write the file of a new seat.  Raises ConfigError."""
+    """Write the file of a new seat. Raises ConfigError."""
     stored = StoredSeat(get_directory() / f"{content.id}.json", content)
     stored.write(content)
     return stored

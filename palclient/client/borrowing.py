@@ -81,7 +81,7 @@ def borrow_flow(
     error = error_messages.explain_no_seat(asked, ended, master_answered=False)
     if ended.may_have_acted:
         error.advice += (
-            f" The seat may be borrowed all the same: run palclient borrow --return {asked.feature}"
+            f" The seat may be borrowed anyway: run palclient borrow --return {asked.feature}"
             " as soon as a license server answers."
         )
     else:
@@ -120,7 +120,8 @@ def return_flow(
                     f"{stored.path}: the seat cannot be returned: {problem}.", path=shown.path
                 )
             try:
-                # Until the answer has come: this process may be killed.
+                # Mark the file before sending: if this process is killed, a seat that the master
+                # has taken back must not remain usable.
                 stored.write(replace(seat, is_returning=True))
                 ended = yield from _return(session, seat, policy, timeout_s)
                 left = seat.after_return(ended)
@@ -212,13 +213,13 @@ class BorrowedUse:
         """Note until when the seat was used, and let others have it."""
         seat = self._stored.content
         if isinstance(seat, SeatFile):
-            # Without room on the disk only the time is lost.
+            # If the disk is full, only the time of last use is lost.
             with suppress(ConfigError):
                 self._stored.write(replace(seat, used_at=max(read_clock(), seat.used_at)))
         self._stored.release()
 
     def forget(self) -> None:
-        """Let go of the seat: in a forked child, whose parent keeps it, or without a holder."""
+        """Release the seat: in a forked child, whose parent keeps it, or without a holder."""
         self._stored.release()
 
 
@@ -230,7 +231,7 @@ def use_seat(
 ) -> NewLease | None:
     """Check out a borrowed seat that fits; None if there is none.
 
-    ``reasons`` gets why each seat of the feature cannot be used.
+    The reason why each other seat is unusable is appended to ``reasons``.
     """
     for stored, why in _find_candidates(session, request):
         if why:
@@ -248,9 +249,9 @@ def use_seat(
             reasons.append(str(error))
             continue
         record = LeaseRecord(seat.grant(request, seat.until - at), request, sent_at=now)
-        # Both instants are of this computer, so no margin is needed.
+        # Both times come from this computer, so no margin is needed.
         record.valid_until = now + seat.until - at
-        # First: after KeyboardInterrupt its finalizer lets go of the seat.
+        # Create the lease first: after KeyboardInterrupt its finalizer releases the seat.
         lease = new_lease(record)
         session.leases.add_borrowed(request.id, BorrowedUse(stored, record))
         return lease
@@ -260,7 +261,7 @@ def use_seat(
 def _find_candidates(
     session: BorrowingSession, request: CheckoutRequest
 ) -> Iterator[tuple[StoredSeat, str]]:
-    """Yield the borrowed seats of a feature; those without an objection are taken."""
+    """Yield the borrowed seats of a feature; usable ones are locked."""
     for stored in read_seats():
         seat = stored.content
         if isinstance(seat, str):

@@ -180,9 +180,9 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     def close(self, *, timeout: float = CHECKIN_S) -> None:
         """Return all seats and stop.
 
-        Blocks for ``timeout`` seconds at most; what they were too short for goes on on a thread,
-        for 2 s in all. Calls that other threads have under way raise ClientClosed within 50 ms, as
-        does every later call.
+        Blocks for ``timeout`` seconds at most; remaining returns continue on a thread, for 2 s in
+        total. Calls in progress on other threads raise ClientClosed within 50 ms, as does every
+        later call.
         """
         timeout_s = check_timeout(timeout)
         session, until = self._shared.close(), monotonic() + timeout_s
@@ -199,7 +199,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
 
 
 class BaseLease:
-    """Checked-out seats.  No method of this class sends a request or blocks."""
+    """Checked-out seats. No method of this class sends a request or blocks."""
 
     __slots__ = ("__weakref__", "_record", "_session")
 
@@ -272,7 +272,7 @@ class BaseLease:
         return self._record.valid_until - now if self.valid else 0.0
 
     def ensure_held(self) -> None:
-        """Raise LeaseLost, or LeaseForked, unless the seats are held.  Sends no request."""
+        """Raise LeaseLost, or LeaseForked, unless the seats are held. Sends no request."""
         if self.valid:
             return
         feature, ago_s = self.feature, monotonic() - self._record.confirmed_at
@@ -303,7 +303,7 @@ class BaseLease:
         returned: Phase = Phase.RETURNED,
         is_finalizing: Callable[[], bool] = sys.is_finalizing,
     ) -> None:
-        """Return the seats of a lease that was garbage-collected, and warn.  Takes no lock."""
+        """Return the seats of a lease that was garbage-collected, and warn. Takes no lock."""
         # KeyboardInterrupt in __init__ may leave the attribute unset.
         record = getattr(self, "_record", None)
         if record is None or record.phase is returned or is_finalizing():
@@ -340,7 +340,7 @@ def stream_usage(client: Client, *, timeout_s: float) -> Iterator[FeatureUsage]:
 
 
 class Lease(BaseLease):
-    """Checked-out seats.  A context manager that returns them; created by ``checkout``."""
+    """Checked-out seats. A context manager that returns them; created by ``checkout``."""
 
     __slots__ = ()
 
@@ -359,8 +359,8 @@ class Lease(BaseLease):
     def checkin(self, *, wait: bool = True) -> None:
         """Return the seats. Calling this twice is harmless.
 
-        Blocks for 2 s at most. What is not confirmed by then, the renewal thread goes on with; with
-        ``wait=False`` it does all of it, and this does not block.
+        Blocks for 2 s at most. The renewal thread retries a return that is still unconfirmed. With
+        ``wait=False`` that thread sends the return, and this call does not block.
         """
         session = self._session
         if session.is_foreign:

@@ -95,15 +95,14 @@ class Session:
         self.holder = describe_process()
         self._changing_dispatcher = new_lock()
         self._new_dispatcher = new_dispatcher
-        # None until there is a listener.
-        self._dispatcher: AnyDispatcher | None = None
+        self._dispatcher: AnyDispatcher | None = None  # until there is a listener
         self._on_event = None if on_event is None else self._get_dispatcher().bind_client(on_event)
         # The listeners of leases, by lease id.
         self._listeners: dict[str, Listener] = {}
         self.is_closed = False
-        # After ``close_flow`` began, seats are returned until then, whoever waits for it.
+        # The deadline for returning seats, set by the first ``close_flow``.
         self._returns_until = 0.0
-        # From then on nothing else returns seats: an interrupted checkout does it itself.
+        # True once closing has finished: an interrupted checkout must then return its own seats.
         self._has_ended = False
         # The running flows of callers; ``close_flow`` stops them.
         self.runs: set[Stoppable] = set()
@@ -116,12 +115,9 @@ class Session:
         # Called at every event; they must not block.
         self.watchers: set[Callable[[], None]] = set()
         self._names = NameLog()
+        topology = new_topology(config.servername)
         self.knowledge = Knowledge(
-            new_topology(config.servername),
-            new_lock(),
-            self._report,
-            self._on_new_cluster,
-            self._names.check,
+            topology, new_lock(), self._report, self._on_new_cluster, self._names.check
         )
         self.leases = LeaseTable(new_lock(), _random, self._report, self._wake)
         self.context = RequestContext(knowledge=self.knowledge, policy=policy, random=_random)
@@ -168,7 +164,7 @@ class Session:
 
         Each server that the publisher has licensed may answer it, for whatever feature. Until one
         with a license for a feature in use has answered, no report changes what the client knows: a
-        wrong term or cluster would have it pass over the real master.
+        wrong term or cluster would make it ignore the real master.
         """
         if self.verifier is None or self.verifier.has_used_license:
             return context
@@ -197,14 +193,14 @@ class Session:
             result = yield from self._time_flow(self._explain_errors(flow))
             return self.start_lease(request, result, new_lease, reacquire=arguments.reacquire)
         except BaseException as error:
-            # Else it may seem taken: an interrupted checkout does not know how far it came.
+            # An interrupted checkout assumes a grant, but there is none if nothing was sent.
             progress.may_be_taken &= self.transport.last_sent is not last_sent
             if isinstance(error, TriadUnavailable) and arguments.offline != "never":
                 reasons: list[str] = []
                 lease = self._use_borrowed(request, new_lease, reasons)
                 if lease is not None:
                     if progress.may_be_taken:
-                        # What the master may have granted nevertheless.
+                        # Return the seat that the master may have granted anyway.
                         self._give_up(request.id)
                     return lease
                 error.advice = "\n".join([*reasons, error.advice])
@@ -218,7 +214,7 @@ class Session:
             raise
 
     def _register(self, lease_id: str, on_event: Listener | None) -> None:
-        """Register a new checkout and its listener.  Raises ClientClosed."""
+        """Register a new checkout and its listener. Raises ClientClosed."""
         # Before the check, so that a concurrent ``close_flow`` either is noticed or sees the id.
         self._requested.add(lease_id)
         if self.is_closed:
@@ -234,8 +230,10 @@ class Session:
         *,
         reacquire: bool,
     ) -> NewLease:
-        """Start to renew granted seats.  Raises ClientClosed if the client was closed meanwhile."""
+        """Start to renew granted seats. Raises ClientClosed if the client was closed meanwhile."""
         record = LeaseRecord(result.grant, request, sent_at=result.sent_at, reacquire=reacquire)
+        # Add, discard, then check: a concurrent ``close_flow`` finds the id in one of the two
+        # collections, or this thread sees that the session is closed.
         self.leases.add(record)
         self._requested.discard(request.id)
         if self.is_closed:
@@ -252,8 +250,8 @@ class Session:
         new_lease: Callable[[LeaseRecord], NewLease],
         reasons: list[str],
     ) -> NewLease | None:
-        """Check out a borrowed seat, if one fits; ``reasons`` gets why others do not."""
-        # Without a descriptor nothing can be imported or read: then there is none.
+        """Check out a borrowed seat, if one fits; append to ``reasons`` why others do not."""
+        # If the process is out of file descriptors, behave as if no seat were borrowed.
         with suppress(ImportError, OSError):
             from palclient.client.borrowing import use_seat
 
@@ -264,7 +262,7 @@ class Session:
                 self._end_borrowed(request.id)
             elif lease is not None and use is not None:
                 self._requested.discard(request.id)
-                # To report its end; ``valid`` and ``wait_lost`` need no thread for it.
+                # The thread only reports expiry; ``valid`` and ``wait_lost`` work without it.
                 with suppress(PalError):
                     self.renewal_thread.start()
                 self._count(checkouts=1)
@@ -274,7 +272,7 @@ class Session:
         return None
 
     def drop(self, lease_id: str) -> None:
-        """Return a lease that was garbage-collected.  Takes no lock."""
+        """Return a lease that was garbage-collected. Takes no lock."""
         borrowed = self.leases.borrowed.pop(lease_id, None)
         if borrowed is None:
             self.leases.drop(lease_id)
@@ -412,8 +410,10 @@ class Session:
             return
         now = began = monotonic()
         if not self.is_closed:
+            # Set before collecting the ids, so that no checkout can start unnoticed.
             self.is_closed, self._returns_until = True, began + CHECKIN_S
         self._bind(None)
+        # Stop first, so that no seat is renewed or claimed while it is being returned.
         self.renewal_thread.stop()
         for lease_id in tuple(self.leases.borrowed):
             self._end_borrowed(lease_id)
@@ -426,6 +426,7 @@ class Session:
             yield from self._return_all(min(began + timeout_s, self._returns_until))
         finally:
             self._has_ended = not (is_followed and self._has_pending_returns)
+            # Stop the dispatcher after the returns: it must still accept their events.
             if self._dispatcher is not None:
                 self._dispatcher.stop()
             self.transport.close()
@@ -433,10 +434,10 @@ class Session:
     def _return_all(self, until: float) -> Flow[None]:
         """Return all leases and the running checkouts, which masters refuse from then on."""
         ids = tuple({**dict.fromkeys(tuple(self._requested)), **dict.fromkeys(self.leases.ids())})
-        # Only for these the event is still to be reported.
+        # Only these leases still need a ``Returned`` event.
         removed = [lease_id for lease_id in ids if self.leases.remove(lease_id) is not None]
         for lease_id in removed:
-            # Known to the next call, if this one has too little time.
+            # Queue the return before sending it, so that ``close_later`` finds it after a timeout.
             self.leases.give_up(lease_id, now=monotonic())
         confirmed = frozenset[str]()
         while ids and (now := monotonic()) < until:
@@ -457,7 +458,7 @@ class Session:
         return is_left and monotonic() < self._returns_until
 
     def close_later(self) -> None:
-        """Return what ``close_flow`` had no time for, on a thread.  Does not block."""
+        """Return what ``close_flow`` had no time for, on a thread. Does not block."""
         if self._has_pending_returns:
             # If the system has no thread left, the exit of the process returns the seats.
             with suppress(RuntimeError):
@@ -491,7 +492,7 @@ class Session:
             return self._dispatcher
 
     def _bind(self, listener: Listener | None) -> Listener | None:
-        """Return the listener to notify for this one.  Called on the caller's thread or loop."""
+        """Return the listener to notify for this one. Called on the caller's thread or loop."""
         if listener is None and self._dispatcher is None:
             return None
         return self._get_dispatcher().bind(listener)
@@ -545,7 +546,7 @@ class SharedSession:
         self.is_closed = False
 
     def open(self) -> Session:
-        """Return the session.  Raises ConfigError and ClientClosed."""
+        """Return the session. Raises ConfigError and ClientClosed."""
         with self._mutex.lock:
             if self.is_closed:
                 raise make_closed_error()
@@ -554,7 +555,7 @@ class SharedSession:
             return self._session
 
     def close(self) -> Session | None:
-        """Open no more sessions.  Returns the session to close, or None."""
+        """Open no more sessions. Returns the session to close, or None."""
         with self._mutex.lock:
             self.is_closed = True
             session, self._session = self._session, None

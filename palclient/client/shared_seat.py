@@ -59,7 +59,7 @@ class LeaseUsers:
         self.wake: Callable[[], None] = lambda: None
 
     def leave(self, user: int) -> None:
-        """Remove a user.  Takes no lock."""
+        """Remove a user. Takes no lock."""
         self.users.pop(user, None)
         self.wake()
 
@@ -75,7 +75,7 @@ class SharedSeat:
         self._current: LeaseUsers | None = None
 
     def join(self, user: int) -> LeaseUsers | None:
-        """Add a user.  Returns the lease with its users, or None if there is none that is valid."""
+        """Add a user. Returns the lease with its users, or None if there is none that is valid."""
         with self._changing.lock:
             shared = self._current
             if shared is None or not shared.lease.valid:
@@ -123,7 +123,7 @@ class SharedLease(Lease):
         self._user = user
 
     def checkin(self, *, wait: bool = True) -> None:  # noqa: ARG002 - as in Lease
-        """End this use.  Calling this twice is harmless; ``wait`` has no effect."""
+        """End this use. Calling this twice is harmless; ``wait`` has no effect."""
         record = self._record
         ended = LeaseRecord(record.grant, record.request(), sent_at=record.confirmed_at)
         ended.step(LeaseEvent.RETURNED)

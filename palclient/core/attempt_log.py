@@ -9,7 +9,7 @@ from palclient.core.protocol import Parking, Request
 from palclient.models import Endpoint, Probe
 from palclient.values import Value, replace
 
-# So many are listed one by one.
+# The number of recent attempts that are listed individually.
 NEWEST = 60
 # Entries for the older ones: eight outcomes at each of the ten ports of three nodes.
 MAX_OLDER = 240
@@ -32,8 +32,7 @@ class Attempt(Value):
 class AttemptLog:
     """All attempts that ended without success.
 
-    The newest are kept one by one; of the older ones those that ended alike at one address share an
-    entry.
+    Recent attempts are kept individually. Older ones are merged by address and outcome.
     """
 
     __slots__ = ("_newest", "_older")

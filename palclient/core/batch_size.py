@@ -5,12 +5,12 @@ from __future__ import annotations
 from palclient.core.protocol import MAX_IDS, Request, ReturnRequest, limited
 from palclient.values import Value, replace
 
-# Full batches that must pass before a larger one is tried; each larger one that fails makes it four
-# times as many, up to the most.
+# The number of full batches that must succeed before a larger one is tried. Each failed trial
+# multiplies it by four, up to the maximum.
 FIRST_NEEDED = 4
 MOST_NEEDED = 1024
 
-# A request with so many fits into one packet on every network, and so does the longer answer.
+# With this many ids, request and reply each fit in one packet on any network.
 FITS = 8
 
 
@@ -33,9 +33,9 @@ class BatchSize(Value):
     needed: int = FIRST_NEEDED
 
     def next_batch(self, request: Request) -> Request:
-        """Return the request, a batch with as many of its ids as should pass."""
+        """Return the request, truncated to the number of ids that should get through."""
         if isinstance(request, ReturnRequest) and self.limit < MAX_IDS:
-            # The end of a client has no time to halve a batch twice.
+            # A closing client has no time to halve a batch twice.
             return limited(request, min(self.limit, FITS))
         return limited(request, self.limit)
 
@@ -49,7 +49,7 @@ class BatchSize(Value):
         if self.limit == MAX_IDS:
             # It may have been lost for another reason.
             return BatchSize(limit=size // 2, needed=self.needed)
-        # There is no time to halve on, nor for a larger one before a thousand leases are renewed.
+        # Repeated halving is too slow: use a safe size until a thousand leases are renewed.
         needed = max(self.needed, MAX_IDS // FITS)
         return BatchSize(limit=min(size // 2, FITS), needed=needed)
 

@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any, ClassVar
 
-# Ours: a clock that was set back by more ends the use of a seat.
+# Our own limit: a seat is unusable if the clock was set back by more than this.
 CLOCK_SLACK_S = 3600.0
 # In the year 2920. Windows has no local time after the year 3000.
 LATEST_S = 3e10
 FORMAT = "palclient borrowed seat 1"
-DAMAGED = "it is damaged, or no borrowed seat"
+DAMAGED = "it is damaged, or not a borrowed seat"
 CHANGED = "it was changed after palclient had written it"
 
 
@@ -54,7 +54,7 @@ class Borrowed(Value):
 
 
 class BorrowRequest(Value):
-    """Borrow the seats of ``checkout`` for ``for_s`` seconds; repeated, it takes no others."""
+    """Borrow the seats of ``checkout`` for ``for_s`` seconds; idempotent."""
 
     name: ClassVar[str] = "borrow"
     ids: ClassVar[tuple[str, ...]] = ()
@@ -268,7 +268,7 @@ def read_seat_file(content: bytes) -> SeatFile | str:
 
 
 def _is_complete(seat: SeatFile) -> bool:
-    """Return whether the members can be used: anybody can write a file with a right checksum."""
+    """Return whether the members can be used: anybody can write a file with a valid checksum."""
     texts = (seat.id, seat.feature, seat.version, seat.answer, seat.signature)
     if not all(isinstance(each, str) for each in texts) or not seat.id.isascii():
         return False

@@ -40,7 +40,7 @@ LEAST_POLL_S = 0.1
 def ask_master(
     request: Request, context: RequestContext, *, now: float, deadline: float, once: bool = False
 ) -> Flow[Served | Unanswered]:
-    """Ask the master; search it when none is known, or the known one does not serve at once.
+    """Ask the master; search for it when none is known, or the known one does not serve at once.
 
     Args:
         request: What to ask.
@@ -76,7 +76,7 @@ def ask_within(
 def _plan_attempt(
     request: Request, context: RequestContext, now: float, deadline: float
 ) -> Attempt | None:
-    """Return the attempt to start; None if no master is known, or not on which port it is."""
+    """Return the attempt to start; None if the master or its port is unknown."""
     topology = context.knowledge.topology
     if topology.master is None or now >= deadline:
         return None
@@ -155,7 +155,7 @@ def checkout(
         on_waiting: Called with each place in the queue.
 
     Raises:
-        CheckoutDenied: The master refused. No other node is asked: the pool is one (G6).
+        CheckoutDenied: The master refused. No other node is asked: all share one pool (G6).
         TriadUnavailable: No master answered in time.
         ProtocolError: A server does not speak the protocol, or granted something else.
     """
@@ -163,7 +163,8 @@ def checkout(
     if limits.wait_s > 0:
         request = replace(request, queue=True)
     master_answered = may_have_acted = False
-    # Until the end is known; the flow may be closed at any step.
+    # Set before the first request: the flow may be closed at any yield, and its caller must then
+    # return the id.
     progress.may_be_taken = True
     while True:
         ended = yield from ask_within(request, context, now=now, timeout_s=limits.timeout_s)
@@ -180,7 +181,7 @@ def checkout(
             )
             raise error_messages.explain_no_seat(request, ended, master_answered=master_answered)
         master_answered = True
-        # Earlier than the server said rather than later, or the place is lost.
+        # Jitter only shortens the pause: a late poll would lose the place in the queue.
         pause_s *= 1 - JITTER * context.random()
         now = yield from sleep(ended.now, min(give_up_at, ended.now + pause_s))
 
@@ -206,7 +207,7 @@ def _choose_pause_s(
 
 
 def sleep(now: float, until: float) -> Flow[float]:
-    """Wait until then; return the current instant."""
+    """Wait until ``until``; return the current time."""
     while now < until:
         event = yield Step(wake_at=until)
         now = event.now
@@ -223,7 +224,7 @@ class ReturnResult(Value):
 def give_back(
     ids: tuple[str, ...], context: RequestContext, *, now: float, timeout_s: float
 ) -> Flow[ReturnResult]:
-    """Return the seats of these ids, or keep the ids from taking any.  Raises nothing."""
+    """Return the seats of these ids, or keep the ids from taking any. Raises nothing."""
     deadline = now + timeout_s
     confirmed: set[str] = set()
     while ids:

@@ -62,7 +62,7 @@ ADVICE = {
 # Something answered, but not in this protocol.
 NOT_UNDERSTOOD = frozenset({Outcome.NOT_HTTP.value, Outcome.NOT_OURS.value})
 
-# All outcomes, where the network is right and the master has too much to do.
+# The sets of outcomes that indicate a working network and an overloaded master.
 BUSY = ({"overloaded"}, {"overloaded", "not-master"})
 
 # What to say when a server was reached, but cannot be used.
@@ -118,7 +118,7 @@ OUTCOME_ADVICE = (
 def explain_no_seat(
     request: CheckoutRequest, ended: Served | Unanswered, *, master_answered: bool
 ) -> PalError:
-    """Return the error for a checkout that ended so.
+    """Return the error for a failed checkout.
 
     ``master_answered``: a master answered earlier in the same call, with a place in the queue.
     """
@@ -175,7 +175,7 @@ def explain_unexpected(request: Request, reply: Reply) -> ProtocolError:
 
 
 def explain_wrong_grant(request: CheckoutRequest, grant: Grant, mismatch: str) -> ProtocolError:
-    """Return the error for a grant of something else than was asked for."""
+    """Return the error for a grant that does not match the request."""
     return ProtocolError(
         f"The server {grant.node} granted {request.feature}, but {mismatch}. The seat is returned.",
         advice=(
@@ -195,7 +195,7 @@ def explain_unavailable(
         what = "A license server is serving, but this computer got no answer from it"
         advice = "Check the network and the firewall between this computer and that server."
         if {probe.outcome for probe in ended.probes} in BUSY:
-            what = "The license server that serves has too much to do"
+            what = "The master license server is overloaded"
             advice = "Try again later, and check the load of that server."
     elif ended.answered:
         kind = NoQuorum
@@ -206,7 +206,7 @@ def explain_unavailable(
         )
     elif any(probe.outcome in NOT_UNDERSTOOD for probe in ended.probes):
         kind = NoServerReachable
-        what = "No answer was one of a license server"
+        what = "No answer came from a license server"
         advice = (
             "Check the ports in SERVERNAME (palclient config), whether a proxy answers in place of"
             " the servers, and the versions of client and servers."
@@ -222,7 +222,7 @@ def explain_unavailable(
     if unusable and kind is not NoQuorum:
         what, advice = NOT_USABLE[unusable[0]]
     elif unusable:
-        # The others may be well, such as those that have no TLS yet.
+        # The other servers may be healthy and only lack TLS.
         advice = f"{NOT_USABLE[unusable[0]][1]} {advice}"
     servers = "\n".join(_format_servers(ended.probes))
     advice = " ".join(dict.fromkeys([*_list_advice(ended.probes), advice]))
@@ -230,7 +230,7 @@ def explain_unavailable(
 
 
 def with_names(advice: str, findings: tuple[IdentityFinding, ...], names: tuple[str, ...]) -> str:
-    """Return the advice, after what is wrong with SERVERNAME.
+    """Return the advice, preceded by the problems with SERVERNAME.
 
     ``names`` are the triad's own, in order, if they are known.
     """

@@ -7,8 +7,8 @@ tests. All instants are readings of the client's monotonic clock, in seconds.
 
 The contract of a runner: after each ``Step`` it carries out ``cancel``, then ``start``, and resumes
 the flow with exactly one event: the first call that ends, or ``Woke`` once ``wake_at`` has come.
-Each call ends in exactly one ``Answered`` or ``Failed``, at its deadline at the latest; of a
-cancelled call nothing is reported. When the flow ends, its open calls are cancelled.
+Each call ends in exactly one ``Answered`` or ``Failed``, at its deadline at the latest; a cancelled
+call is not reported. When the flow ends, its open calls are cancelled.
 
 If something interrupts the runner (KeyboardInterrupt, a cancelled task, a closed client, an unknown
 exception of the transport), it cancels all calls of the flow and raises the exception at the flow's
@@ -48,8 +48,8 @@ class Outcome(Enum):
 class HttpRequest(Value):
     """An encoded request.
 
-    ``headers`` are those beside the ones that HTTP itself needs. ``features`` has the feature of
-    each id for which the body does not tell it, to check whether a server is licensed for it.
+    ``headers`` are sent in addition to the standard ones. ``features`` maps ids to features that
+    the body does not name, to check whether a server is licensed for it.
     """
 
     method: str
@@ -64,8 +64,8 @@ class Call(Value):
 
     ``id`` is unique among the open calls of its flow, ``node`` is the index in SERVERNAME, and
     ``endpoint`` has a port. The call fails with ``TIMED_OUT`` if it is not connected by
-    ``connect_by``, or has no whole answer by ``answer_by``. ``may_be_held``: the node may wait with
-    its answer, so that silence would not show that an idle connection is dead: it needs a new one.
+    ``connect_by``, or has no whole answer by ``answer_by``. ``may_be_held``: the node may delay its
+    reply. Such a call needs a new connection, because a dead idle one would go unnoticed.
     """
 
     id: int
@@ -89,7 +89,7 @@ class Step(Value):
 
 
 class Answered(Value):
-    """A whole HTTP answer to a request whose first byte was sent at ``sent_at``.
+    """A complete HTTP response to a request whose first byte was sent at ``sent_at``.
 
     ``signature`` is the header ``Palclient-Signature``; empty if there is none.
     """
@@ -104,7 +104,7 @@ class Answered(Value):
 
 
 class Failed(Value):
-    """No whole answer.
+    """A call that ended without a complete response.
 
     ``sent`` is False only if no byte of the request can have left. ``detail`` is the system's text.
     ``was_idle``: the connection had been idle before, and may have been dead. ``connected``: there

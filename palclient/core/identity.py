@@ -24,14 +24,14 @@ _INVALID = {
         Outcome.NOT_OURS,
     )
 }
-# Of a configuration; a server of another make may have others.
+# Parts of a configuration. Other server implementations may report more.
 _PARTS = {"servers": "other SERVER lines", "options": "another options file"}
 # Such a node says itself why it reaches none of the others, or has not asked them yet.
 _NOT_LINKED = {"unreachable", "no_quorum", "starting"}
 
 
 class Mismatch(Enum):
-    """How an entry of SERVERNAME differs from the triad.  The values are stable, for programs."""
+    """How an entry of SERVERNAME differs from the triad. The values are stable, for programs."""
 
     NO_ANSWER = "no-answer"  #: the server cannot be asked; its name may be right
     OTHER_NAME = "other-name"  #: no answer, and the triad's server there has another name or port
@@ -90,7 +90,7 @@ def compare_answers(
 
     Args:
         topology: what the client knows.
-        names: how the servers of the triad call themselves, in order, if known. Then an entry
+        names: the names that the triad reports for its servers, in order, if known. Then an entry
             that does not answer is found, too, if it has another name.
         unknown: the hosts that this computer cannot resolve.
     """
@@ -111,7 +111,7 @@ def compare_answers(
 
 
 def compare_configuration(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
-    """Return a finding for each server that has other files than most of its triad, by part.
+    """Return a finding for each configuration part in which a server differs from most.
 
     >>> files = [(("licenses", digest),) for digest in "121"]
     >>> nodes = [
@@ -147,7 +147,7 @@ def compare_configuration(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding,
 
 
 def compare_links(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
-    """Return a finding for each two servers that answer this computer but not each other.
+    """Return a finding for each pair of servers that answer this computer but not each other.
 
     >>> from palclient.models import Role
     >>> nodes = [

@@ -88,7 +88,7 @@ class LeaseRecord:
     def __init__(
         self, grant: Grant, request: CheckoutRequest, *, sent_at: float, reacquire: bool = False
     ) -> None:
-        # What the grant does not repeat of its request.
+        # Members of the request that the grant lacks; a claim needs them.
         self.version, self.holder = request.version, request.holder
         self.requested_ttl_s = request.ttl_s
         self.reacquire = reacquire
@@ -105,6 +105,7 @@ class LeaseRecord:
 
     def confirm(self, sent_at: float, ttl_s: float, waited_s: float) -> None:
         """Restart the ttl: a master confirmed the request that was sent at ``sent_at``."""
+        # Count from the send time: the master starts its ttl later, so the client expires first.
         self.confirmed_at, self.ttl_s = sent_at, ttl_s
         self.valid_until = valid_until(sent_at, ttl_s, waited_s)
 
@@ -148,7 +149,7 @@ class BorrowedLease(Protocol):
         """Let others use the seat, which stays borrowed."""
 
     def forget(self) -> None:
-        """Let go of the seat without a trace."""
+        """Release the seat without updating its file."""
 
 
 class LeaseTable:
@@ -181,13 +182,13 @@ class LeaseTable:
         self.dropped: deque[str] = deque()
         # The shortest ttl in the table; the last known one when it is empty.
         self.ttl_s: float | None = None
-        # When the flows look at the table next without being woken.
+        # When the flows next check the table unless they are woken.
         self.renews_at = self.changes_at = inf
         # Confirmed renewals so far, counted by lease.
         self.renewals = 0
-        # What was measured of the path: a renewal may take so much longer before it is overdue.
+        # The measured round-trip time, which is added before a renewal counts as overdue.
         self.round_trip_s = 0.0
-        # Drawn once a batch, so that leases that were renewed together stay together.
+        # Drawn once per batch, so that leases that were renewed together stay together.
         self.spread = 0.0
 
     @property
@@ -205,7 +206,7 @@ class LeaseTable:
     # --- for holders of leases ---
 
     def add(self, record: LeaseRecord) -> None:
-        """Keep a lease that was just granted."""
+        """Start renewing a lease that was just granted."""
         with self.lock:
             record.take(self._intern(record.grant), sent_at=record.confirmed_at)
             self._schedule(record)
@@ -216,7 +217,7 @@ class LeaseTable:
             self.wake()
 
     def remove(self, lease_id: str) -> LeaseRecord | None:
-        """Stop keeping a lease that its holder returns; None if it is not in the table."""
+        """Stop renewing a lease that its holder returns; None if it is not in the table."""
         with self.lock:
             record = self.records.pop(lease_id, None)
             if record is not None:
@@ -313,11 +314,11 @@ class LeaseTable:
             if isinstance(result, float) and result >= LEAST_TTL_S:
                 self._extend(lease_id, sent_at, result, renewed.waited_s)
             elif isinstance(result, float) or result in ENDED:
-                # A ttl of next to nothing is an end, too.
+                # A ttl near zero also ends the lease.
                 self._mark_unknown(lease_id, sent_at)
 
     def postpone(self, ids: tuple[str, ...], now: float, pause_s: float) -> None:
-        """Pause renewals that are still due, so that no answer brings a storm of requests."""
+        """Pause renewals that are still due, so that no reply can cause a request storm."""
         with self.lock:
             for lease_id in ids:
                 record = self._get_renewable(lease_id)
@@ -344,7 +345,7 @@ class LeaseTable:
         """End a lease that the master does not know (-41); it is claimed again under its id."""
         with self.lock:
             record = self._get_renewable(lease_id, sent_at)
-            # Equal: sent together with a claim that was served after it.
+            # A renewal sent at the same time as a granted claim was served before it: ignore it.
             if record is None or sent_at == record.confirmed_at:
                 return
             record.step(LeaseEvent.UNKNOWN)

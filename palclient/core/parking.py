@@ -10,7 +10,7 @@ from math import ceil, floor
 from palclient.core.attempt_log import Attempt
 from palclient.core.protocol import MAX_PARK_S, Parking, Problem
 
-# A node that has not answered yet is to answer so long before the deadline.
+# A node that has not answered yet must answer this long before the deadline.
 ANSWER_MARGIN_S = 0.25
 
 
@@ -30,8 +30,8 @@ def choose_parking(remaining_s: float, *, after_term: int, has_answered: bool) -
 def may_hold_again(attempt: Attempt, problem: Problem, now: float, *, failed_term: int) -> bool:
     """Return whether a node that answered with ``problem`` may hold the request again at once.
 
-    It may if that is not what it was asked before: it was not allowed to hold the request, it held
-    it for most of the time, or it waited for a term that has failed since.
+    It may if the new request would differ from the last: the node was not allowed to hold the
+    request, it held it for most of the time, or it waited for a term that has failed since.
 
     Args:
         attempt: What the node was asked.

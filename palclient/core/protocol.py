@@ -26,7 +26,7 @@ PROBLEM_PREFIX = "urn:palclient:problem:"
 MAX_IDS = 1000
 # The longest ``Prefer: wait`` that a node accepts, in seconds.
 MAX_PARK_S = 30
-# A shorter lease cannot be kept: its renewals would be a storm.
+# A shorter lease would cause a storm of renewals.
 LEAST_TTL_S = 0.05
 
 MAX_SECONDS = 1e9  # the protocol's limit, thirty years
@@ -34,7 +34,7 @@ MAX_INTEGER = 2**53  # beyond it JSON readers differ
 MAX_TEXT = 500  # characters of a text that goes into messages and logs
 MAX_EXCERPT = 40  # characters of a wrong value in an error
 
-# Problems that only a node reports that is not master.
+# Problems that a serving master never reports.
 NOT_SERVING = frozenset({"not-master", "no-quorum", "electing"})
 # Problems with the request itself: every node would report the same.
 INVALID_REQUEST = frozenset({"bad-request", "too-large", "unsupported-version"})
@@ -110,7 +110,7 @@ class Problem(Value):
     """A problem reply (RFC 9457); decisions go by ``name`` alone.
 
     ``may_have_acted`` is set by a master that was deposed before a second node had the record: the
-    seats may be taken all the same.
+    seats may be taken anyway.
     """
 
     sender: NodeInfo
@@ -158,14 +158,14 @@ class Request(Protocol):
         """Return method, target and JSON body."""
 
     def reply(self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered) -> Reply | None:
-        """Return the reply; None if the HTTP status is not that of one.
+        """Return the reply; None for an unexpected HTTP status.
 
         Raises InvalidReplyError for a body that is not in the protocol.
         """
 
 
 class CheckoutRequest(Value):
-    """Take ``count`` seats of ``feature`` under ``id``; repeated, it takes no second seat (G3)."""
+    """Take ``count`` seats of ``feature`` under ``id``; idempotent (G3)."""
 
     name: ClassVar[str] = "checkout"
     ids: ClassVar[tuple[str, ...]] = ()
@@ -251,7 +251,7 @@ class CheckoutRequest(Value):
         )
 
     def mismatch(self, grant: Grant) -> str:
-        """Return what makes a grant another one than was asked for; empty if nothing does."""
+        """Return how a grant differs from this request; empty if it matches."""
         if grant.nonce != self.nonce:
             return str(reject_member("nonce", f'"{self.nonce}" as in the request', grant.nonce))
         if grant.version == self.version:
@@ -330,7 +330,7 @@ class ReturnRequest(Value):
 
 
 def limited(request: Request, max_ids: int) -> Request:
-    """Return the request, a batch with its first ``max_ids`` ids."""
+    """Return the request, truncated to ``max_ids`` ids if it is a batch."""
     if isinstance(request, RenewRequest | ReturnRequest) and len(request.ids) > max_ids:
         ids = request.ids[:max_ids]
         features = {key: request.features[key] for key in ids if key in request.features}
@@ -379,7 +379,7 @@ def decode(request: Request, answer: Answered) -> Reply:
         return _read_problem(sender, body, answer.status)
     reply = request.reply(sender, body, answer)
     if reply is None:
-        raise InvalidReplyError(f"HTTP status {answer.status} is no answer to a {request.name}")
+        raise InvalidReplyError(f"HTTP status {answer.status} is not valid for a {request.name}")
     return reply
 
 
@@ -447,7 +447,7 @@ def read_printable(body: Mapping[str, Any], name: str, default: str | None = Non
 def read_int(
     body: Mapping[str, Any], name: str, default: int | None = None, *, least: int = -MAX_INTEGER
 ) -> int:
-    """Return an integer from ``least``."""
+    """Return an integer of at least ``least``."""
     value = body.get(name, default)
     # Not isinstance: to Python a bool is an int.
     if type(value) is not int or not least <= value < MAX_INTEGER:
@@ -459,7 +459,7 @@ def read_int(
 def read_seconds(
     body: Mapping[str, Any], name: str, default: float | None = None, *, least: float = 0.0
 ) -> float:
-    """Return a duration from ``least``."""
+    """Return a duration of at least ``least`` seconds."""
     value = body.get(name, default)
     # The comparison refuses NaN, too.
     if type(value) not in (int, float) or not least <= value <= MAX_SECONDS:

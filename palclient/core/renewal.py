@@ -67,7 +67,8 @@ def _renew(
     request = RenewRequest(ids=ids, features=leases.features(ids))
     ended = yield from ask_master(request, relaxed, now=now, deadline=deadline)
     if isinstance(ended, Served) and isinstance(ended.reply, Renewed):
-        # First: a lease that ended before the answer came does not come back unreported.
+        # Expire before confirming: a lease that ran out before this reply must be reported as lost,
+        # not silently revived.
         leases.update_states(ended.now)
         # The others stay due: the network may not let all of them through at once.
         ids = ended.ids
@@ -104,7 +105,7 @@ def _claim(
     record: LeaseRecord, leases: LeaseTable, context: RequestContext, now: float
 ) -> Flow[float]:
     request = record.request()
-    # Quickly at first, while the holder does not know yet whether it has the seat.
+    # The first claim has a short deadline: the holder does not know yet whether it has the seat.
     failures = 0 if record.phase is Phase.CLAIMING else MOST_TWELFTHS
     round_trip_s = context.knowledge.topology.round_trip_s
     deadline = now + attempt_s(context.ttl_s, failures, round_trip_s)

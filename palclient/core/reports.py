@@ -58,7 +58,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, ClassVar
 
-# Of a configuration.
+# The maximum number of configuration digests that are read from a status.
 MAX_PARTS = 10
 
 
@@ -132,7 +132,7 @@ def _read_entry(value: Any) -> str:
 
 
 def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Flow[TriadStatus]:
-    """Return what each node reports of itself, or why it is ``unreachable``.  Raises nothing."""
+    """Return what each node reports of itself, or why it is ``unreachable``. Raises nothing."""
     topology = context.knowledge.topology
     http = encode(StatusRequest())
     calls: dict[int, Call] = {}
@@ -147,7 +147,7 @@ def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Fl
         start, cancel = (), ()
         if isinstance(event, Woke):
             if again_at is not None and event.now >= again_at:
-                # The nodes may be well, and the idle connections to them dead.
+                # Retry on new connections: the idle ones may be dead while the nodes are healthy.
                 again_at, start = None, _repeat_calls(calls)
                 calls.update((call.id, call) for call in start)
             continue
@@ -242,8 +242,8 @@ def explain_names(
 ) -> Flow[tuple[IdentityFinding, ...]]:
     """Add to an error, and return, which entries of SERVERNAME are not the servers they should be.
 
-    The node that answered last is asked how the servers of its triad are called, for a moment only:
-    the deadline of the call is over. An overloaded one is left alone.
+    The node that answered last is asked for the server names of its triad, with a short timeout
+    because the call's deadline has passed. An overloaded node is not asked.
     """
     topology = context.knowledge.topology
     by = now + LAST_EVENTS_S + ROUND_TRIPS * topology.round_trip_s

@@ -7,7 +7,7 @@
 2. When that node is late by ``stagger_s``, fails, or is not master, the request is *parked* at the
    next one at once (``parking.py``), and at the last when that one is late, fails or refuses, too.
    A master that failed is asked without parking first.
-3. A hint is followed at once if its term is news, but never to a node that has an open request.
+3. A hint is followed at once if its term is newer, but never to a node that has an open request.
 4. A node that did not answer is asked again after ``RetryPolicy.delay_s``, without parking; one
    that answered may hold the request again. No node is asked more than three times in
    ``RetryPolicy.probe_s``: at its time, by a hint, and to hold the request.
@@ -45,9 +45,9 @@ from palclient.core.topology import (
 from palclient.models import Probe
 from palclient.values import Value
 
-# After the deadline, for the runner to report how the calls ended that had the same one.
+# A grace period in which the runner reports the calls that timed out at the deadline.
 LAST_EVENTS_S = 0.05
-# At least so many fit into the time that is left, so that every node is asked within it.
+# At least this many staggered starts fit in the remaining time, so that every node is asked.
 STAGGERS = 4
 
 
@@ -110,7 +110,7 @@ def search_master(
         now: When the request began.
         deadline: When to give up.
         once: Ask each node only once.
-        begun: An attempt that was begun at ``now``, and what it came to so far.
+        begun: An attempt that was begun at ``now``, and its first event.
     """
     search = MasterSearch(request, context, now=now, deadline=deadline, once=once)
     end: Served | Unanswered | None = None
@@ -123,7 +123,7 @@ def search_master(
         now, end = event.now, search.take(event)
     left_open = search.list_open_calls()
     if left_open:
-        # Now, and not at the end of the flow: whoever asked may go on for ever.
+        # Cancel now: the calling flow may never end.
         yield Step(cancel=left_open, wake_at=now)
     return end
 
@@ -152,11 +152,11 @@ class _NodeState:
         self.hint_followed_at = -inf
         self.hinted_term = -1  # of the hint that led here last
         self.held_again_at = -inf  # when it was last asked at once to hold the request again
-        self.resigned_term = -1  # it was master in this term, and reports that it is no more
+        self.resigned_term = -1  # it was master in this term, and has since stepped down
 
 
 class MasterSearch:
-    """The state of one search.  Only ``search_master`` uses it."""
+    """The state of one search. Only ``search_master`` uses it."""
 
     def __init__(
         self, request: Request, context: RequestContext, *, now: float, deadline: float, once: bool
@@ -178,7 +178,7 @@ class MasterSearch:
         self.open: dict[int, Attempt] = {}
         self.cancelled: list[int] = []
         self.log = AttemptLog()
-        # No master of a term up to this one will do.
+        # Masters of this term and earlier ones count as failed.
         self.failed_term = topology.failed_term
         self.may_have_acted = False
         self.calls = 0
@@ -211,7 +211,7 @@ class MasterSearch:
         return None if wake_at == inf else wake_at
 
     def _suspect_late_master(self, now: float) -> None:
-        """Take a master that is late for failed: the other nodes are to wait for the next one."""
+        """Treat a late master as failed, so that the other nodes wait for its successor."""
         for attempt in self.open.values():
             if self._is_late(attempt, now):
                 self._note_failed(attempt.master_term)
@@ -311,7 +311,7 @@ class MasterSearch:
             detail = f"held the request: {detail}" if outcome is Outcome.TIMED_OUT else detail
         self._note(attempt, event.now, outcome.value, detail, answered=False)
         if not self._is_asked(attempt.call.node):
-            # Else another of its ports may still answer.
+            # Otherwise another of its ports may still answer.
             # A node that holds a request answers in time, too.
             is_lost = outcome is Outcome.TIMED_OUT and sent
             self._handle_failure(attempt, event.now, ids=len(attempt.request.ids) * is_lost)
@@ -332,7 +332,7 @@ class MasterSearch:
         self.schedule.ask_others(now)
 
     def _note_failed(self, term: int | None) -> None:
-        """Take the master of ``term`` for failed, in this search."""
+        """Treat the master of ``term`` as failed for the rest of this search."""
         if term is not None:
             self.failed_term = max(self.failed_term, term)
 
@@ -373,7 +373,7 @@ class MasterSearch:
         return None
 
     def _ignore_reply(self, attempt: Attempt, now: float, outcome: str, detail: str) -> None:
-        """Pass over an answer, and ask its sender again at the common pace."""
+        """Ignore a reply, and ask its sender again after the usual interval."""
         self._note(attempt, now, outcome, detail, answered=True)
         self.schedule.ask_again(attempt.call.node, now + self.context.policy.probe_s)
         self.schedule.ask_others(now)
@@ -398,7 +398,7 @@ class MasterSearch:
         if problem.name in NOT_SERVING:
             node.names_master = problem.master is not None
             if attempt.master_term is not None and problem.master is None:
-                # It resigned, and its followers may not know it yet: they are to wait for the next.
+                # It resigned, and its followers may not know it yet: they must await its successor.
                 node.resigned_term = attempt.master_term
                 self._note_failed(attempt.master_term)
         if problem.name == "not-master" and self._follow_hint(problem, now):
@@ -412,7 +412,7 @@ class MasterSearch:
         self.schedule.ask_others(now)
 
     def _pause(self, attempt: Attempt, problem: Problem, now: float) -> None:
-        """Leave an overloaded node alone; if it is master, wait: nobody else serves."""
+        """Back off from an overloaded node; if it is master, wait: nobody else serves."""
         index = attempt.call.node
         pause_s = max(self.context.policy.probe_s, problem.retry_after_s or 0.0)
         until = now + pause_s * (1 + JITTER * self.context.random())

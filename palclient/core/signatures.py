@@ -58,8 +58,8 @@ class SignedLicense(Value):
         """Return the part of an answer that the license covers; if none is, why not.
 
         ``features`` has the feature of each id that the request is about, ``used`` those for which
-        licensed servers have answered this client before. Of a feature that is not on its license a
-        server can say nothing, not even that it has none: another server may have it.
+        licensed servers have answered this client before. Replies about a feature that is not in
+        the server's license are ignored, even denials: another server may have it.
         """
         foreign = {key for key, name in features.items() if name not in self.seats}
         if len(foreign) < len(features):
@@ -133,8 +133,8 @@ class Verifier:
         return bool(self._used)
 
     def checked(self, answer: Answered, nonce: str, request: HttpRequest) -> Answered | Failed:
-        """Return what counts of the answer to a request; if nothing does, the failed call."""
-        # Told by the request: JSON can write the name of a member in many ways.
+        """Return the verified part of an answer, or a failed call if there is none."""
+        # Decide by the request, not the body: JSON can spell a member name in many ways.
         is_grant = request.method == "PUT" and answer.status in (200, 201)
         # A borrowed seat is checked again when its request is long gone.
         is_borrowed = is_grant and request.target.startswith(BORROWS)
@@ -173,7 +173,7 @@ class Verifier:
             return "its key is not in the license that the publisher signed"
         text = signed_answer(subject, answer.status, digest, answer.body)
         if not self._verify(key, signature, text):
-            return "its signature is not of this answer to this request"
+            return "its signature does not match this answer and request"
         return found
 
     def _learn(self, digest: str, body: bytes) -> SignedLicense | None:
@@ -214,7 +214,7 @@ def _check_grant(found: SignedLicense, answer: Answered, today: date) -> str:
 
 
 def _hash_request(nonce: str, request: HttpRequest) -> str:
-    """Return what names a request. Its nonce alone could be sent with another one."""
+    """Return a digest of the request: a nonce alone could be replayed with another request."""
     head = f"{nonce}\n{request.method}\n{request.target}\n"
     return f"request {sha256(head.encode() + request.body).hexdigest()}"
 

@@ -20,19 +20,19 @@ from palclient.values import Value, replace
 SHORT_ROUND_TRIP_S = 0.01
 LONG_ROUND_TRIP_S = 1.0
 
-# Systems repeat a lost SYN after 1 s (RFC 6298). A limit of just that would give up a connection in
-# the instant in which it is saved, so these leave time for the answer to the second SYN, too.
+# Systems repeat a lost SYN after 1 s (RFC 6298). These limits leave time for the reply to the
+# second SYN.
 CONNECT_S = 1.2
 SURVIVES_LOST_SYN_S = 1.3
 
 LONGEST_ATTEMPT_S = 5.0
 # The first, the second and any later attempt in a row at one node, while no ttl is known.
 ATTEMPTS_WITHOUT_TTL_S = (SURVIVES_LOST_SYN_S, 3.0, LONGEST_ATTEMPT_S)
-# Of the ttl: more do not fit between a renewal and the end of its lease.
+# The longest attempt, in twelfths of the ttl, that fits between a renewal and the lease's expiry.
 MOST_TWELFTHS = 4
-# But so many do after one short attempt, which is what a new connection over a slow path takes.
+# The limit after a single short attempt; a new connection over a slow path needs this long.
 LAST_TWELFTHS = 5
-# To connect and to ask, with a quarter to spare.
+# One round trip to connect and one for the request, plus 25 %.
 ROUND_TRIPS = 2.5
 
 
@@ -46,7 +46,7 @@ def attempt_s(ttl_s: float | None, failures: int = 0, round_trip_s: float = 0.0)
     Args:
         ttl_s: The ttl of the leases that depend on the answer; None when none is known.
         failures: How many attempts in a row the node left unanswered before this one.
-        round_trip_s: What was measured of the path to the triad.
+        round_trip_s: The measured round-trip time to the triad.
     """
     if ttl_s is None:
         usual_s = ATTEMPTS_WITHOUT_TTL_S[min(failures, len(ATTEMPTS_WITHOUT_TTL_S) - 1)]
@@ -62,7 +62,7 @@ class NodeView(Value):
     """What is known of one node.
 
     ``endpoint`` is the entry of SERVERNAME, ``port`` where the node was found, ``role`` what it
-    reported, before that its place in SERVERNAME. ``name`` is how it calls itself, empty until it
+    reported, before that its place in SERVERNAME. ``name`` is the name it reports, empty until it
     has answered. ``other_cluster`` is the cluster id of its last answer if that is not the triad's.
     """
 
@@ -331,7 +331,7 @@ class Knowledge:
     Args:
         topology: What is known at first.
         lock: Held during an update; any context manager.
-        on_master_changed: Called when another node serves than before, or the same in a new term.
+        on_master_changed: Called when the master or its term changes.
         on_cluster_replaced: Called when another cluster answers at the triad's addresses.
         on_nodes_changed: Called when an answer tells something new about its sender.
     """

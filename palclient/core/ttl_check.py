@@ -19,9 +19,9 @@ from palclient.core.topology import LONGEST_ATTEMPT_S
 
 # 0.98 of the ttl, less the third after which a renewal goes out at the latest.
 SHARE = 0.646
-# Two probes, and the spread of renewals: a twelfth of the ttl each, and at most so many seconds.
+# Two probes, and the spread of renewals: a twelfth of the ttl each, and at most this many seconds.
 PROBES_S = SPREAD_S = 1.0
-# For the question to the master.
+# The timeout of the status request.
 ASK_S = 2.0
 ROUNDING_S = 1e-9
 

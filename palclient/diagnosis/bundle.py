@@ -32,7 +32,7 @@ _PATH = r"(?<![\w.>])(?:[A-Za-z]:\\|\\\\|/)(?:[^:\n\"'<>|*?,]*[\\/])?[^\s:\"'<>|
 _IPV4 = r"\b(?:\d{1,3}\.){3}\d{1,3}\b"
 _IPV6 = r"(?<![\w:])(?:[0-9a-f:]*::[0-9a-f:.]*|(?:[0-9a-f]{1,4}:){7}[0-9a-f]{1,4})"
 _find_hosts = re.compile(r"@\[?([\w.:-]*\w)").findall
-# These tell nothing.
+# These names identify nobody.
 _COMMON = frozenset({"", "localhost", "root", "user"})
 
 
@@ -44,7 +44,7 @@ def write_bundle(
     results: dict[str, object],
     redact: bool,
 ) -> None:
-    """Write the ZIP file.  With ``redact`` it has no names.
+    """Write the ZIP file. With ``redact`` it has no names.
 
     Args:
         path: The file to write.
@@ -123,7 +123,7 @@ def _describe_system() -> dict[str, object]:
 
 
 def _mapped(value: Any, change: Callable[[str], str]) -> Any:
-    """Return the same document with other texts."""
+    """Return the document with ``change`` applied to each string."""
     if isinstance(value, str):
         return change(value)
     if isinstance(value, dict):

@@ -47,7 +47,7 @@ def _warning(advice: str) -> Reason:
 
 _CORRECT_NAMES = "Correct SERVERNAME in the place that `palclient config` names."
 _NEW_LICENSE = "Install a new license file on all three servers."
-_TOO_MUCH_TO_DO = "The master has too much to do. Check its load; the network works."
+_OVERLOADED = "The master is overloaded. Check its load; the network works."
 
 CONFIGURATION = CheckKind(
     code="PAL-D01",
@@ -241,7 +241,7 @@ FEATURES = CheckKind(
     name="features",
     subject="the feature exists, is not expired, and has a free seat",
     reasons={
-        "overloaded": _failure(_TOO_MUCH_TO_DO),
+        "overloaded": _failure(_OVERLOADED),
         "no-answer": _failure("The master answers its status only. Check its load, and its log."),
         "unknown": _failure("Check the spelling, and the license file of the servers."),
         "expired": _failure(_NEW_LICENSE),
@@ -256,7 +256,7 @@ SEAT = CheckKind(
     name="seat",
     subject="a seat can be checked out and returned",
     reasons={
-        "overloaded": _failure(_TOO_MUCH_TO_DO),
+        "overloaded": _failure(_OVERLOADED),
         "expired": _failure(_NEW_LICENSE),
         "excluded": _failure(
             "Change the options file of the servers. Another user or computer may be let in: repeat"

@@ -1,4 +1,4 @@
-"""Judge the facts that were gathered.  Pure."""
+"""Judge the facts that were gathered. Pure."""
 
 from __future__ import annotations
 
@@ -302,7 +302,7 @@ def _check_agreement(facts: Facts) -> Assessment:
             nodes, "settings", "HEARTBEAT_INTERVAL", lambda node: f"{node.heartbeat_interval_s:g}"
         ),
     ]
-    # The digests tell less, but of everything.
+    # The digests are less specific, but cover the whole configuration.
     differences = differences or [
         ("settings", finding.message) for finding in compare_configuration(nodes)
     ]
@@ -393,7 +393,7 @@ def _measure_offset(node: NodeStatus, at: datetime) -> timedelta | None:
     try:
         return datetime.fromisoformat(node.server_time) - at
     except (ValueError, TypeError):
-        # A node of another make need not tell its time.
+        # Other server implementations may not report their time.
         return None
 
 
@@ -463,7 +463,7 @@ def _check_seat(facts: Facts) -> Assessment:
     if error is not None:
         return "", [(_classify_error(error), error.message)]
     if not facts.is_complete:
-        return "", [("late", "The time was over before a seat was taken and returned")]
+        return "", [("late", "The timeout expired before a seat was taken and returned")]
     if facts.grant is None:
         has_master = facts.triad is not None and facts.triad.master is not None
         return Skip(why="there is no free seat to take") if has_master else _NO_MASTER

@@ -39,7 +39,7 @@ class Diagnosis(Value):
 
     @property
     def conclusion(self) -> str:
-        """One sentence on the whole."""
+        """A one-sentence summary."""
         first = self.first_failure
         if first is not None:
             check = f"{first.code}, {first.name}"
@@ -91,7 +91,7 @@ def doctor(
     timeout: float = 5.0,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> Diagnosis:
-    """Check the configuration, the servers and a checkout.  Blocks for at most ``timeout``.
+    """Check the configuration, the servers and a checkout. Blocks for at most ``timeout``.
 
     The servers are found as ``checkout`` and ``Client`` find them. One seat is taken and returned
     at once.

@@ -29,12 +29,12 @@ from palclient.models import Endpoint, FeatureUsage, ServerName, TriadStatus
 from palclient.transport import monotonic
 from palclient.values import Value, replace
 
-# What each part may take of the time for everything; the rest is for the checks.
+# Each step's share of the total timeout; the rest is for the checks.
 STATUS, USAGE, SEAT, RETURN, LMUTIL = 0.4, 0.2, 0.2, 0.1, 0.4
 ALL = 0.96
 # For the addresses of a host, after the servers have been asked.
 LOOKUP_S = 0.05
-# A server that takes longer is asked no more than it must be.
+# A server that takes longer gets no optional requests.
 PROMPT_S = 0.3
 # For a process that was killed.
 KILLED_S = 0.2
@@ -129,7 +129,7 @@ def _ask_servers(client: Client, facts: Facts, timeout_s: float, report: OnFacts
         facts = replace(facts, at=datetime.now(UTC), status=status, addresses=lookups.addresses())
         report(facts)
         if any(node.reachable for node in status.nodes):
-            # A report of FLEXnet servers is about others.
+            # These are not FLEXnet servers, so an lmstat report does not apply.
             facts = replace(facts, flexnet=None, usage=())
         elif facts.flexnet is None:
             flexnet, usage = read_report(LMUTIL * timeout_s)
@@ -192,7 +192,7 @@ class Lookups:
             self._found[host] = tuple(dict.fromkeys(str(address[0]) for *_, address in found))
 
     def addresses(self) -> dict[str, tuple[str, ...]]:
-        """Return what is known; the servers have been asked meanwhile, so that is all or late."""
+        """Return the addresses found so far; look-ups that are still running are skipped."""
         for thread in self._threads:
             thread.join(LOOKUP_S)
         return dict(self._found)
@@ -207,8 +207,8 @@ FlexnetReport = tuple[TriadStatus | None, tuple[FeatureUsage, ...]]
 def _run_lmutil(servername: ServerName) -> Iterator[Callable[[float], FlexnetReport]]:
     """Run ``lmutil lmstat`` beside the block, if it is on the PATH.
 
-    Gives a function that waits so many seconds for its report. The report is empty if no FLEXnet
-    server answers.
+    Yields a function that waits a given number of seconds for its report. The report is empty if no
+    FLEXnet server answers.
     """
     program = shutil.which("lmutil")
     if program is None:
@@ -221,7 +221,7 @@ def _run_lmutil(servername: ServerName) -> Iterator[Callable[[float], FlexnetRep
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.DEVNULL,
-                # No window of a console, where a program without one asks.
+                # Do not open a console window from a GUI program.
                 creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),
             )
         except OSError:

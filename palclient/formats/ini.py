@@ -60,7 +60,7 @@ class IniEntry(Value):
 
 
 class IniWarning(Value):
-    """Something in a readable file that deserves a look; ``line`` and ``column`` count from 1."""
+    """A possible mistake in a readable file; ``line`` and ``column`` count from 1."""
 
     line: int
     column: int
@@ -180,7 +180,7 @@ def read_ini(source: Source) -> IniDocument:
 
 
 def _refuse_encoding(raw: bytes, encoding: str, path: str | None) -> None:
-    """Raise ``IniError`` for content that is no INI file in a known encoding (I3)."""
+    """Raise ``IniError`` for content that is not an INI file in a known encoding (I3)."""
     what = None
     if raw.startswith((b"\xff\xfe\0\0", b"\0\0\xfe\xff")):
         what = "UTF-32 is not supported"

@@ -34,7 +34,7 @@ _LMSTAT = FileKind(
     save_as="Save the output of lmutil lmstat -a as plain text.",
 )
 
-_LINE_LIMIT = 2000  # characters; longer lines are no lines of a report
+_LINE_LIMIT = 2000  # characters; longer lines are ignored
 
 _WRAPPED_LIST = re.compile(r",\s+(?=\d+@)")
 _find_date = re.compile(r"status on \w+ (\d\d?)/(\d\d?)/(\d{4})").search

@@ -238,7 +238,7 @@ def read_options_file(source: Source) -> OptionsFile:
 
 
 def is_options_text(text: str) -> bool:
-    """Return whether a file's first line that is no comment is one of an options file."""
+    """Return whether a file's first non-comment line starts with an option keyword."""
     first = re.search(r"^\s*(\w+)", text, re.MULTILINE)
     return first is not None and first[1].upper() in _FORMS
 
@@ -343,7 +343,7 @@ def _check_field(keyword: str, name: str, token: Token, log: DiagnosticLog) -> b
     what = f"Unexpected {clip(token.text)} on the {keyword} line."
     if name == "TYPE":
         what = f"Unknown type {clip(token.text)}."
-    log.error(token, what, f"Valid are {', '.join(valid)}.")
+    log.error(token, what, f"Valid values are {', '.join(valid)}.")
     return False
 
 
@@ -426,7 +426,7 @@ def _check_conflicts(rules: Iterable[tuple[Record, OptionRule]], log: Diagnostic
 def check_options(
     options: OptionsFile, license_file: LicenseFile, today: date | None = None
 ) -> tuple[Diagnostic, ...]:
-    """Return options for what the license lacks, and reservations beyond its seats.
+    """Warn of options for unlicensed features, and of reservations that exceed the seats.
 
     Superseded lines, and those that have expired before ``today``, bring no seats.
     """

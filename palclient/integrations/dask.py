@@ -43,15 +43,15 @@ if TYPE_CHECKING:
     from palclient.events import Event
     from palclient.models import ServerName
 
-# Who waits for a loan asks this often again, and so learns that the budget was closed.
+# A task that waits for a loan retries at this interval, and so notices a closed budget.
 LOAN_SLICE_S = 2.0
-# The tasks of a process pass on a loan for so long if other tasks wait for one.
+# The tasks of a process pass on a loan for this long if other tasks wait for one.
 REUSE_S = 1.0
-# And a process keeps a loan without a task for so long if no other task waits for one.
+# And a process keeps a loan without a task for this long if no other task waits for one.
 IDLE_S = 2.0
-# How often a process that has loans without a task looks whether others wait.
+# How often a process that has loans without a task checks whether others wait.
 POLL_S = 0.25
-# More tasks than this do not wait at a time.
+# An upper bound for the number of waiting tasks.
 MAX_WAITING = 1_000_000
 # The states of a task that waits for a thread of its worker, or for its resources.
 NOT_BEGUN = ("ready", "constrained")
@@ -132,13 +132,13 @@ class WorkerSeat:
         self._lease: SharedLease | None = None
 
     async def begin(self) -> None:
-        """Start the thread.  Raises the error of the first checkout, which is then repeated."""
+        """Start the thread. Raises the error of the first checkout, which is then repeated."""
         self._gate.pause(self)
         threading.Thread(target=self._hold, name="palclient-dask", daemon=True).start()
         await self._first_result
 
     def end(self) -> None:
-        """Return the seat.  A checkout that still waits in the queue ends when it gets one."""
+        """Return the seat. A checkout that still waits in the queue ends when it gets one."""
         self._ended.set()
         self._gate.resume(self)
         if self._lease is not None:
@@ -202,7 +202,7 @@ class WorkerSeat:
 
 
 class Gate:
-    """Keeps tasks from a worker while one of its plugins has no seat.  For the worker's loop."""
+    """Keeps tasks from a worker while one of its plugins has no seat. For the worker's loop."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
@@ -218,7 +218,7 @@ class Gate:
         """Pause the worker: the scheduler sends no tasks, and those that have not begun wait."""
         memory = self._worker.memory_manager
         if not self._paused_for:
-            # Else Dask ends the pause as soon as it finds enough free memory.
+            # Otherwise Dask ends the pause as soon as it finds enough free memory.
             self._pause_fraction = memory.memory_pause_fraction
             memory.memory_pause_fraction = False
         self._paused_for.add(seat)
@@ -293,7 +293,7 @@ class SeatBudget:
         )
         self._withheld = 0
         try:
-            # The scheduler uses the time limit of who registers first.
+            # The scheduler uses the time limit of the first registration.
             self._loans.semaphore.register()
             self._adjust()
             self._holder = _get_lender(self._loans).holder
@@ -310,7 +310,7 @@ class SeatBudget:
         return self._loans.limit - self._withheld
 
     def seat(self) -> AbstractContextManager[Loan]:
-        """Borrow a seat for a ``with`` block.  Blocks until one is free.
+        """Borrow a seat for a ``with`` block. Blocks until one is free.
 
         Raises ``LeaseLost`` at the end of the block if the seat was lost in the meantime. A long
         task can call ``loan.ensure_held()`` before.
@@ -318,7 +318,7 @@ class SeatBudget:
         return self._loans.seat()
 
     def close(self) -> None:
-        """Return the seats.  Tasks that ask for one afterwards fail with ``LeaseLost``."""
+        """Return the seats. Tasks that ask for one afterwards fail with ``LeaseLost``."""
         if self._is_closed:
             return
         self._is_closed = True
@@ -374,7 +374,7 @@ class SeatBudget:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loans:
-    """What a task has of a ``SeatBudget``."""
+    """A task's view of a ``SeatBudget``."""
 
     feature: str
     name: str
@@ -393,7 +393,7 @@ class Loans:
 
     @contextmanager
     def seat(self) -> Iterator[Loan]:
-        """Borrow a seat for a ``with`` block.  Blocks until one is free."""
+        """Borrow a seat for a ``with`` block. Blocks until one is free."""
         lender = _get_lender(self)
         try:
             loan = lender.borrow()
@@ -415,7 +415,7 @@ class Loans:
 
 
 class Lender:
-    """The loans of one process.  The next task often takes over that of the last one.
+    """The loans of one process. The next task often takes over that of the last one.
 
     So most of many short tasks need no request to the scheduler.
     """
@@ -436,7 +436,7 @@ class Lender:
         self._is_watched = False
 
     def borrow(self) -> Loan:
-        """Return a loan.  Raises if the budget has ended."""
+        """Return a loan. Raises if the budget has ended."""
         # One step, so that it needs no lock.
         with suppress(IndexError):
             while True:

@@ -74,7 +74,7 @@ class HeldSeats:
         return sum(lease.valid for lease in self._leases)
 
     def close(self) -> None:
-        """Return all seats.  Blocks for 2 s at most."""
+        """Return all seats. Blocks for 2 s at most."""
         self._closing.set()
         self._client.close()
 
@@ -126,7 +126,7 @@ class Loan:
         return not self._reason
 
     def ensure_held(self) -> None:
-        """Raise ``LeaseLost`` if the loan is lost.  The end of the ``with`` block does it, too."""
+        """Raise ``LeaseLost`` if the loan is lost. The end of the ``with`` block does it, too."""
         if not self.valid:
             raise LeaseLost(
                 f"{self._feature}: the seat that this task has borrowed is lost: {self._reason}.",
@@ -135,7 +135,7 @@ class Loan:
             )
 
     def confirm(self, asked: float) -> None:
-        """Note that a renewal was confirmed, which was sent at this time.  Revives no lost loan."""
+        """Note that a renewal was confirmed, which was sent at this time. Revives no lost loan."""
         if self.valid:
             self._confirmed = asked
 

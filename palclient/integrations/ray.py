@@ -20,10 +20,10 @@ from palclient.errors import ConfigError, PalError
 from palclient.integrations.held_seats import BUDGET_CLOSED, HeldSeats, Loan, explain_closed
 from palclient.transport import monotonic
 
-# A loan ends when its task has not renewed it for so long, because its process was killed.
+# A loan ends when its task has not renewed it for this long, because its process was killed.
 LOAN_S = 30.0
 RENEWALS_PER_LOAN = 5
-# Who waits for a loan asks this often again.
+# A task that waits for a loan retries at this interval.
 POLL_S = 1.0
 
 
@@ -68,7 +68,7 @@ class SeatBudget:
         # Loans that end at once would let any number of tasks run.
         if check_timeout(loan_s) <= 0:
             raise ConfigError(f"loan_s must be more than 0 s, got {loan_s!r}.")
-        # No lock can be waited for any longer.
+        # Locks do not accept a longer timeout.
         loan_s = min(check_timeout(loan_s), threading.TIMEOUT_MAX)
         self._feature, self._loan_s = feature, loan_s
         self._lender = ray.remote(num_cpus=0)(LenderActor).remote(loan_s)
@@ -82,7 +82,7 @@ class SeatBudget:
 
     @contextmanager
     def seat(self) -> Iterator[Loan]:
-        """Borrow a seat for a ``with`` block.  Blocks until one is free.
+        """Borrow a seat for a ``with`` block. Blocks until one is free.
 
         Raises ``LeaseLost`` at the end of the block if the seat was lost in the meantime. A long
         task can call ``loan.ensure_held()`` before.
@@ -100,7 +100,7 @@ class SeatBudget:
             self._lender.give_back.remote(number)
 
     def close(self) -> None:
-        """Return the seats.  Tasks that ask for one afterwards fail with ``LeaseLost``."""
+        """Return the seats. Tasks that ask for one afterwards fail with ``LeaseLost``."""
         # ray.kill gives the actor no time for it.
         with suppress(RayActorError):
             ray.get(self._lender.end.remote())
@@ -137,7 +137,7 @@ class SeatBudget:
 
 
 class LenderActor:
-    """The actor that holds the seats.  Its methods run on one event loop."""
+    """The actor that holds the seats. Its methods run on one event loop."""
 
     def __init__(self, loan_s: float) -> None:
         self._loan_s = loan_s
@@ -149,7 +149,7 @@ class LenderActor:
         self._held: HeldSeats | None = None
 
     async def begin(self, feature: str, seats: int, arguments: dict[str, Any]) -> None:
-        """Take the first seats.  Raises what ``checkout`` raises."""
+        """Take the first seats. Raises what ``checkout`` raises."""
         self._held = await asyncio.to_thread(
             HeldSeats, feature, seats, on_change=lambda: None, **arguments
         )
@@ -167,7 +167,7 @@ class LenderActor:
             return loan
 
     async def renew(self, loan: int) -> bool:
-        """Keep a loan for another ``loan_s`` seconds.  Return False if it has ended."""
+        """Keep a loan for another ``loan_s`` seconds. Return False if it has ended."""
         self._end_loans()
         if loan in self._loans:
             self._loans[loan] = monotonic()

@@ -70,7 +70,7 @@ def plan_restore(
 
     Args:
         history: the changes in their order; some may not have been written.
-        options: what the file keeps.
+        options: which attributes of the file to preserve.
         with_diff: False leaves the diff of the change empty.
     """
     first = history[0]

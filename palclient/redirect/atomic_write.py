@@ -67,7 +67,7 @@ def replace_file(
     Args:
         path: an existing file.
         content: the new bytes.
-        options: what to keep.
+        options: which attributes to preserve.
         scratch: the name of the scratch file; one that a killed run has left is overwritten.
         before_swap: called before each attempt; the file stays as it is if this raises.
         swap: ``swap(scratch, target)`` instead of the system's atomic replacement, for tests.
@@ -192,7 +192,7 @@ def discard(path: str) -> None:
 
 
 def is_held(error: OSError) -> bool:
-    """Whether another program holds the file open, which may pass."""
+    """Whether another program holds the file open, so that a retry may succeed."""
     return error.errno in _HELD_ERRNOS or getattr(error, "winerror", None) in _HELD_WINERRORS
 
 
@@ -204,7 +204,7 @@ def _explain_owner(status: os.stat_result, user: int, can: str) -> str:
 
 
 def _locate_scratch(target: str, scratch: str | None) -> str:
-    # The name is short, since that of the target may have the greatest length already.
+    # Not derived from the target's name, which may already have the maximum length.
     name = scratch or f"{SCRATCH_PREFIX}{os.urandom(8).hex()}.tmp"
     return os.path.join(os.path.dirname(target), name)
 

@@ -54,14 +54,14 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VisitResult:
-    """The result of a visit: more candidates, or what is to happen to files.  Read it once."""
+    """The result of a visit: more candidates, or what is to happen to files. Read it once."""
 
     candidates: Iterable[Candidate] = ()
     results: tuple[FileChange | FileOutcome, ...] = ()
 
 
 def visit(candidate: Candidate, request: EditRequest) -> VisitResult:
-    """Read one file or one folder.  Blocks for that; errors of the system are outcomes."""
+    """Read one file or one folder. Blocks for that; errors of the system are outcomes."""
     try:
         if candidate.parts:
             return _match_folder(candidate)
@@ -158,7 +158,7 @@ def _match_folder(candidate: Candidate) -> VisitResult:
         return VisitResult(candidates=chain([here], below))
     return VisitResult(
         candidates=(_descend(candidate, path, tail) for path in _expand(candidate.path, others)),
-        # At once, on this thread: it asks the system.
+        # Evaluated here, on the worker thread, because it can block.
         results=tuple(map(skip_folder, _expand(candidate.path, folders))),
     )
 

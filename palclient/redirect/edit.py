@@ -1,4 +1,4 @@
-"""Plan the change of one INI file (R1, R2, R7).  Nothing here writes."""
+"""Plan the change of one INI file (R1, R2, R7). Nothing here writes."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ _LONGEST_S = 3600
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """How many files at a time (None: as many as speed it up), and how many seconds for each."""
+    """How many files at a time (None: tuned automatically), and how many seconds for each."""
 
     jobs: int | None = None
     path_timeout: float = PATH_TIMEOUT_S

@@ -8,11 +8,11 @@ from __future__ import annotations
 MAX_JOBS = 64
 _FIRST = 8
 _WINDOW_S = 0.25
-# Results in a window for each job: the speed of less would be chance.
+# The minimum number of results per job in a window; fewer would be noise.
 _ROUNDS = 2
 # Twice as many jobs must be faster by this factor to be worth it.
 _GAIN = 1.2
-# After so many windows more jobs are tried again: other files may be elsewhere.
+# After this many windows more jobs are tried again: other files may be elsewhere.
 _RETRY_WINDOWS = 20
 
 
@@ -35,7 +35,7 @@ class JobLimit:
         self._ended = 0
 
     def note(self, ended: int, now: float, *, is_used: bool) -> None:
-        """Count ``ended`` more results.  ``is_used``: as many jobs run as may."""
+        """Count ``ended`` more results. ``is_used``: the limit is reached."""
         if self._is_fixed:
             return
         if not is_used:

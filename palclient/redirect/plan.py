@@ -44,7 +44,7 @@ def plan_redirect(
     path_timeout: float = PATH_TIMEOUT_S,
     on_progress: Progress | None = None,
 ) -> RedirectPlan:
-    """Find out what to change in which files.  Writes nothing, and blocks for reading them.
+    """Find out what to change in which files. Writes nothing, and blocks for reading them.
 
     Args:
         paths: files, folders (all ``*.ini`` below them) and patterns (``*``, ``?``, ``[...]``, and
@@ -53,17 +53,17 @@ def plan_redirect(
         port: instead of ``to``: the new port (1 to 65535) for the hosts that each file names.
         only_from: skip files whose SERVERNAME is none of these texts; it need not be valid.
         from_host: skip files that name none of these hosts, with or without their domain; they may
-            be patterns (``lic*``). With ``only_from``, one of both must fit.
+            be patterns (``lic*``). With ``only_from``, either may match.
         add: the section in which files without SERVERNAME get one; missing files are created.
         with_diff: False leaves the diff of the plan empty, which saves time and memory.
         allow_group_change: change files of this user even if their group cannot be kept.
         preserve_mtime: keep the time of the last modification of each file.
-        jobs: how many files are read at the same time, 1 to 64; None for as many as speed it up.
+        jobs: how many files are read at the same time, 1 to 64; None tunes it automatically.
         path_timeout: seconds after which a file or folder that does not answer is given up.
         on_progress: called on this thread with the number of paths that are done and of all.
 
     Raises:
-        ServerNameError: ``to`` is no valid SERVERNAME (R2).
+        ServerNameError: ``to`` is not a valid SERVERNAME (R2).
         ConfigError: another argument is out of range, or two exclude each other.
     """
     options = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
@@ -85,7 +85,7 @@ def make_request(
     with_diff: bool,
     options: WriteOptions,
 ) -> EditRequest:
-    """Check these arguments of `plan_redirect`.  Raises as it does."""
+    """Check these arguments of `plan_redirect`. Raises as it does."""
     sources, from_hosts = _as_tuple(only_from), _as_tuple(from_host)
     to = _check_edit(to, port, add, has_source=bool(sources or from_hosts))
     return EditRequest(
@@ -103,7 +103,7 @@ def make_ini(path: Path, to: str | ServerName, *, section: str = "License") -> N
     """Create an INI file with a SERVERNAME, for the installers of new clients on Windows.
 
     Raises:
-        ServerNameError: ``to`` is no valid SERVERNAME.
+        ServerNameError: ``to`` is not a valid SERVERNAME.
         ConfigError: the file exists or cannot be written, or the section has no valid name.
     """
     name = os.fsdecode(path)
@@ -126,12 +126,12 @@ def plan_undo(
     path_timeout: float = PATH_TIMEOUT_S,
     on_progress: Progress | None = None,
 ) -> RedirectPlan:
-    """Find out what undoing the run of ``journal`` changes (R5).  Writes nothing.
+    """Find out what undoing the run of ``journal`` changes (R5). Writes nothing.
 
     Blocks for reading the files. See `plan_redirect` for the other arguments.
 
     Raises:
-        ConfigError: the journal cannot be read or is none, or an argument is out of range.
+        ConfigError: the journal is unreadable or invalid, or an argument is out of range.
     """
     options = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
     limits = Limits(jobs=jobs, path_timeout=path_timeout)
@@ -166,7 +166,7 @@ class RedirectPlan:
     Attributes:
         results: a ``FileChange`` for each file to write, a ``FileOutcome`` for each other one.
         run: the name of the run.
-        options: what a changed file keeps of the old one.
+        options: which attributes of a changed file to preserve.
         undone: the last change of each file that this plan restores, by its number in the journal;
             None if it undoes no run.
         journal: the journal of that run.
@@ -204,7 +204,7 @@ class RedirectPlan:
         path_timeout: float = PATH_TIMEOUT_S,
         on_progress: Progress | None = None,
     ) -> RedirectReport:
-        """Write the changes.  Blocks until all files are written.
+        """Write the changes. Blocks until all files are written.
 
         Files that were changed since they were planned are skipped (R9); a failure does not end the
         run (R6). ``journal`` is the file for the old values (default: a new one in the user's state
@@ -250,7 +250,7 @@ def _as_tuple(texts: str | ServerName | Iterable[str | ServerName] | None) -> tu
 def _check_edit(
     to: str | ServerName | None, port: int | None, add: str | None, *, has_source: bool
 ) -> ServerName | None:
-    """Return ``to``, parsed.  Raises as `plan_redirect` does."""
+    """Return ``to``, parsed. Raises as `plan_redirect` does."""
     if (to is None) == (port is None):
         raise ConfigError("Exactly one of to and port must be given.")
     if port is not None and not 1 <= (as_int(port) or 0) <= PORT_LIMIT:

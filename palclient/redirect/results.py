@@ -20,7 +20,7 @@ _KNOWN_PARTS = 1024
 
 
 class Status(Enum):
-    """What became of a file."""
+    """The kind of outcome for a file."""
 
     CHANGED = "changed"
     RIGHT = "already right"
@@ -115,7 +115,7 @@ class FileChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileOutcome:
-    """What became of one file.
+    """The outcome for one file.
 
     ``why`` (for programs) and ``reason`` (for people) explain a file that was skipped or failed.
     ``line`` (from 1) is where the value is; ``old`` and ``new`` are the value before and after.
@@ -170,7 +170,7 @@ class RedirectReport:
 
 
 class RedirectInterrupted(KeyboardInterrupt):
-    """Ctrl-C ended a run; ``report`` has what became of each file until then."""
+    """Ctrl-C ended a run; ``report`` has the outcomes so far."""
 
     def __init__(self, report: RedirectReport) -> None:
         super().__init__()

@@ -66,7 +66,7 @@ def remember_run(journal: str, run: str) -> None:
 
 
 def list_runs() -> tuple[PastRun, ...]:
-    """Return the runs whose journals still exist, the newest first.  May raise OSError."""
+    """Return the runs whose journals still exist, the newest first. May raise OSError."""
     runs = []
     for path in _list_journals():
         with suppress(ConfigError):

@@ -15,8 +15,8 @@ from typing import IO, Any, Generic, Protocol, TypeVar
 Item = TypeVar("Item")
 Item_co = TypeVar("Item_co", covariant=True)
 
-BATCH = 2048  # items that are sorted and written at once; the changes of so many files take 2 MB
-_BLOCK = 32  # items that are read at once; a sorted spool holds so many of each batch
+BATCH = 2048  # items that are sorted and written at once; the changes of this many files take 2 MB
+_BLOCK = 32  # items that are read at once; a sorted spool holds this many of each batch
 
 
 class Items(Protocol[Item_co]):
@@ -44,7 +44,7 @@ class View(Generic[Item]):
 
 
 class Spool(Generic[Item]):
-    """Items in the order in which they were added, or sorted stably by ``key``.  For one thread.
+    """Items in the order in which they were added, or sorted stably by ``key``. For one thread.
 
     Each full batch goes to a temporary file, which the system removes, also after a kill. A batch
     that cannot be written stays in memory.

@@ -31,7 +31,7 @@ Result = FileChange | FileOutcome
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpooledReport:
-    """What a `RedirectReport` has, with the outcomes in a spool.
+    """A `RedirectReport` whose outcomes are in a spool.
 
     Attributes:
         counts: the number of files of each status.
@@ -65,7 +65,7 @@ class SpooledReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpooledPlan:
-    """What a `RedirectPlan` has, and how many results have each `predict_status`."""
+    """A `RedirectPlan` whose results are in a spool, with counts by `predict_status`."""
 
     results: Items[Result]
     counts: Mapping[Status, int]
@@ -90,13 +90,14 @@ class SpooledPlan:
         if self.undone is not None:
             left = len(self.results) - self.counts[Status.RIGHT] if self.changes else 0
             record = UndoJournal.reopen(self.journal or "", left)
-            # Of a run that was killed, or of undoing it.
+            # Remove the scratch files that a killed run or undo left behind.
             for _ in run_changes(self.undone, lambda t, _: remove_scratch(t[1], self.run), limits):
                 pass
         elif not self.changes:
             return SpooledReport.collect(predict(self.results))
         else:
             path = os.path.abspath(os.fsdecode(journal or choose_path(self.run)))
+            # The old content must be on disk before the first file changes (R5).
             record = UndoJournal.create(path, self.run, self.changes)
         try:
             written, is_interrupted = self._write(limits, on_progress, record)
@@ -104,7 +105,7 @@ class SpooledPlan:
             notes = record.close()
         try:
             report = SpooledReport.collect(self._merge(written))
-        # That may take seconds, and the files have been written.
+        # Collecting may take seconds. The files are already written, so finish the report.
         except KeyboardInterrupt:
             report, is_interrupted = SpooledReport.collect(self._merge(written)), True
         return replace(report, journal=path, notes=notes, is_interrupted=is_interrupted)
@@ -121,7 +122,7 @@ class SpooledPlan:
             journal.add_start(number)
             outcome = apply_change(change, journal.run or self.run, is_wanted, self.options)
             journal.add_outcome(number, outcome)
-            # Here, since an interrupt may keep the other thread from reading the result.
+            # Store it here: an interrupt may keep the main thread from reading the result.
             return unread.setdefault(position, outcome)
 
         tasks = View(len(self.changes), lambda: self._list_tasks(journal.first))
@@ -188,7 +189,7 @@ def plan_restores(
     *,
     with_diff: bool,
 ) -> SpooledPlan:
-    """Return what undoing the run of ``journal`` changes.  Raises as `read_journal` does."""
+    """Return what undoing the run of ``journal`` changes. Raises as `read_journal` does."""
     path = os.path.abspath(journal)
     content = read_journal(path)
     files = group_by_file(content.changes)

@@ -38,11 +38,11 @@ _TEXTS = ("path", "target", "old", "new")
 _DIGESTS = ("old_sha256", "new_sha256")
 _BEGIN = b'{"palclient_redirect"'
 _HEADER_LIMIT_BYTES = 500
-_CHANGES_LIMIT = 1 << 26  # each takes a byte of memory; the journal of so many has 30 GB
+_CHANGES_LIMIT = 1 << 26  # each takes a byte of memory; such a journal has 30 GB
 
 
 class ChangeState(IntEnum):
-    """What a journal says about a change.  ``OPEN``: nothing."""
+    """What a journal says about a change. ``OPEN``: nothing."""
 
     OPEN = 0
     WRITTEN = 1
@@ -91,7 +91,7 @@ class UndoJournal:
 
         Raises:
             ConfigError: the journal cannot be written, belongs to a run that has not ended, was
-                undone, or is none. It is as it was before.
+                undone, or is invalid. The file is left unchanged.
         """
         file, is_new = _open_journal(path)
         # Keeps the lock, even while `file` is closed.
@@ -158,7 +158,7 @@ class UndoJournal:
         self._states[number] = ChangeState.UNKNOWN
 
     def add_outcome(self, number: int, outcome: FileOutcome) -> None:
-        """Add the outcome of the change with this number.  `close` reports an error."""
+        """Add the outcome of the change with this number. `close` reports an error."""
         state = ChangeState.WRITTEN if outcome.status is Status.CHANGED else ChangeState.UNTOUCHED
         self._states[number] = state
         if not self._is_undo:
@@ -221,7 +221,7 @@ def _read_to_continue(path: str, file: BinaryIO) -> JournalContent | None:
     """Return what a journal says, and go to its end; None if its run was killed at the first line.
 
     Raises:
-        ConfigError: the file is no journal, or was undone.
+        ConfigError: the file is not a journal, or was undone.
     """
     begin = file.read(_HEADER_LIMIT_BYTES)
     if b"\n" not in begin and (begin.startswith(_BEGIN) or _BEGIN.startswith(begin)):
@@ -382,7 +382,7 @@ def read_journal(path: str, *, with_changes: bool = True) -> JournalContent:
     An incomplete last line is ignored: the run was killed before it used that line.
 
     Raises:
-        ConfigError: the file cannot be read, or is no journal.
+        ConfigError: the file cannot be read, or is not a journal.
     """
     header: Any = None
     changes, targets = Spool[tuple[int, FileChange]](), Spool[tuple[str, int]](key=itemgetter(0))
@@ -459,7 +459,7 @@ def _read_number(line: Any) -> int:
 
 def _explain_invalid(path: str, line: int) -> ConfigError:
     return ConfigError(
-        f"{path}, line {line}: this is no journal of palclient redirect.",
+        f"{path}, line {line}: this is not a journal of palclient redirect.",
         path=path,
         line=line,
         advice="Name the file that the run printed. If it is empty, the run has changed nothing.",

@@ -27,11 +27,11 @@ ENDING_S = 2.0  # for jobs that run when the results are no longer read
 TIMEOUTS_LIMIT = 2  # in a row, in one group; the rest of the group is not tried
 THREADS_LIMIT = 1000  # stuck ones included; each costs some address space and no time
 _STALL_CHECK_S = 0.1
-# Between two looks at the results. Waking the reader for each would cost more than most jobs do.
+# The polling interval for results. Waking the reader for each would cost more than most jobs do.
 _POLL_S = 0.001
 _ENOUGH = 2  # results in a poll: with fewer, the jobs may be waiting for the system
-# Of a processor. A process that uses more is computing, and in Python a second thread would only
-# slow down the first.
+# A share of one CPU. A process that uses more is CPU-bound, and in Python a second thread would
+# only slow down the first.
 _BUSY = 0.7
 
 
@@ -43,7 +43,7 @@ class TimedOut:
 
 
 class _Job(Generic[Task]):
-    """A task that a thread has begun.  ``is_stalled``: another thread has taken over the rest."""
+    """A task that a thread has begun. ``is_stalled``: another thread has taken over the rest."""
 
     __slots__ = ("began_s", "is_stalled", "number", "task")
 
@@ -55,7 +55,7 @@ class _Job(Generic[Task]):
 
 
 class WorkerPool(Generic[Task, Result]):
-    """Run ``work(task, is_wanted)`` for each task, on as many threads as speed it up.
+    """Run ``work(task, is_wanted)`` for each task, adding threads while throughput improves.
 
     Args:
         work: the job. It may call ``is_wanted()``, which is False once the job has timed out.
@@ -94,7 +94,7 @@ class WorkerPool(Generic[Task, Result]):
         self._is_closed = False
 
     def add(self, task: Task) -> None:
-        """Add a task.  Call it only from the thread that reads the results."""
+        """Add a task. Call it only from the thread that reads the results."""
         self._pending += 1
         self._inbox.put(task)
 

@@ -60,7 +60,7 @@ class EventDispatcher:
         return listener
 
     def deliver(self, listeners: Iterable[Listener | None], event: Event) -> None:
-        """Queue an event.  Blocks only while another thread appends one."""
+        """Queue an event. Blocks only while another thread appends one."""
         for listener in deduplicate(listeners):
             with self._lock:
                 if self._is_stopped:
@@ -79,7 +79,7 @@ class EventDispatcher:
             self._thread = thread
 
     def stop(self) -> None:
-        """End the thread when the queue is empty.  Does not wait: a listener may be slow."""
+        """End the thread when the queue is empty. Does not wait: a listener may be slow."""
         with self._lock:
             self._is_stopped = True
             self._has_changed.notify()
@@ -121,7 +121,7 @@ def deduplicate(listeners: Iterable[Listener | None]) -> Iterable[Listener]:
 def call_listener(
     listener: Listener, event: Event, caught: type[BaseException] = Exception
 ) -> None:
-    """Call a listener.  Exceptions of the type ``caught`` are logged, or else shown."""
+    """Call a listener. Exceptions of the type ``caught`` are logged, or else shown."""
     try:
         listener(event)
     except caught as error:

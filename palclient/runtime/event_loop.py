@@ -25,7 +25,7 @@ TIMED_OUT = -2
 
 
 def require_loop() -> asyncio.AbstractEventLoop:
-    """Return the running event loop of asyncio.  Raises PalError if none runs, as under trio."""
+    """Return the running event loop of asyncio. Raises PalError if none runs, as under trio."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError as error:
@@ -79,11 +79,11 @@ class LoopRun(Generic[Result]):
             run.close()
 
     def wake(self) -> None:
-        """Resume the flow with ``Woke`` soon.  From any thread."""
+        """Resume the flow with ``Woke`` soon. From any thread."""
         self._run.wake()
 
     def stop(self, error: Exception) -> None:
-        """Have the flow raise this error soon.  From any thread."""
+        """Have the flow raise this error soon. From any thread."""
         self._error = error
         self.nudge()
 
@@ -94,7 +94,7 @@ class LoopRun(Generic[Result]):
         """Do nothing: a loop can always be nudged."""
 
     def nudge(self) -> None:
-        """End the wait.  From any thread."""
+        """End the wait. From any thread."""
         # If the loop is closed, no flow runs on it any more.
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._note, NUDGED)

@@ -42,7 +42,7 @@ class LoopTransport:
 
     @property
     def last_sent(self) -> object:
-        """Another object after each request that may have reached a server."""
+        """A token that changes whenever a request may have reached a server."""
         # The thread may send a call that its caller has already given up.
         return self._transport.last_sent if self._worker is None else object()
 
@@ -93,7 +93,7 @@ class LoopTransport:
         return self._can_watch[kind]
 
     def _delegate(self, call: Call, _now: float, on_end: OnEnd) -> Cancel:
-        """Run a call on the thread.  Raises RuntimeError if the system has no thread left."""
+        """Run a call on the thread. Raises RuntimeError if the system has no thread left."""
 
         def ended(event: Event | None, error: BaseException | None) -> None:
             if error is not None:

@@ -1,6 +1,6 @@
 """Find out whether the process that started this one as a worker still lives.
 
-The workers of a process pool wait for work for ever when their parent is killed. Their leases would
+The workers of a process pool wait for work forever when their parent is killed. Their leases would
 be renewed all that time.
 """
 
@@ -46,6 +46,6 @@ def _has_ended(process_id: int | None) -> bool:
         try:
             os.kill(process_id, 0)
         except OSError as error:
-            # Else it belongs to another user.
+            # Otherwise it belongs to another user.
             return isinstance(error, ProcessLookupError)
     return False

@@ -54,7 +54,7 @@ class Mutex:
     """A lock that is free in a forked child, even if a thread of the parent held it.
 
     Use ``with mutex.lock``. ``Mutex`` itself is no context manager: KeyboardInterrupt at the start
-    or the end of a method written in Python would leave the lock held for ever.
+    or the end of a method written in Python would leave the lock held forever.
     """
 
     __slots__ = ("__weakref__", "lock")
@@ -87,7 +87,7 @@ def register(owner: SeatOwner) -> None:
 
 
 def close_all() -> None:
-    """Return all seats within 2 s, without raising.  KeyboardInterrupt ends this at once."""
+    """Return all seats within 2 s, without raising. KeyboardInterrupt ends this at once."""
     with suppress(KeyboardInterrupt):
         close_each(list(_seat_owners))
 

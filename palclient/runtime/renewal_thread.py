@@ -59,7 +59,7 @@ class RenewalThread:
         self._lock = new_lock()
         self._loop: Loop | None = None  # None while the thread does not run
         self._tasks: tuple[FlowRun[None], ...] = ()
-        # Of the last thread: set at its end, and its number.
+        # The exit event and the id of the most recent thread.
         self._has_ended: threading.Event | None = None
         self._thread_id = 0
         self._is_stopped = False
@@ -77,7 +77,7 @@ class RenewalThread:
             except RuntimeError as error:
                 self._end()
                 raise PalError(
-                    f"There is no thread to keep seats with: {error}.", advice=NO_THREAD
+                    f"There is no thread available to renew seats: {error}.", advice=NO_THREAD
                 ) from error
             except BaseException:
                 # KeyboardInterrupt: the thread may run or not; the next call starts another.
@@ -140,7 +140,7 @@ class RenewalThread:
             )
 
     def submit(self, flow: Flow[None]) -> FlowRun[None]:
-        """Run another flow on the thread, while there are leases.  Returns the run, to wake it."""
+        """Run another flow on the thread, while there are leases. Returns the run, to wake it."""
         self.start()
         with self._lock:
             if self._loop is None:
@@ -148,12 +148,12 @@ class RenewalThread:
             return self._loop.submit(flow, _log_end)
 
     def wake(self) -> None:
-        """Wake all flows.  From any thread; takes no lock."""
+        """Wake all flows. From any thread; takes no lock."""
         for task in self._tasks:
             task.wake()
 
     def stop(self) -> None:
-        """End the thread for good.  Does not wait: see ``join``."""
+        """End the thread for good. Does not wait: see ``join``."""
         with self._lock:
             self._is_stopped = True
             self._end()
@@ -180,6 +180,8 @@ class RenewalThread:
         with self._lock:
             loop = self._loop
             if error is None and loop is not None:
+                # Checked under the lock: ``start`` follows each new lease, and must not find a
+                # thread that is about to end.
                 if self._leases.is_empty:
                     self._end()
                 else:
@@ -190,6 +192,7 @@ class RenewalThread:
 
     def _on_resume(self, gap_s: float) -> None:
         """After a sleep of the machine: drop the connections and renew every lease at once."""
+        # Drop them first: a renewal on a dead connection would waste the rest of the ttl.
         self._transport.drop_connections()
         self._leases.make_all_due(monotonic())
         self._notify(Resumed(gap_s=gap_s))
@@ -221,16 +224,16 @@ def check_interpreter() -> None:
             # There only the start fails.
             _thread.start_new_thread(int, ())
     except RuntimeError as error:
-        # Else the system has no thread left just now: see ``RenewalThread.start``.
+        # Otherwise the system has no thread left just now: see ``RenewalThread.start``.
         if "interpreter" in str(error):
             raise PalError(f"Seats cannot be kept here: {error}.", advice=NO_DAEMON) from error
 
 
 def start_thread(target: Callable[[], None], name: str) -> None:
-    """Start a daemon thread.  Raises RuntimeError if the system has no thread left.
+    """Start a daemon thread. Raises RuntimeError if the system has no thread left.
 
-    gevent replaces threads by greenlets, which do not run while the application computes. This one
-    is real all the same.
+    gevent replaces threads by greenlets, which do not run while the application computes. This
+    function starts a native thread anyway.
     """
     gevent = _find_gevent()
     if gevent is not None:

@@ -196,7 +196,7 @@ class SignalReports:
     def _separate_forks(self, descriptor: int) -> None:
         """Keep the signals of a forked child from its parent, which shares the descriptors.
 
-        A signal that comes during the fork waits until the child has let go of them.
+        A signal that comes during the fork waits until the child has closed them.
         """
         if sys.platform == "win32":
             return

@@ -14,7 +14,7 @@ from palclient.transport.system import monotonic, new_lock
 
 # The longest wait: timers do not count the time that the machine sleeps.
 LONG_SLICE_S = 5.0
-# Waking so much later than asked for means that the machine slept, or the process was stopped.
+# A wait that overruns by this much means that the machine slept, or the process was stopped.
 LATE_S = 2.0
 OnDone = Callable[[Any, BaseException | None], None]
 
@@ -43,7 +43,7 @@ class Loop:
         self._is_stopped = False
 
     def submit(self, flow: Flow[Result], on_done: OnDone) -> FlowRun[Result]:
-        """Start a flow soon.  ``wake()`` of the returned run resumes the flow early.
+        """Start a flow soon. ``wake()`` of the returned run resumes the flow early.
 
         At its end ``on_done(result, None)`` or ``on_done(None, error)`` is called on the thread of
         the loop. After ``stop`` it is called at once, with ClientClosed.
@@ -92,7 +92,7 @@ class Loop:
             self._wakeup.close()
 
     def _admit(self) -> bool:
-        """Start the submitted flows.  Returns False after ``stop``."""
+        """Start the submitted flows. Returns False after ``stop``."""
         if self._wakeup.fd < 0:
             # While no descriptor is left, the waits are short instead.
             with suppress(OSError):

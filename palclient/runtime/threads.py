@@ -36,7 +36,7 @@ NOTHING: frozenset[int] = frozenset()
 NUDGED = -1
 # The longest wait of ``run``: on Windows, Ctrl-C takes effect only between waits.
 SLICE_S = 0.2
-# The first wait ends without a descriptor to wake it: most answers are there by then.
+# The first wait has no wakeup descriptor, because most replies arrive within this time.
 FIRST_SLICE_S = 0.04
 
 
@@ -64,7 +64,7 @@ class Wakeup:
                 self.fd = self._reader.fileno()
 
     def nudge(self) -> None:
-        """End the wait.  From any thread.
+        """End the wait. From any thread.
 
         Takes no lock, since a finalizer may call it while its thread holds one.
         """
@@ -75,7 +75,7 @@ class Wakeup:
                 writer.send(b"\0", NO_SIGNAL)
 
     def drain(self) -> None:
-        """Discard the nudges so far.  Closes itself if the application closed the descriptors."""
+        """Discard the nudges so far. Closes itself if the application closed the descriptors."""
         try:
             if self._reader is not None:
                 self._reader.recv(4096)
@@ -110,14 +110,14 @@ class Stoppable(Protocol):
     """A running flow that can be stopped."""
 
     def stop(self, error: Exception) -> None:
-        """Have the flow raise this error soon.  From any thread."""
+        """Have the flow raise this error soon. From any thread."""
 
     def forget(self) -> None:
         """In a forked child: close the descriptors that wake the flow."""
 
 
 class FlowRun(Generic[Result]):
-    """A flow, its open calls and its next wake-up.  Only ``wake`` may be called from any thread.
+    """A flow, its open calls and its next wake-up. Only ``wake`` may be called from any thread.
 
     The driver calls ``begin`` once, then ``advance`` repeatedly. When that returns False, it waits
     until a descriptor of ``exchanges`` is ready, ``wakeup`` is nudged, or ``due``. At the end of
@@ -141,11 +141,11 @@ class FlowRun(Generic[Result]):
         self._exchanges: dict[int, AnyExchange] = {}
         self._wake_at: float | None = None
         self._is_woken = False
-        # Until all calls have seen a nudge: it may be for several that ended, one event each.
+        # Stays set until all calls have seen the nudge: several of them may have ended.
         self._is_nudged = False
 
     def wake(self) -> None:
-        """Resume the flow with ``Woke`` soon, even before ``due``.  From any thread."""
+        """Resume the flow with ``Woke`` soon, even before ``due``. From any thread."""
         self._is_woken = True
         self._wakeup.nudge()
 
@@ -154,7 +154,7 @@ class FlowRun(Generic[Result]):
         self._execute(next(self._flow))
 
     def advance(self, now: float, ready: Collection[int]) -> bool:
-        """Pass the first event to the flow.  Returns whether there was one.
+        """Pass the first event to the flow. Returns whether there was one.
 
         Args:
             now: The time of the client's clock, in seconds.
@@ -284,7 +284,7 @@ def run(flow: Flow[Result], transport: CanCall, active: set[Stoppable] | None = 
 
 
 def drive(flow_run: FlowRun[Result], caller: CallerRun) -> Result:
-    """Do the same for a flow that others may wake by the ``wakeup`` of ``caller``."""
+    """Run a flow to its end. Other threads can wake or stop it through ``caller``."""
     wakeup = caller.wakeup
     ready: Collection[int] = NOTHING
     try:
@@ -343,7 +343,7 @@ def wait(exchanges: Iterable[AnyExchange], wakeup: Wakeup, timeout_s: float) -> 
 def wait_select(
     exchanges: Iterable[AnyExchange], wakeup: Wakeup, timeout_s: float
 ) -> Collection[int]:
-    """Do the same where there is no ``poll``, more slowly and for fewer descriptors.
+    """Implement ``wait`` with ``select``, which is slower and handles fewer descriptors.
 
     Windows reports a failed connect in the third set, and refuses to wait for empty sets.
     """
@@ -358,6 +358,6 @@ def wait_select(
     try:
         ready = select.select(reading, writing, writing, max(0.0, timeout_s))
     except OSError:
-        # The application closed one of them, which finds out itself.
+        # The application closed a descriptor; its exchange detects that when it advances.
         ready = (reading, writing, [])
     return _drain({fd for fds in ready for fd in fds}, wakeup)

@@ -38,7 +38,7 @@ class AnyExchange(Protocol):
         """Whether another runner of palclient runs the call and logs its end."""
 
     def advance(self, now: float) -> Answered | Failed | None:
-        """Do what is possible without blocking.  Returns the end of the call, or None."""
+        """Do what is possible without blocking. Returns the end of the call, or None."""
 
     def cancel(self) -> None:
         """Cancel the call."""
@@ -49,7 +49,7 @@ class AnyTransport(Protocol):
 
     @property
     def last_sent(self) -> object:
-        """Another object after each request that may have reached a server."""
+        """A token that changes whenever a request may have reached a server."""
 
     def exchange(self, call: Call, wakeup: Nudged) -> AnyExchange:
         """Create a call."""

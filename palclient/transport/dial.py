@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from palclient.transport.resolver import Address, Resolver
     from palclient.transport.system import NodeKey, Nudged
 
-# How long an address has before the next is tried, unless many are left for the time.
+# The delay before the next address is tried; shorter if many addresses remain.
 NEXT_S = 0.25
-# So many are tried at a time.
+# The maximum number of concurrent connection attempts.
 MAX_TRIES = 4
-# A runner waits for one descriptor: while there are others, they are checked so often.
+# A runner waits for one descriptor: the others are polled at this interval.
 CHECK_S = 0.02
 
 
@@ -103,7 +103,7 @@ class Dial:
         return None
 
     def _try_next(self, now: float) -> ConnectAttempt | None:
-        """Try the next addresses that are due.  Returns an attempt that succeeded at once."""
+        """Try the next addresses that are due. Returns an attempt that succeeded at once."""
         untried = [each for each in self._search.addresses(now) if each not in self._tried]
         while untried and (now >= self._next_at or not self._tries):
             if len(self._tries) == MAX_TRIES:
@@ -153,7 +153,7 @@ class Dial:
     def _make_error(self, now: float) -> TransportError:
         """Return one error for all addresses; a refusal determines its outcome."""
         if self._tries:
-            # It had the least time: too little for a long path, unless it is first next time.
+            # The last address had the least time, perhaps too little: try it first next time.
             self._resolver.prefer(self._host, self._tries[-1].address)
         for each in tuple(self._tries):
             self._end(each, Outcome.TIMED_OUT, describe_timeout(now - each.began))

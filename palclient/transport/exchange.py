@@ -83,11 +83,11 @@ class Transport:
 
     @property
     def last_sent(self) -> object:
-        """Another object after each request that may have reached a server."""
+        """A token that changes whenever a request may have reached a server."""
         return self.connections.last_sent
 
     def exchange(self, call: Call, wakeup: Nudged) -> Exchange:
-        """Create a call.  The first ``advance`` begins the I/O."""
+        """Create a call. The first ``advance`` begins the I/O."""
         return Exchange(call, wakeup, self)
 
     def drop_connections(self) -> None:
@@ -105,7 +105,7 @@ class Transport:
 
 
 class Exchange:
-    """One call.  Only the thread that drives it may use it.
+    """One call. Only the thread that drives it may use it.
 
     A runner waits until ``fd`` is readable (writable while ``is_writing``), the wakeup is nudged,
     or ``due``. Then it calls ``advance`` with the time of the clock, until that returns the end of
@@ -123,7 +123,7 @@ class Exchange:
         self._connections = transport.connections
         self._names = transport.names
         self._trust = transport.trust
-        # Whether this only asks for which name the certificate of the server is.
+        # Whether this connection only serves to read the names in the server's certificate.
         self._asks_name = False
         self._key = (call.endpoint.host.lower(), call.endpoint.port or 0)
         self._began = 0.0
@@ -137,7 +137,7 @@ class Exchange:
         self._sent_at = 0.0
 
     def advance(self, now: float) -> Answered | Failed | None:
-        """Do what is possible without blocking.  Returns the end of the call, or None."""
+        """Do what is possible without blocking. Returns the end of the call, or None."""
         try:
             connection = self._connection or self._connect(now)
             if connection is None:
@@ -199,17 +199,17 @@ class Exchange:
         return Dial(self._key, self._connections, self._names, self._wakeup, now=now, by=by)
 
     def _send(self, connection: PooledConnection) -> None:
-        # Before the request leaves: an exception may come at any point.
+        # Record this before sending: after an interrupt, the caller must assume that it was sent.
         self._connections.last_sent = object()
         with suppress(BlockingIOError):
             count = connection.sock.send(self._pending, NO_SIGNAL)
-            # A handshake asks for nothing yet.
+            # Handshake bytes do not count as a sent request.
             self._sent = self._sent or connection.tls is None or connection.tls.is_ready
             self._pending = self._pending[count:]
         self.is_writing = bool(self._pending)
 
     def _receive(self, connection: PooledConnection) -> Response | None:
-        """Read once.  Returns the response when it is complete."""
+        """Read once. Returns the response when it is complete."""
         try:
             data = connection.sock.recv(READ_BYTES)
         except BlockingIOError:
@@ -270,7 +270,7 @@ class Exchange:
         elif not self._received_bytes:
             detail = f"no answer {waited}"
         else:
-            detail = f"no whole answer {waited}: {self._received_bytes} bytes came"
+            detail = f"no complete answer {waited}: {self._received_bytes} bytes received"
         return TransportError(Outcome.TIMED_OUT, detail)
 
     def _fail(self, now: float, error: TransportError) -> Failed | None:

@@ -4,8 +4,8 @@
 those of asyncio and runs each call in a task. An exception that is neither ``httpx.TransportError``
 nor ``OSError`` is a defect of the supplied transport, and is raised unchanged.
 
-httpx2, which continues httpx, has the same classes under the same names. Whoever supplies one has
-imported its library, so both are looked up among the imported modules.
+httpx2, which continues httpx, has the same classes under the same names. The application has
+already imported the library, so both are looked up among the imported modules.
 """
 
 from __future__ import annotations
@@ -76,13 +76,13 @@ class AsyncHttpxClient(Protocol):
 
 
 def check_transport(transport: Kind, *, is_async: bool = False) -> Kind:
-    """Return the transport.  Raises ConfigError unless it is one of httpx or httpx2."""
+    """Return the transport. Raises ConfigError unless it is one of httpx or httpx2."""
     find_library(transport, is_async=is_async)
     return transport
 
 
 def find_library(transport: object, *, is_async: bool = False) -> Any:
-    """Return the module httpx or httpx2, of which the transport is.  Raises ConfigError if none."""
+    """Return the module of the transport, httpx or httpx2. Raises ConfigError if none."""
     kinds = ("AsyncBaseTransport", "AsyncClient") if is_async else ("BaseTransport", "Client")
     for library in _list_libraries():
         if isinstance(transport, tuple(getattr(library, kind) for kind in kinds)):
@@ -118,7 +118,7 @@ class BaseAdapter:
 
     @property
     def last_sent(self) -> object:
-        """Another object each time: what httpx has sent is not known."""
+        """A new token each time, because httpx does not report what it has sent."""
         return object()
 
     def exchange(self, call: Call, wakeup: Nudged) -> RemoteExchange:
@@ -257,7 +257,7 @@ def make_answer(call: Call, response: httpx.Response, body: bytes, sent_at: floa
 
 
 def convert_error(call: Call, error: BaseException) -> End:
-    """Return the end of a call that raised ``error``; other than network errors unchanged."""
+    """Return the end of a call that raised ``error``; non-network errors pass through."""
     if isinstance(error, _get_types("TransportError")):
         is_unsent = isinstance(error, _get_types("ConnectError", "ConnectTimeout", "PoolTimeout"))
         failure = TransportError(_classify(error), str(error) or type(error).__name__)

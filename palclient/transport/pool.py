@@ -29,11 +29,11 @@ KEEP_ALIVE = [
     for name, seconds in (("TCP_KEEPIDLE", 60), ("TCP_KEEPINTVL", 15))
     if hasattr(socket, name)
 ]
-"""Probes of idle connections, in seconds: firewalls forget connections that say nothing."""
+"""Probes of idle connections, in seconds: firewalls drop connections without traffic."""
 
 
 class PooledConnection:
-    """A socket to a node, with what the pool must know of it."""
+    """A socket to a node, with the pool's bookkeeping."""
 
     __slots__ = ("__weakref__", "fd", "generation", "idle_since", "key", "reused", "sock", "tls")
 
@@ -133,7 +133,7 @@ class ConnectionPool:
         with suppress(OSError):
             connection.sock.shutdown(socket.SHUT_RDWR)
         close_socket(connection.sock)
-        # Last: a child that is forked just now must find the socket to close it.
+        # Unregister last: a child that is forked just now must find the socket to close it.
         self._all.discard(connection)
 
     def close_idle_to(self, connection: PooledConnection) -> None:

@@ -32,7 +32,7 @@ Resolve = Callable[[str, int], tuple[Address, ...]]
 
 
 def resolve_host(host: str, family: int, flags: int = 0) -> tuple[Address, ...]:
-    """Return the addresses from the system's resolver.  Blocks without a limit; raises OSError.
+    """Return the addresses from the system's resolver. Blocks without a limit; raises OSError.
 
     With ``AI_NUMERICHOST`` in ``flags`` it only parses numeric addresses, and does not block.
     """
@@ -142,7 +142,7 @@ class Resolver:
             wakeup.nudge()
 
     def sorted(self, host: str, addresses: Iterable[Address]) -> tuple[Address, ...]:
-        """Return the addresses with the one first that connected last."""
+        """Return the addresses starting with the one that connected last."""
         preferred = self._preferred.get(host)
         return tuple(sorted(addresses, key=lambda address: address != preferred))
 
@@ -181,7 +181,7 @@ class AddressSearch:
                 return fresh
             self._lookup = self._resolver.look_up(self._host, self._wakeup)
         lookup = self._lookup
-        # First: a result that comes just now must not be missed.
+        # Read ``running`` before the addresses, so that a concurrent result is not missed.
         self.is_over, self.error = not lookup.running, lookup.error
         if lookup.addresses:
             return self._resolver.sorted(self._host, lookup.addresses)

@@ -97,7 +97,7 @@ class PlainResponse:
             raise TransportError(
                 Outcome.CUT_SHORT,
                 f"closed the connection in the middle of its answer: {came} of {length} bytes of"
-                " the body came",
+                " the body received",
             )
         return is_complete
 

@@ -70,7 +70,7 @@ class SignedTransport:
 
     @property
     def last_sent(self) -> object:
-        """Another object after each request that may have reached a server."""
+        """A token that changes whenever a request may have reached a server."""
         return self._transport.last_sent
 
     def exchange(self, call: Call, wakeup: Nudged) -> SignedExchange:

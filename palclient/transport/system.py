@@ -77,7 +77,7 @@ class _InterruptSafeLock(type(threading.RLock())):  # type: ignore[misc]
 new_lock: Callable[[], threading.RLock] = (
     _InterruptSafeLock if sys.version_info[:2] == (3, 14) else threading.RLock
 )
-"""Return a lock for ``with``.  Re-entrant, because a signal handler may interrupt its holder."""
+"""Return a lock for ``with``. Re-entrant, because a signal handler may interrupt its holder."""
 
 socket_creation = new_lock()
 """Held while a socket is created and registered; a fork waits for it (``process_exit``).
@@ -117,9 +117,9 @@ def describe_errno(code: int) -> tuple[Outcome, str]:
 
 
 class TransportError(Exception):
-    """Why a call failed: its outcome and a description.  Never raised outside this package.
+    """Why a call failed: its outcome and a description. Never raised outside this package.
 
-    ``is_other_name``: the certificate of the server is for another name than was asked for.
+    ``is_other_name``: the certificate of the server does not match the host name.
     """
 
     def __init__(self, outcome: Outcome, detail: str, *, is_other_name: bool = False) -> None:
@@ -154,7 +154,7 @@ class Nudged(Protocol):
         """Prepare for nudges."""
 
     def nudge(self) -> None:
-        """End the wait.  From any thread; never blocks."""
+        """End the wait. From any thread; never blocks."""
 
 
 # The limit of the protocol for a body.
@@ -162,13 +162,13 @@ REPLY_LIMIT_BYTES = 4 * 1024 * 1024
 
 
 def reject_length(length: int | str) -> TransportError:
-    """Return the error for a longer one."""
+    """Return the error for a body over the limit."""
     detail = f"an answer of {length} bytes; the protocol allows {REPLY_LIMIT_BYTES}"
     return TransportError(Outcome.NOT_OURS, detail)
 
 
 def add_bounded(body: bytearray, data: bytes) -> None:
-    """Add received bytes to a body.  Raises TransportError when it gets too long."""
+    """Add received bytes to a body. Raises TransportError when it gets too long."""
     body += data
     if len(body) > REPLY_LIMIT_BYTES:
         raise reject_length(f"more than {REPLY_LIMIT_BYTES}")

@@ -59,7 +59,7 @@ class Trust:
         self._sessions: dict[NodeKey, ssl.SSLSession] = {}
 
     def stream(self, key: NodeKey) -> TlsStream:
-        """Return the stream for a new connection.  Raises TransportError for a bad CA file."""
+        """Return the stream for a new connection. Raises TransportError for a bad CA file."""
         if self._context is None:
             self._context = self._new_context()
         return TlsStream(self._context, key[0], self._sessions.get(key))
@@ -81,8 +81,9 @@ class Trust:
     def keep_session(self, key: NodeKey, stream: TlsStream) -> None:
         """Resume this session with the next connection to the same server.
 
-        Called after each answer. Only the first matters, with which the server's ticket has come:
-        ``ssl`` copies the session at each look, which takes as long as half a request.
+        Called after each answer. Only the first call matters, because the session ticket has
+        arrived by then. ``ssl`` copies the session on each access, which takes as long as half a
+        request.
         """
         if stream.is_session_kept:
             return
@@ -139,7 +140,7 @@ class TlsStream:
         """Return what is wrong with the names in the certificate of a server."""
         entries = (self._object.getpeercert() or {}).get("subjectAltName", ())
         if ("DNS", self._host) in entries:
-            # Only an address is refused that is written like a name.
+            # The host matches, so it must be an IP address listed as a DNS name.
             return (
                 f"its certificate has {self._host} as the name of a host (DNS:{self._host}), and"
                 f" must have it as an address (IP:{self._host})"
@@ -148,7 +149,7 @@ class TlsStream:
         return f"its certificate is for {printable(names, limit=500)}, not {self._host}"
 
     def handshake(self, received: bytes) -> bytes:
-        """Continue the handshake; at first without received bytes.  Returns the bytes to send.
+        """Continue the handshake; at first without received bytes. Returns the bytes to send.
 
         Afterwards ``is_ready`` is True when it is complete. Raises TransportError.
         """

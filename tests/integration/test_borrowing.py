@@ -228,7 +228,7 @@ def test_the_answer_to_another_request_with_the_same_nonce_is_none(triad: FakeTr
             lambda: client.return_borrowed("X", timeout=0),
         ]
         for call in calls:
-            with pytest.raises(NoServerReachable, match="not of this answer to this request"):
+            with pytest.raises(NoServerReachable, match="does not match this answer and request"):
                 call()
         office.return_borrowed("X")
 

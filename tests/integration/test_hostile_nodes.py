@@ -201,7 +201,7 @@ FAILURES = {
     "a body that never arrives": Failure(
         behave=Node(role="primary", dress=scripted.with_length_changed(5)),
         outcome="timed out",
-        words="bytes came",
+        words="bytes received",
     ),
     "gzip": Failure(
         behave=Node(role="primary", dress=scripted.in_gzip),

@@ -136,7 +136,7 @@ def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
             assert isinstance(late, Failed)
             assert (refused.outcome, refused.sent) == (Outcome.REFUSED, False)
             assert (late.outcome, late.sent) == (Outcome.TIMED_OUT, True)
-            assert "bytes came" in late.detail
+            assert "bytes received" in late.detail
         with hostile.Server(hostile.is_silent) as server:
             asking = asyncio.create_task(run(single(call_to(server.port)), transport))
             await asyncio.to_thread(server.was_asked.wait, LIMIT_S)

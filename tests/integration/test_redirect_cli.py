@@ -623,7 +623,7 @@ def test_verify_writes_nothing_if_no_server_answers_unless_forced(tool: Tool) ->
         assert said.err.count("(refused: ") == 3
         forced = tool("--to", servers, "--verify", "--force", ".")
         assert (forced.code, path.read_text()) == (0, TEXT.replace(OLD, servers))
-        assert "Writing all the same" in forced.err
+        assert "Writing anyway" in forced.err
 
 
 @pytest.mark.real

@@ -108,7 +108,7 @@ def test_a_checkout_without_a_renewal_thread_fails_and_returns_its_seat() -> Non
     with hostile.Server(master) as server, Client(f"{server.port}@127.0.0.1") as client:
         with (
             no_threads("palclient-renewal"),
-            pytest.raises(PalError, match="no thread to keep seats with") as caught,
+            pytest.raises(PalError, match="no thread available to renew seats") as caught,
         ):
             client.checkout("X")
         assert caught.value.advice

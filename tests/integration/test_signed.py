@@ -210,10 +210,10 @@ def test_changed_replayed_and_unsigned_answers_do_not_count() -> None:
     changed.spoil = lambda reply: reply.replace(b'"ttl_s":180', b'"ttl_s":999').replace(
         b'"ttl_s": 180', b'"ttl_s": 999'
     )
-    assert "not of this answer" in refusal(changed)
+    assert "does not match this answer" in refusal(changed)
     replayed = SigningMaster()
     replayed.signs_last_nonce = True
-    assert "not of this answer to this request" in refusal(replayed)
+    assert "does not match this answer and request" in refusal(replayed)
 
 
 def test_an_unsigned_renewal_neither_keeps_nor_ends_a_lease() -> None:

@@ -88,7 +88,7 @@ def _add_feature_lines(group: Any) -> None:
         "--borrow",
         metavar="HOURS",
         type=integer(1, 99999),
-        help="let the seats of all features be borrowed for so long (default: not at all)",
+        help="let the seats of all features be borrowed for this long (default: not at all)",
     )
     group.add_argument(
         "--vendor", metavar="NAME", default="palisade", help="the vendor daemon (default palisade)"
@@ -186,7 +186,7 @@ def _format_server_lines(options: argparse.Namespace) -> list[str]:
 
 
 def _split_list(text: str) -> list[str]:
-    """Split at commas.  An empty host ID would make the port the host ID."""
+    """Split at commas. An empty host ID would make the port the host ID."""
     return [part.strip() for part in text.split(",") if part.strip()]
 
 

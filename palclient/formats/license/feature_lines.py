@@ -50,7 +50,7 @@ class FeatureLine:
     """A FEATURE, INCREMENT or UPGRADE line, as ``kind`` says.
 
     It licenses up to ``version`` (an UPGRADE: from ``from_version``) until the end of the day
-    ``expiry``, or for ever if that is None. ``count`` is None if it is uncounted. ``attributes``
+    ``expiry``, or forever if that is None. ``count`` is None if it is uncounted. ``attributes``
     has what follows the count, in order, as (keyword, value). If a later issue replaces it
     (SUPERSEDE), it licenses nothing, and ``superseded_by`` is the number of that line.
     """

@@ -15,7 +15,7 @@ from palclient.formats.license.lexer import Record
 # T10: more than the limit is an error, more than usual a warning.
 HEARTBEAT_LIMIT_S, HEARTBEAT_USUAL_S = 120, 30
 
-# What templates have in the place of a name. ``this_host`` is none: clients replace it.
+# Placeholders for a host name in templates. ``this_host`` is valid: clients replace it.
 _match_placeholder = re.compile(
     r"[^<>{}$%]*[<>{}$%].*|(?:your|put|insert|enter|replace)[ ._-].*(?:host|server|name|here).*"
     r"|(?:your[._-]?)?(?:host|server|computer)[._-]?name|change[._-]?me"
@@ -134,7 +134,7 @@ def _read_options(
             log.error(token, f"{clip(token.text)} has no value.", advice)
             break
         else:
-            advice = "Valid are the port, PRIMARY_IS_MASTER and HEARTBEAT_INTERVAL=SECONDS."
+            advice = "Valid options are the port, PRIMARY_IS_MASTER and HEARTBEAT_INTERVAL=SECONDS."
             log.error(token, f"Unexpected {clip(token.text)} on a SERVER line.", advice)
             continue
         early = early or (None if has_port else token)
@@ -182,7 +182,7 @@ def read_vendor(record: Record, log: DiagnosticLog) -> VendorLine | None:
         name, value = _read_vendor_field(token, fields)
         if name in fields:
             what = f"Unexpected {clip(token.text)} on a {record.keyword} line."
-            log.warning(token, what, "Valid are a path, OPTIONS=FILE and PORT=NUMBER.")
+            log.warning(token, what, "Valid options are a path, OPTIONS=FILE and PORT=NUMBER.")
         else:
             fields[name] = token, value
     for name, (token, value) in fields.items():

@@ -146,7 +146,7 @@ def check_signature(
 
 @lru_cache(maxsize=64)
 def _read_public(public_key: bytes) -> Ed25519PublicKey:
-    """Return the key as an object.  Kept, since that takes a third of the time of a check."""
+    """Return the key as an object. Kept, since that takes a third of the time of a check."""
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
     return Ed25519PublicKey.from_public_bytes(public_key)

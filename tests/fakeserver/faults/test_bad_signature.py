@@ -22,7 +22,7 @@ def triad() -> Iterator[FakeTriad]:
     "fault, words",
     [
         ("wrong_key", "its key is not in the license"),
-        ("replay", "not of this answer to this request"),
+        ("replay", "does not match this answer and request"),
         ("strip_signature", "its answer is not signed"),
         ("expired_license", "its license for F has expired"),
     ],

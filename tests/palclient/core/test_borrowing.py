@@ -93,7 +93,7 @@ def test_an_answer_for_another_feature_is_refused() -> None:
 )
 def test_a_damaged_file_is_refused(content: bytes) -> None:
     """B2."""
-    assert read_seat_file(content) == "it is damaged, or no borrowed seat"
+    assert read_seat_file(content) == "it is damaged, or not a borrowed seat"
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ def test_a_file_that_was_edited_with_care_is_refused(edited: dict[str, object]) 
     """B2: anybody can compute the checksum. NaN would never end, and other values were errors."""
     members = {name: getattr(borrowed(), name) for name in SeatFile.__annotations__}
     content = SeatFile(**members | edited).encode()
-    assert read_seat_file(content) == "it is damaged, or no borrowed seat"
+    assert read_seat_file(content) == "it is damaged, or not a borrowed seat"
 
 
 def test_a_copy_is_refused_on_another_computer_and_for_another_user() -> None:

@@ -118,7 +118,7 @@ def test_an_overloaded_master_is_no_problem_of_the_network() -> None:
     error = error_messages.explain_unavailable(
         request(), ended(*busy, answered=2, master_named=True)
     )
-    assert error.message.startswith("The license server that serves has too much to do (tried")
+    assert error.message.startswith("The master license server is overloaded (tried")
     assert "firewall" not in str(error)
     silent = ended(*busy, probe("lic1", "timed out"), answered=2, master_named=True)
     assert "firewall" in str(error_messages.explain_unavailable(request(), silent))

@@ -150,5 +150,5 @@ def test_only_a_whole_document_is_a_report(tmp_path: Path) -> None:
     text = '{"files": [{"path": "a", "status": "failed", "why": ""}], "diff": "\\n"}'
     for broken in (text * 2, "{}", *(text[:end] for end in range(len(text)))):
         (tmp_path / "report").write_text(broken)
-        with pytest.raises(ConfigError, match="no report"):
+        with pytest.raises(ConfigError, match="not a report"):
             read_path_list(str(tmp_path / "report"), only_failed=True)

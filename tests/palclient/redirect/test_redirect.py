@@ -1379,7 +1379,7 @@ def test_the_journal_line_of_these_tests_is_valid(tmp_path: Path) -> None:
 )
 def test_other_files_are_refused_as_journals(tmp_path: Path, content: bytes) -> None:
     """R5: with the line, before any file is changed."""
-    with pytest.raises(ConfigError, match="this is no journal of palclient redirect") as caught:
+    with pytest.raises(ConfigError, match="this is not a journal of palclient redirect") as caught:
         undo_redirect(ini(tmp_path, "journal", content))
     assert caught.value.line is not None
     with pytest.raises(ConfigError, match="cannot read the journal"):
