@@ -12,11 +12,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 
-def _nothing() -> None:
-    """Return None: what a reference to no lease returns."""
-
-
-def _unpickled(lease_id: str, grant: Grant) -> Acquired:
+def _unpickle(lease_id: str, grant: Grant) -> Acquired:
     return Acquired(lease_id=lease_id, grant=grant)
 
 
@@ -28,7 +24,7 @@ class Acquired(Value):
 
     lease_id: str
     grant: Grant
-    lease_ref: Callable[[], Any] = field(default=_nothing, compare=False, repr=False)
+    lease_ref: Callable[[], Any] = field(default=lambda: None, compare=False, repr=False)
 
     @property
     def lease(self) -> Any:
@@ -40,7 +36,7 @@ class Acquired(Value):
 
     def __reduce__(self) -> tuple[object, ...]:
         # A lease belongs to its process.
-        return _unpickled, (self.lease_id, self.grant)
+        return _unpickle, (self.lease_id, self.grant)
 
 
 class Waiting(Value):
@@ -65,7 +61,7 @@ class Recovered(Value):
 
 
 class MasterChanged(Value):
-    """Another node is master, in a new ``term``.  ``old`` is None if none was known."""
+    """Another node is master, in a new ``term``. ``old`` is None if none was known."""
 
     old: Endpoint | None
     new: Endpoint
@@ -91,7 +87,7 @@ class Lost(Value):
 
 
 class Returned(Value):
-    """The seat was returned.  ``confirmed`` is False if no master has confirmed it yet."""
+    """The seat was returned. ``confirmed`` is False if no master has confirmed it yet."""
 
     lease_id: str
     confirmed: bool

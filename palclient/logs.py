@@ -21,9 +21,9 @@ VARIABLE = "PALCLIENT_LOG"
 # The numbers of the levels in ``logging``.
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40, "critical": 50}
 
-# By the number of a thread that must not wait for a handler: calls a function with a record, on
-# another thread.
-carriers: dict[int, Callable[[Any, Any], None]] = {}
+# Keyed by the id of a thread that must not block in a log handler. Each value calls a function with
+# a record on another thread.
+forwarders: dict[int, Callable[[Any, Any], None]] = {}
 
 
 def register() -> None:
@@ -40,12 +40,12 @@ def register() -> None:
             found.addHandler(NullHandler())
 
 
-def _logger() -> Logger | None:
+def _get_logger() -> Logger | None:
     """Return the logger ``palclient``, or None if no handler would show its records.
 
     This function, ``is_shown`` and ``write`` do not take the lock of all loggers, so that it cannot
     delay renewals: an application may hold it for long, and before Python 3.13 KeyboardInterrupt in
-    ``getLogger`` leaves it locked for ever. If the logger is not registered yet, an unregistered
+    ``getLogger`` leaves it locked forever. If the logger is not registered yet, an unregistered
     child of the root logger is returned, which has the same handlers.
     """
     logging = sys.modules.get("logging")
@@ -58,10 +58,10 @@ def _logger() -> Logger | None:
     else:
         found = logging.Logger("palclient")
         found.parent = logging.root
-    return found if _has_reader(found, logging.NullHandler) else None
+    return found if _has_handler(found, logging.NullHandler) else None
 
 
-def _has_reader(found: Logger | None, silent: type[Handler]) -> bool:
+def _has_handler(found: Logger | None, silent: type[Handler]) -> bool:
     """Return whether a handler would get the records of a logger, apart from ``silent`` ones."""
     while found is not None:
         # Not any(): KeyboardInterrupt in a generator is reported, not raised.
@@ -98,7 +98,7 @@ def show_if_asked() -> None:
 
 def is_shown(level: str) -> bool:
     """Return whether a handler would get a record of this level."""
-    found = _logger()
+    found = _get_logger()
     return found is not None and _is_enabled(found, LEVELS[level])
 
 
@@ -112,7 +112,7 @@ def write(level: str, message: str, *values: object, error: BaseException | None
 
     Returns whether any handler could show it.
     """
-    found = _logger()
+    found = _get_logger()
     if found is None:
         return False
     if _is_enabled(found, LEVELS[level]):
@@ -125,11 +125,11 @@ def write(level: str, message: str, *values: object, error: BaseException | None
         except Exception as failure:  # noqa: BLE001 - see ``_handle``
             sys.excepthook(type(failure), failure, failure.__traceback__)
             return True
-        carry = carriers.get(record.thread or 0)
-        if carry is None:
+        forward = forwarders.get(record.thread or 0)
+        if forward is None:
             _handle(found, record)
         else:
-            carry(partial(_handle, found), record)
+            forward(partial(_handle, found), record)
     return True
 
 

@@ -1,7 +1,8 @@
 """Check that new servers are a triad with a master before INI files name them (R3).
 
 Requests and answers are those of ``palclient status``, from ``core``. They are sent by the standard
-library's HTTP client, since the one-file tool has no other (R9).
+library's HTTP client, because the one-file tool lacks h11 and could otherwise read only plain
+responses (R9).
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from palclient.core.flow import Answered, Failed, Outcome
 from palclient.core.identity import Mismatch, compare_identity
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
-from palclient.core.topology import Knowledge, fresh
-from palclient.errors import ConfigError, NoQuorum, NoServerReachable
+from palclient.core.topology import Knowledge, new_topology
+from palclient.errors import ConfigError, NoQuorum, NoServerReachable, explain
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -59,7 +60,7 @@ def require_triad(
     Raises:
         NoServerReachable: no server answers, or not all three do.
         NoQuorum: some answer, and none is master.
-        ConfigError: a server is another one than SERVERNAME says.
+        ConfigError: a server does not match its entry in SERVERNAME.
     """
     nodes = _query(servername, timeout_s=timeout_s).nodes
     states = "".join(
@@ -67,7 +68,7 @@ def require_triad(
         for node in nodes
     )
     # Not TriadStatus.master: it is None if two servers claim one term.
-    has_master = any(node.state == "master" and node.quorum for node in nodes)
+    has_master = any(node.is_serving for node in nodes)
     if not any(node.reachable for node in nodes):
         message = f"{servername}: none of these servers answers.{states}"
         raise NoServerReachable(message, advice=_ADVICE)
@@ -75,16 +76,16 @@ def require_triad(
     what = "".join(f"\n    {finding.message}" for finding in findings)
     if any(finding.mismatch not in _SILENT for finding in findings):
         message = f"{servername}: these are not the three servers of a triad, in order.{what}"
-        raise ConfigError(message, advice=_correction(servername, nodes))
+        raise ConfigError(message, advice=_advise(servername, nodes))
     if not has_master:
         raise NoQuorum(f"{servername}: none of these servers is master.{states}", advice=_ADVICE)
     if findings:
         message = f"{servername}: not all of these servers answer.{what}"
-        advice = f"{_correction(servername, nodes)} If the value is right: {_START}"
+        advice = f"{_advise(servername, nodes)} If the value is right: {_START}"
         raise NoServerReachable(message, advice=f"{advice} --verify=master asks for a master only.")
 
 
-def _correction(servername: ServerName, nodes: Sequence[NodeStatus]) -> str:
+def _advise(servername: ServerName, nodes: Sequence[NodeStatus]) -> str:
     """Return the advice for a wrong SERVERNAME, with the right one if all answers agree on it."""
     triads = {node.triad for node in nodes if node.triad}
     names = ",".join(*triads) if len(triads) == 1 else ""
@@ -99,12 +100,12 @@ def _query(servername: ServerName, *, timeout_s: float) -> TriadStatus:
     thread of its own, which is abandoned then.
     """
     began = monotonic()
-    means = RequestContext(
-        knowledge=Knowledge(fresh(servername), nullcontext()),
+    context = RequestContext(
+        knowledge=Knowledge(new_topology(servername), nullcontext()),
         policy=RetryPolicy(),
         random=lambda: 0.0,
     )
-    flow = reports.status(means, now=began, timeout_s=timeout_s)
+    flow = reports.fetch_status(context, now=began, timeout_s=timeout_s)
     calls = {call.id: call for call in next(flow).start}
     inbox: SimpleQueue[Answered | Failed] = SimpleQueue()
     for call in calls.values():
@@ -115,7 +116,7 @@ def _query(servername: ServerName, *, timeout_s: float) -> TriadStatus:
         ).start()
     try:
         while True:
-            event = _next(inbox, calls, began + timeout_s)
+            event = _wait_for_event(inbox, calls, began + timeout_s)
             calls.pop(event.call_id)
             flow.send(event)
     except StopIteration as end:
@@ -123,7 +124,7 @@ def _query(servername: ServerName, *, timeout_s: float) -> TriadStatus:
         return triad
 
 
-def _next(
+def _wait_for_event(
     inbox: SimpleQueue[Answered | Failed], calls: dict[int, Call], until: float
 ) -> Answered | Failed:
     try:
@@ -158,7 +159,7 @@ def _send(call: Call) -> Answered | Failed:
             now=monotonic(),
             outcome=outcome,
             sent=True,
-            detail=getattr(error, "strerror", None) or str(error),
+            detail=explain(error),
         )
     finally:
         connection.close()

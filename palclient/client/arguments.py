@@ -22,7 +22,7 @@ MAX_NAME, MAX_WORD = 100, 256
 FORBIDDEN = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 # The protocol admits a day. The license servers allow less.
 MAX_TTL_S = 24 * 3600
-# Ours: ten years. The license servers allow less.
+# Our own limit: ten years. The license servers allow less.
 MAX_BORROW_S = 10 * 365 * 24 * 3600
 UNKNOWN = "unknown"
 
@@ -48,8 +48,8 @@ class Defaults(Value):
             check_holder(self.holder)
 
     def limit_s(self, timeout: float | None) -> float:
-        """Return the argument ``timeout`` in seconds, or its default.  Raises ConfigError."""
-        return self.timeout_s if timeout is None else checked_timeout(timeout)
+        """Return the argument ``timeout`` in seconds, or its default. Raises ConfigError."""
+        return self.timeout_s if timeout is None else check_timeout(timeout)
 
     def changed(
         self,
@@ -60,14 +60,14 @@ class Defaults(Value):
         reacquire: str | None,
         on_event: Listener | None,
     ) -> Defaults:
-        """Return a copy with the arguments that are not None.  Raises ConfigError."""
+        """Return a copy with the arguments that are not None. Raises ConfigError."""
         return replace(
             self,
             timeout_s=self.limit_s(timeout),
             retry=retry or self.retry,
             holder=holder or self.holder,
-            reacquire=checked_reacquire(reacquire or self.reacquire),
-            listener=checked_listener(on_event) or self.listener,
+            reacquire=check_reacquire(reacquire or self.reacquire),
+            listener=check_listener(on_event) or self.listener,
         )
 
 
@@ -92,16 +92,16 @@ def check_arguments(
     version: str,
     count: int,
     timeout: float | None,
-    wait: float | None,
-    reacquire: str | None,
+    wait: float | None = 0.0,
+    reacquire: str | None = None,
     offline: str = "auto",
     ttl: float | None = None,
 ) -> CheckoutArguments:
-    """Check the arguments of a checkout, and give it a new id.  Raises ConfigError.
+    """Check the arguments of a checkout, and give it a new id. Raises ConfigError.
 
     None stands for the default of the client, as ``holder`` does if it has none.
     """
-    seats = check_asked(feature, count, version)
+    seats = check_request(feature, count, version)
     if offline not in ("auto", "prefer", "never"):
         raise ConfigError(f'offline must be "auto", "prefer" or "never", got {offline!r}.')
     lease_id = new_id()
@@ -112,15 +112,15 @@ def check_arguments(
             version=version,
             count=seats,
             holder=defaults.holder or holder,
-            # As random as another text, without the memory of one for each lease.
+            # The id is random too, and reusing it saves a string per lease.
             nonce=lease_id,
-            ttl_s=None if ttl is None else checked_ttl(ttl),
+            ttl_s=None if ttl is None else check_ttl(ttl),
         ),
         limits=WaitLimits(
             timeout_s=defaults.limit_s(timeout),
-            wait_s=float("inf") if wait is None else checked_timeout(wait),
+            wait_s=float("inf") if wait is None else check_timeout(wait),
         ),
-        reacquire=checked_reacquire(reacquire or defaults.reacquire) == "auto",
+        reacquire=check_reacquire(reacquire or defaults.reacquire) == "auto",
         offline=offline,
     )
 
@@ -132,8 +132,8 @@ def new_id() -> str:
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
 
 
-def check_asked(feature: str, count: int, version: str = "0") -> int:
-    """Return the count.  Raises ConfigError unless feature, count and version are valid."""
+def check_request(feature: str, count: int, version: str = "0") -> int:
+    """Return the count. Raises ConfigError unless feature, count and version are valid."""
     if feature == "":
         raise ConfigError(
             "feature must not be empty: use the name in the FEATURE line of the license file."
@@ -163,21 +163,21 @@ def check_holder(holder: Holder) -> None:
 
 def _check_word(what: str, text: object, shape: str) -> None:
     if not isinstance(text, str) or len(text) > MAX_NAME or not text.isprintable():
-        shown = text[:MAX_NAME] if isinstance(text, str) else text
         raise ConfigError(
-            f"{what} must be {shape} of at most {MAX_NAME} characters on one line, got {shown!r}."
+            f"{what} must be {shape} of at most {MAX_NAME} characters on one line,"
+            f" got {quoted(text)}."
         )
 
 
-def checked_listener(on_event: Listener | None) -> Listener | None:
-    """Return the listener.  Raises ConfigError unless it is callable or None."""
+def check_listener(on_event: Listener | None) -> Listener | None:
+    """Return the listener. Raises ConfigError unless it is callable or None."""
     if on_event is not None and not callable(on_event):
         raise ConfigError(f"on_event must be callable, got {on_event!r}.")
     return on_event
 
 
-def checked_keys(keys: Collection[str]) -> tuple[bytes, ...]:
-    """Return public keys as bytes.  Raises ConfigError unless each has 64 hexadecimal digits."""
+def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
+    """Return public keys as bytes. Raises ConfigError unless each has 64 hexadecimal digits."""
     if isinstance(keys, str):
         raise ConfigError("publisher_keys must be a list of keys, got a single text.")
     for key in keys:
@@ -189,25 +189,25 @@ def checked_keys(keys: Collection[str]) -> tuple[bytes, ...]:
     return tuple(bytes.fromhex(key) for key in keys)
 
 
-def checked_timeout(seconds: float) -> float:
-    """Return the time as a float.  Raises ConfigError unless it is a number from 0."""
+def check_timeout(seconds: float) -> float:
+    """Return the time as a float. Raises ConfigError unless it is a number from 0."""
     value = as_float(seconds)
     if value is None or not value >= 0:
         raise ConfigError(f"A time in seconds must be a number from 0, got {quoted(seconds)}.")
     return value
 
 
-def checked_ttl(seconds: float) -> float:
-    """Return the time as a float.  Raises ConfigError unless the protocol admits it."""
-    return _checked_period("ttl", seconds, MAX_TTL_S)
+def check_ttl(seconds: float) -> float:
+    """Return the time as a float. Raises ConfigError unless the protocol admits it."""
+    return _check_period("ttl", seconds, MAX_TTL_S)
 
 
-def checked_borrowing(seconds: float) -> float:
-    """Return the time of a borrowing as a float.  Raises ConfigError unless it is possible."""
-    return _checked_period("for_s", seconds, MAX_BORROW_S)
+def check_borrow_time(seconds: float) -> float:
+    """Return the time of a borrowing as a float. Raises ConfigError unless it is possible."""
+    return _check_period("for_s", seconds, MAX_BORROW_S)
 
 
-def _checked_period(name: str, seconds: float, limit_s: int) -> float:
+def _check_period(name: str, seconds: float, limit_s: int) -> float:
     value = as_float(seconds)
     if value is None or not 0 < value <= limit_s:
         raise ConfigError(
@@ -216,14 +216,14 @@ def _checked_period(name: str, seconds: float, limit_s: int) -> float:
     return value
 
 
-def checked_reacquire(text: str) -> str:
-    """Return the value.  Raises ConfigError unless it is "auto" or "never"."""
+def check_reacquire(text: str) -> str:
+    """Return the value. Raises ConfigError unless it is "auto" or "never"."""
     if text not in ("auto", "never"):
         raise ConfigError(f'reacquire must be "auto" or "never", got {text!r}.')
     return text
 
 
-def closed() -> ClientClosed:
+def make_closed_error() -> ClientClosed:
     """Return the error that a closed client raises."""
     return ClientClosed(
         "This client is closed.",
@@ -231,22 +231,22 @@ def closed() -> ClientClosed:
     )
 
 
-def this_process() -> Holder:
+def describe_process() -> Holder:
     """Return the holder that describes this process."""
     names = map(os.environ.get, ("USERNAME", "USER", "LOGNAME"))
-    user = next(filter(None, names), None) or _account()
+    user = next(filter(None, names), None) or _get_account()
     # os.path avoids the import of pathlib.
     app = os.path.basename(sys.argv[0]) if sys.argv else ""  # noqa: PTH119
     return Holder(
-        user=_adapted(user),
-        host=_adapted(socket.gethostname() or UNKNOWN),
-        display=_adapted(os.environ.get("DISPLAY", "")),
+        user=_sanitize(user),
+        host=_sanitize(socket.gethostname() or UNKNOWN),
+        display=_sanitize(os.environ.get("DISPLAY", "")),
         pid=os.getpid(),
-        app=_adapted(app),
+        app=_sanitize(app),
     )
 
 
-def _account() -> str:
+def _get_account() -> str:
     """Return the name of this user's account. Services and containers have no variable for it."""
     try:
         import pwd
@@ -256,6 +256,6 @@ def _account() -> str:
         return UNKNOWN
 
 
-def _adapted(text: str) -> str:
-    """Return a text of the system in a form that the protocol admits, whatever it contains."""
+def _sanitize(text: str) -> str:
+    """Truncate text from the system and replace the characters that the protocol forbids."""
     return FORBIDDEN.sub("?", text[:MAX_WORD])

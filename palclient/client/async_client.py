@@ -6,31 +6,29 @@ The flows are those of ``client.py``, run on the event loop. Renewals run on a t
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import Callable, Collection, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from functools import partial
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from palclient.client.arguments import (
     check_arguments,
-    checked_borrowing,
-    checked_listener,
-    checked_timeout,
+    check_borrow_time,
+    check_listener,
+    check_timeout,
 )
-from palclient.client.client import BaseLease, default_of
+from palclient.client.client import BaseLease
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.session import CHECKIN_S
 from palclient.core.flow import Flow, Step
 from palclient.errors import PalError
 from palclient.events import Listener
-from palclient.models import BorrowedSeat, FeatureUsage, ServerName, TriadStatus
+from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
 from palclient.runtime import threads
-from palclient.runtime.event_loop import LoopRun, run, running_loop
+from palclient.runtime.event_loop import LoopRun, require_loop, run
 from palclient.runtime.loop_event_dispatch import LoopEventDispatcher
 from palclient.runtime.loop_transport import LoopTransport
 from palclient.transport import AnyTransport, monotonic
-from palclient.transport.httpx_adapter import AsyncHttpxTransport, checked_kind
+from palclient.transport.httpx_adapter import AsyncHttpxTransport, check_transport
 
 if TYPE_CHECKING:
     from palclient.transport.httpx_adapter import AsyncHttpxClient, AsyncTransport
@@ -56,7 +54,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
     ) -> Callable[[Trust | None], AnyTransport]:
         if injected is None:
             return LoopTransport
-        return partial(AsyncHttpxTransport, checked_kind(injected, is_async=True))
+        return partial(AsyncHttpxTransport, check_transport(injected, is_async=True))
 
     def checkout(
         self,
@@ -78,7 +76,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         """
         return Acquiring(
             self._checkout(
-                checked_listener(on_event) or self._defaults.listener,
+                check_listener(on_event) or self._defaults.listener,
                 feature=feature,
                 version=version,
                 count=count,
@@ -105,7 +103,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
         Takes at most ``timeout`` seconds. A node that does not answer is ``unreachable``.
         """
-        timeout_s = checked_timeout(timeout)
+        timeout_s = check_timeout(timeout)
         session = self._shared.open()
         return await run(session.status_flow(timeout_s), session.transport, session.runs)
 
@@ -128,45 +126,38 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         count: int = 1,
         timeout: float | None = None,
     ) -> BorrowedSeat:
-        """Borrow seats for ``for_s`` seconds.  See `Client.borrow`."""
+        """Borrow seats for ``for_s`` seconds. See `Client.borrow`."""
         session, defaults = self._shared.open(), self._defaults
         arguments = check_arguments(
-            defaults,
-            session.holder,
-            feature=feature,
-            version=version,
-            count=count,
-            timeout=timeout,
-            wait=0.0,
-            reacquire=None,
+            defaults, session.holder, feature=feature, version=version, count=count, timeout=timeout
         )
-        flow = session.borrow_flow(arguments, defaults.retry, checked_borrowing(for_s))
+        flow = session.borrow_flow(arguments, defaults.retry, check_borrow_time(for_s))
         return await run(flow, session.transport, session.runs)
 
     async def borrowed(self) -> tuple[BorrowedSeat, ...]:
-        """Return the seats that this user has borrowed.  See `Client.borrowed`."""
+        """Return the seats that this user has borrowed. See `Client.borrowed`."""
         return self._borrowed_seats()
 
     async def return_borrowed(
         self, feature: str, *, timeout: float | None = None
     ) -> tuple[BorrowedSeat, ...]:
-        """Return the borrowed seats of a feature before they end.  See `Client.return_borrowed`."""
+        """Return the borrowed seats of a feature before they end. See `Client.return_borrowed`."""
         timeout_s = self._defaults.limit_s(timeout)
         session = self._shared.open()
         flow = session.return_borrowed_flow(feature, self._defaults.retry, timeout_s)
         return await run(flow, session.transport, session.runs)
 
     async def aclose(self, *, timeout: float = CHECKIN_S) -> None:
-        """Return all seats and stop, in ``timeout`` seconds at most.  See `Client.close`.
+        """Return all seats and stop, in ``timeout`` seconds at most. See `Client.close`.
 
-        Checkouts under way fail with ClientClosed, as does all that is asked of a closed client.
+        Checkouts in progress and all later calls raise ClientClosed.
         """
-        timeout_s = checked_timeout(timeout)
+        timeout_s = check_timeout(timeout)
         session = self._shared.close()
         if session is not None:
             close_injected = getattr(session.transport, "aclose", None)
             try:
-                running_loop()
+                require_loop()
             except PalError:
                 # This must not hide the error of the block that ends here.
                 threads.run(session.close_flow(timeout_s), session.transport)
@@ -183,12 +174,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_error: object) -> None:
         await self.aclose()
 
 
@@ -220,12 +206,7 @@ class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
         self._lease = await self._checkout
         return self._lease
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_error: object) -> None:
         if self._lease is not None:
             await self._lease.checkin()
 
@@ -243,8 +224,8 @@ class AsyncLease(BaseLease):
 
         Waits for at most ``timeout`` seconds; None means no limit.
         """
-        until = monotonic() + (float("inf") if timeout is None else checked_timeout(timeout))
-        waiting = LoopRun(self._while_held(until), self._session.transport)
+        until = monotonic() + (float("inf") if timeout is None else check_timeout(timeout))
+        waiting = LoopRun(self._wait_while_held(until), self._session.transport)
         self._session.watchers.add(waiting.wake)
         try:
             await waiting.result()
@@ -252,7 +233,7 @@ class AsyncLease(BaseLease):
             self._session.watchers.discard(waiting.wake)
         return not self.valid
 
-    def _while_held(self, until: float) -> Flow[None]:
+    def _wait_while_held(self, until: float) -> Flow[None]:
         """Wait until the seats are lost, or for ``until``; must be woken at every event."""
         now = monotonic()
         while self.valid and now < until:
@@ -272,20 +253,5 @@ class AsyncLease(BaseLease):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_error: object) -> None:
         await self.checkin()
-
-
-def default_async_client(
-    *,
-    servers: str | ServerName | None = None,
-    ini: str | os.PathLike[str] | None = None,
-    publisher_keys: Collection[str] = (),
-) -> AsyncClient:
-    """Return the AsyncClient of the process for this configuration.  Raises ConfigError."""
-    return default_of(AsyncClient, servers=servers, ini=ini, publisher_keys=publisher_keys)

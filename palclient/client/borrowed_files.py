@@ -6,41 +6,41 @@ import getpass
 import os
 import platform
 import sys
-import uuid
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from palclient.core.borrowing import Owner, SeatFile, read_seat_file
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
+from palclient.formats.license.machine import read_uuid_ids
 from palclient.redirect.atomic_write import create_file, discard, replace_file
-from palclient.redirect.undo_journal import lock
+from palclient.redirect.undo_journal import try_lock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import BinaryIO
 
-# Ours: a seat has a few thousand bytes, mostly the license. A larger file is none of palclient's.
+# Our own limit: a real file has a few thousand bytes, mostly the license.
 MAX_BYTES = 4 * 1024 * 1024
-# Ours: nobody borrows so many; the rest of a flooded directory is not read.
+# Our own limit, far above real use; further files are ignored.
 MAX_FILES = 1000
 
 
-def directory() -> Path:
+def get_directory() -> Path:
     """Return where the files are."""
     from platformdirs import user_state_path
 
     return user_state_path("palclient", appauthor=False) / "borrowed"
 
 
-def this_owner() -> Owner:
+def get_owner() -> Owner:
     """Return this computer and this user."""
     user = str(os.getuid()) if sys.platform != "win32" else getpass.getuser().lower()
-    return Owner(machine=_machine(), user=user)
+    return Owner(machine=_read_machine_id(), user=user)
 
 
-def _machine() -> str:
-    """Return what names this computer: the id of its system, else its first network address."""
+def _read_machine_id() -> str:
+    """Return the id of this computer: its machine id, or else its first network address."""
     if sys.platform == "win32":
         import winreg
 
@@ -53,9 +53,7 @@ def _machine() -> str:
         found = Path("/etc/machine-id").read_text("ascii").strip()
         if found:
             return found
-    address = uuid.getnode()
-    # Python returns a random number with this bit if there is no address.
-    return platform.node() if address >> 40 & 1 else f"{address:012x}"
+    return next((each.hostid.lower() for each in read_uuid_ids()), platform.node())
 
 
 class StoredSeat:
@@ -67,21 +65,21 @@ class StoredSeat:
         self._lock: BinaryIO | None = None
 
     def write(self, content: SeatFile) -> None:
-        """Write the file as a whole.  Raises ConfigError."""
+        """Write the file atomically. Raises ConfigError."""
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write = replace_file if self.path.exists() else create_file
             write(str(self.path), content.encode())
         except OSError as error:
             raise ConfigError(
-                f"{self.path}: the borrowed seat cannot be written: {error.strerror or error}.",
+                f"{self.path}: the borrowed seat cannot be written: {explain(error)}.",
                 path=str(self.path),
                 advice="Borrowing needs a directory that you can write to, with free space.",
             ) from error
         self.content = content
 
     def remove(self) -> None:
-        """Remove the file, and let go of the seat."""
+        """Remove the file, and release the seat."""
         self.release()
         discard(str(self.path))
         discard(str(self._lock_path))
@@ -97,29 +95,29 @@ class StoredSeat:
         except OSError:
             # A directory that cannot be written cannot be locked either.
             return True
-        if lock(file) is False:
+        if try_lock(file) is False:
             file.close()
             return False
         self._lock = file
         return True
 
     def release(self) -> None:
-        """Let other uses have the seat."""
+        """Unlock the seat for other programs."""
         if self._lock is not None:
             self._lock.close()
             self._lock = None
 
 
 def new_file(content: SeatFile) -> StoredSeat:
-    """Write the file of a new seat.  Raises ConfigError."""
-    stored = StoredSeat(directory() / f"{content.id}.json", content)
+    """Write the file of a new seat. Raises ConfigError."""
+    stored = StoredSeat(get_directory() / f"{content.id}.json", content)
     stored.write(content)
     return stored
 
 
-def stored_seats() -> Iterator[StoredSeat]:
+def read_seats() -> Iterator[StoredSeat]:
     """Yield the borrowed seats of this user, by file name."""
-    for path in sorted(directory().glob("*.json"))[:MAX_FILES]:
+    for path in sorted(get_directory().glob("*.json"))[:MAX_FILES]:
         try:
             with open(path, "rb") as file:
                 content = file.read(MAX_BYTES + 1)

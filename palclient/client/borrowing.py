@@ -10,10 +10,10 @@ from contextlib import suppress
 from datetime import UTC, datetime
 
 from palclient.client.arguments import CheckoutArguments
-from palclient.client.borrowed_files import StoredSeat, new_file, stored_seats, this_owner
+from palclient.client.borrowed_files import StoredSeat, get_owner, new_file, read_seats
 from palclient.core import error_messages
 from palclient.core.borrowing import Borrowed, BorrowRequest, SeatFile
-from palclient.core.checkout import ask_master
+from palclient.core.checkout import ask_within
 from palclient.core.flow import Flow
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import CheckoutRequest
@@ -22,7 +22,7 @@ from palclient.core.server_selection import RequestContext, Served, Unanswered
 from palclient.errors import ConfigError, PalError
 from palclient.lazy_typing import Protocol, TypeVar
 from palclient.models import BorrowedSeat
-from palclient.transport import AnyTransport, monotonic
+from palclient.transport import monotonic
 from palclient.values import replace
 
 TYPE_CHECKING = False
@@ -32,31 +32,31 @@ if TYPE_CHECKING:
 NewLease = TypeVar("NewLease")
 
 
-class Session(Protocol):
+class BorrowingSession(Protocol):
     """What this module needs of a session."""
 
-    transport: AnyTransport
+    verifier: Verifier | None
     leases: LeaseTable
 
     def context_for(self, policy: RetryPolicy) -> RequestContext:
         """Return the request context for the flows of a caller."""
 
 
-def clock() -> float:
+def read_clock() -> float:
     """Return the seconds since 1970 by the clock of this computer."""
     return datetime.now(UTC).timestamp()
 
 
 def borrow_flow(
-    session: Session, arguments: CheckoutArguments, policy: RetryPolicy, for_s: float
+    session: BorrowingSession, arguments: CheckoutArguments, policy: RetryPolicy, for_s: float
 ) -> Flow[BorrowedSeat]:
     """Borrow seats, and keep them in a file.
 
     The file is written before the request: a seat that nobody knows of would be gone for days.
     """
     asked = arguments.request
-    asked = replace(asked, nonce=this_owner().nonce(asked.id))
-    sent_at = clock()
+    asked = replace(asked, nonce=get_owner().nonce(asked.id))
+    sent_at = read_clock()
     seat = SeatFile(
         id=asked.id,
         feature=asked.feature,
@@ -66,14 +66,9 @@ def borrow_flow(
         used_at=sent_at,
     )
     stored = new_file(seat)
-    timeout_s, now = arguments.limits.timeout_s, monotonic()
-    ended = yield from ask_master(
-        BorrowRequest(checkout=asked, for_s=for_s),
-        session.context_for(policy),
-        now=now,
-        deadline=now + timeout_s,
-        once=timeout_s <= 0,
-    )
+    request, timeout_s = BorrowRequest(checkout=asked, for_s=for_s), arguments.limits.timeout_s
+    context = session.context_for(policy)
+    ended = yield from ask_within(request, context, now=monotonic(), timeout_s=timeout_s)
     if isinstance(ended, Served) and isinstance(ended.reply, Borrowed):
         try:
             stored.write(seat.confirmed(ended.reply, sent_at=sent_at))
@@ -82,11 +77,11 @@ def borrow_flow(
             if seat.after_return(returned) is None:
                 stored.remove()
             raise
-        return _shown(_verifier(session), stored)
-    error = error_messages.no_seat(asked, ended, master_answered=False)
+        return _describe(session.verifier, stored)
+    error = error_messages.explain_no_seat(asked, ended, master_answered=False)
     if ended.may_have_acted:
         error.advice += (
-            f" The seat may be borrowed all the same: run palclient borrow --return {asked.feature}"
+            f" The seat may be borrowed anyway: run palclient borrow --return {asked.feature}"
             " as soon as a license server answers."
         )
     else:
@@ -95,7 +90,7 @@ def borrow_flow(
 
 
 def return_flow(
-    session: Session, feature: str, policy: RetryPolicy, timeout_s: float
+    session: BorrowingSession, feature: str, policy: RetryPolicy, timeout_s: float
 ) -> Flow[tuple[BorrowedSeat, ...]]:
     """Return the borrowed seats of a feature before they end.
 
@@ -105,7 +100,7 @@ def return_flow(
     """
     found = [
         (stored, stored.content)
-        for stored in stored_seats()
+        for stored in read_seats()
         if isinstance(stored.content, SeatFile) and stored.content.feature == feature
     ]
     if not found:
@@ -115,9 +110,9 @@ def return_flow(
         )
     returned: list[BorrowedSeat] = []
     for stored, seat in found:
-        shown = _shown(_verifier(session), stored)
+        shown = _describe(session.verifier, stored)
         if not _has_ended(stored):
-            problem = seat.foreign(this_owner())
+            problem = seat.foreign(get_owner())
             if not problem and not stored.take():
                 problem = "a program uses it; end that program first"
             if problem:
@@ -125,13 +120,14 @@ def return_flow(
                     f"{stored.path}: the seat cannot be returned: {problem}.", path=shown.path
                 )
             try:
-                # Until the answer has come: this process may be killed.
+                # Mark the file before sending: if this process is killed, a seat that the master
+                # has taken back must not remain usable.
                 stored.write(replace(seat, is_returning=True))
                 ended = yield from _return(session, seat, policy, timeout_s)
                 left = seat.after_return(ended)
                 if left is not None:
                     stored.write(left)
-                    raise _not_returned(seat, ended)
+                    raise _explain_failed_return(seat, ended)
             finally:
                 stored.release()
         stored.remove()
@@ -140,19 +136,14 @@ def return_flow(
 
 
 def _return(
-    session: Session, seat: SeatFile, policy: RetryPolicy, timeout_s: float
+    session: BorrowingSession, seat: SeatFile, policy: RetryPolicy, timeout_s: float
 ) -> Flow[Served | Unanswered]:
     """Return a seat to the triad."""
-    request, now = seat.return_request(), monotonic()
     context = session.context_for(policy)
-    return (
-        yield from ask_master(
-            request, context, now=now, deadline=now + timeout_s, once=timeout_s <= 0
-        )
-    )
+    return ask_within(seat.return_request(), context, now=monotonic(), timeout_s=timeout_s)
 
 
-def _not_returned(seat: SeatFile, ended: Served | Unanswered) -> PalError:
+def _explain_failed_return(seat: SeatFile, ended: Served | Unanswered) -> PalError:
     """Return the error for a seat whose return no master has confirmed."""
     request = seat.return_request()
     if isinstance(ended, Served):
@@ -162,30 +153,30 @@ def _not_returned(seat: SeatFile, ended: Served | Unanswered) -> PalError:
                 " another triad has lent it.",
                 advice="The seat stays borrowed. Name the servers from which it was borrowed.",
             )
-        return error_messages.unexpected(request, ended.reply)
-    error = error_messages.unavailable(request, ended)
+        return error_messages.explain_unexpected(request, ended.reply)
+    error = error_messages.explain_unavailable(request, ended)
     error.advice = f"The seat stays borrowed; try again later. {error.advice}"
     return error
 
 
-def borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
+def list_borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
     """Return the borrowed seats of this user, and remove the files of those that have ended.
 
     ``verifier`` checks the answers in their files, if only signed ones count.
     """
     shown = []
-    for stored in stored_seats():
-        shown.append(_shown(verifier, stored))
+    for stored in read_seats():
+        shown.append(_describe(verifier, stored))
         if _has_ended(stored):
             stored.remove()
     return tuple(shown)
 
 
 def _has_ended(stored: StoredSeat) -> bool:
-    return isinstance(stored.content, SeatFile) and clock() >= stored.content.until
+    return isinstance(stored.content, SeatFile) and read_clock() >= stored.content.until
 
 
-def _shown(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
+def _describe(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
     seat = stored.content
     if isinstance(seat, str):
         ended = datetime.fromtimestamp(0, UTC)
@@ -198,18 +189,14 @@ def _shown(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
         count=seat.count,
         until=datetime.fromtimestamp(seat.until, UTC),
         path=str(stored.path),
-        problem=_objection(verifier, seat),
+        problem=_find_problem(verifier, seat),
     )
 
 
-def _verifier(session: Session) -> Verifier | None:
-    return getattr(session.transport, "verifier", None)
-
-
-def _objection(verifier: Verifier | None, seat: SeatFile) -> str:
+def _find_problem(verifier: Verifier | None, seat: SeatFile) -> str:
     """Return why a seat cannot be used now; empty if it can."""
     check = None if verifier is None else verifier.objection
-    return seat.objection(this_owner(), clock(), check)
+    return seat.objection(get_owner(), read_clock(), check)
 
 
 # --- checkouts without a server -------------------------------------------------------------------
@@ -226,34 +213,34 @@ class BorrowedUse:
         """Note until when the seat was used, and let others have it."""
         seat = self._stored.content
         if isinstance(seat, SeatFile):
-            # Without room on the disk only the time is lost.
+            # If the disk is full, only the time of last use is lost.
             with suppress(ConfigError):
-                self._stored.write(replace(seat, used_at=max(clock(), seat.used_at)))
+                self._stored.write(replace(seat, used_at=max(read_clock(), seat.used_at)))
         self._stored.release()
 
     def forget(self) -> None:
-        """Let go of the seat: in a forked child, whose parent keeps it, or without a holder."""
+        """Release the seat: in a forked child, whose parent keeps it, or without a holder."""
         self._stored.release()
 
 
 def use_seat(
-    session: Session,
+    session: BorrowingSession,
     request: CheckoutRequest,
     new_lease: Callable[[LeaseRecord], NewLease],
     reasons: list[str],
 ) -> NewLease | None:
     """Check out a borrowed seat that fits; None if there is none.
 
-    ``reasons`` gets why each seat of the feature cannot be used.
+    The reason why each other seat is unusable is appended to ``reasons``.
     """
-    for stored, why in _candidates(session, request):
+    for stored, why in _find_candidates(session, request):
         if why:
             reasons.append(f"The borrowed seat in {stored.path} cannot be used: {why}.")
             continue
         seat = stored.content
         if not isinstance(seat, SeatFile):
             continue
-        now, at = monotonic(), clock()
+        now, at = monotonic(), read_clock()
         # Written again, so that a clock that is set back later is noticed (B5).
         try:
             stored.write(replace(seat, used_at=max(at, seat.used_at)))
@@ -262,25 +249,27 @@ def use_seat(
             reasons.append(str(error))
             continue
         record = LeaseRecord(seat.grant(request, seat.until - at), request, sent_at=now)
-        # Both instants are of this computer, so no margin is needed.
+        # Both times come from this computer, so no margin is needed.
         record.valid_until = now + seat.until - at
-        # First: after KeyboardInterrupt its finalizer lets go of the seat.
+        # Create the lease first: after KeyboardInterrupt its finalizer releases the seat.
         lease = new_lease(record)
         session.leases.add_borrowed(request.id, BorrowedUse(stored, record))
         return lease
     return None
 
 
-def _candidates(session: Session, request: CheckoutRequest) -> Iterator[tuple[StoredSeat, str]]:
-    """Yield the borrowed seats of a feature; those without an objection are taken."""
-    for stored in stored_seats():
+def _find_candidates(
+    session: BorrowingSession, request: CheckoutRequest
+) -> Iterator[tuple[StoredSeat, str]]:
+    """Yield the borrowed seats of a feature; usable ones are locked."""
+    for stored in read_seats():
         seat = stored.content
         if isinstance(seat, str):
             yield stored, seat
             continue
         if seat.feature != request.feature:
             continue
-        why = _objection(_verifier(session), seat)
+        why = _find_problem(session.verifier, seat)
         if not why and seat.count < request.count:
             why = f"it has {seat.count} of the {request.count} seats that were requested"
         if not why:

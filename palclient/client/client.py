@@ -9,21 +9,20 @@ import os
 import sys
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
-from types import TracebackType
 
 from palclient.client.arguments import (
     check_arguments,
-    checked_borrowing,
-    checked_listener,
-    checked_timeout,
+    check_borrow_time,
+    check_listener,
+    check_timeout,
 )
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.session import CHECKIN_S, Session
 from palclient.core.lease_states import Phase
-from palclient.core.lease_table import LeaseRecord
+from palclient.core.lease_table import UNCONFIRMED, LeaseRecord
 from palclient.errors import LeaseForked, LeaseLost
 from palclient.events import Listener
-from palclient.lazy_typing import Protocol, TypeVar
+from palclient.lazy_typing import TypeVar
 from palclient.models import Endpoint, FeatureUsage, Grant, LeaseState, ServerName, TriadStatus
 from palclient.runtime.process_exit import Mutex
 from palclient.runtime.thread_loop import LONG_SLICE_S
@@ -41,15 +40,7 @@ if TYPE_CHECKING:
     from palclient.transport.tls import Trust
 
 
-class Closable(Protocol):
-    """A default client."""
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether the client is closed; then another replaces it."""
-
-
-Kind = TypeVar("Kind", bound=Closable)
+Kind = TypeVar("Kind", bound="BaseClient[Any]")
 
 
 class Client(BaseClient["BlockingTransport | BlockingClient"]):
@@ -83,9 +74,9 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     ) -> Callable[[Trust | None], AnyTransport]:
         if injected is None:
             return lambda trust: Transport(trust=trust)
-        from palclient.transport.httpx_adapter import HttpxTransport, checked_kind
+        from palclient.transport.httpx_adapter import HttpxTransport, check_transport
 
-        return partial(HttpxTransport, checked_kind(injected))
+        return partial(HttpxTransport, check_transport(injected))
 
     def checkout(
         self,
@@ -117,7 +108,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
             offline=offline,
             ttl=ttl,
         )
-        listener = checked_listener(on_event) or defaults.listener
+        listener = check_listener(on_event) or defaults.listener
         return run(
             session.checkout_flow(arguments, defaults.retry, listener, partial(Lease, session)),
             session.transport,
@@ -129,7 +120,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
 
         Blocks for at most ``timeout`` seconds. A node that does not answer is ``unreachable``.
         """
-        timeout_s = checked_timeout(timeout)
+        timeout_s = check_timeout(timeout)
         session = self._shared.open()
         return run(session.status_flow(timeout_s), session.transport, session.runs)
 
@@ -160,16 +151,9 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         """
         session, defaults = self._shared.open(), self._defaults
         arguments = check_arguments(
-            defaults,
-            session.holder,
-            feature=feature,
-            version=version,
-            count=count,
-            timeout=timeout,
-            wait=0.0,
-            reacquire=None,
+            defaults, session.holder, feature=feature, version=version, count=count, timeout=timeout
         )
-        flow = session.borrow_flow(arguments, defaults.retry, checked_borrowing(for_s))
+        flow = session.borrow_flow(arguments, defaults.retry, check_borrow_time(for_s))
         return run(flow, session.transport, session.runs)
 
     def borrowed(self) -> tuple[BorrowedSeat, ...]:
@@ -196,11 +180,11 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     def close(self, *, timeout: float = CHECKIN_S) -> None:
         """Return all seats and stop.
 
-        Blocks for ``timeout`` seconds at most; what they were too short for goes on on a thread,
-        for 2 s in all. Calls that other threads have under way raise ClientClosed within 50 ms, as
-        does every later call.
+        Blocks for ``timeout`` seconds at most; remaining returns continue on a thread, for 2 s in
+        total. Calls in progress on other threads raise ClientClosed within 50 ms, as does every
+        later call.
         """
-        timeout_s = checked_timeout(timeout)
+        timeout_s = check_timeout(timeout)
         session, until = self._shared.close(), monotonic() + timeout_s
         if session is not None:
             run(session.close_flow(timeout_s, is_followed=True), session.transport)
@@ -210,17 +194,12 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_error: object) -> None:
         self.close()
 
 
 class BaseLease:
-    """Checked-out seats.  No method of this class sends a request or blocks."""
+    """Checked-out seats. No method of this class sends a request or blocks."""
 
     __slots__ = ("__weakref__", "_record", "_session")
 
@@ -293,7 +272,7 @@ class BaseLease:
         return self._record.valid_until - now if self.valid else 0.0
 
     def ensure_held(self) -> None:
-        """Raise LeaseLost, or LeaseForked, unless the seats are held.  Sends no request."""
+        """Raise LeaseLost, or LeaseForked, unless the seats are held. Sends no request."""
         if self.valid:
             return
         feature, ago_s = self.feature, monotonic() - self._record.confirmed_at
@@ -305,9 +284,7 @@ class BaseLease:
                 advice="A forked process owns none of its parent's seats: check out in the child.",
             )
         is_returned = self._record.phase is Phase.RETURNED
-        reason = self._record.lost_reason or (
-            "it was returned" if is_returned else "no master confirmed it in time"
-        )
+        reason = self._record.lost_reason or ("it was returned" if is_returned else UNCONFIRMED)
         message = f"{feature}: the seat is not held: {reason} (last confirmed {ago_s:.1f} s ago)."
         raise LeaseLost(message, reason=reason, last_confirmed_s_ago=ago_s)
 
@@ -326,7 +303,7 @@ class BaseLease:
         returned: Phase = Phase.RETURNED,
         is_finalizing: Callable[[], bool] = sys.is_finalizing,
     ) -> None:
-        """Return the seats of a lease that was garbage-collected, and warn.  Takes no lock."""
+        """Return the seats of a lease that was garbage-collected, and warn. Takes no lock."""
         # KeyboardInterrupt in __init__ may leave the attribute unset.
         record = getattr(self, "_record", None)
         if record is None or record.phase is returned or is_finalizing():
@@ -346,7 +323,7 @@ class BaseLease:
         )
 
 
-def usage_parts(client: Client, *, timeout_s: float) -> Iterator[FeatureUsage]:
+def stream_usage(client: Client, *, timeout_s: float) -> Iterator[FeatureUsage]:
     """Return the usage report as it arrives, for reports of any size.
 
     A large pool comes in several parts. Each page may take ``timeout_s`` seconds.
@@ -363,7 +340,7 @@ def usage_parts(client: Client, *, timeout_s: float) -> Iterator[FeatureUsage]:
 
 
 class Lease(BaseLease):
-    """Checked-out seats.  A context manager that returns them; created by ``checkout``."""
+    """Checked-out seats. A context manager that returns them; created by ``checkout``."""
 
     __slots__ = ()
 
@@ -372,7 +349,7 @@ class Lease(BaseLease):
 
         Blocks for at most ``timeout`` seconds; None means no limit.
         """
-        until = monotonic() + (float("inf") if timeout is None else checked_timeout(timeout))
+        until = monotonic() + (float("inf") if timeout is None else check_timeout(timeout))
         with self._session.changing:
             while self.valid and (now := monotonic()) < until:
                 left_s = min(until, self._record.valid_until) - now
@@ -382,8 +359,8 @@ class Lease(BaseLease):
     def checkin(self, *, wait: bool = True) -> None:
         """Return the seats. Calling this twice is harmless.
 
-        Blocks for 2 s at most. What is not confirmed by then, the renewal thread goes on with; with
-        ``wait=False`` it does all of it, and this does not block.
+        Blocks for 2 s at most. The renewal thread retries a return that is still unconfirmed. With
+        ``wait=False`` that thread sends the return, and this call does not block.
         """
         session = self._session
         if session.is_foreign:
@@ -396,12 +373,7 @@ class Lease(BaseLease):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_error: object) -> None:
         self.checkin()
 
 
@@ -424,10 +396,10 @@ def default_client(
 
     The INI file is read again when its time or size has changed. Raises ConfigError.
     """
-    return default_of(Client, servers=servers, ini=ini, publisher_keys=publisher_keys)
+    return get_default(Client, servers=servers, ini=ini, publisher_keys=publisher_keys)
 
 
-def default_of(
+def get_default(
     kind: Callable[..., Kind],
     *,
     servers: str | ServerName | None,
@@ -435,10 +407,9 @@ def default_of(
     publisher_keys: Collection[str],
 ) -> Kind:
     """Return the default client of this class; see ``default_client``."""
-    from palclient.config import find_servername
+    from palclient.config import VARIABLES, find_servername
 
-    variables = ("PALCLIENT_SERVERNAME", "PALCLIENT_INI", "PALCLIENT_TLS", "PALCLIENT_CAFILE")
-    key = (str(servers), str(ini), *map(os.environ.get, variables))
+    key = (str(servers), str(ini), *map(os.environ.get, VARIABLES))
     with _default_mutex.lock:
         config = _default_configs.get(key)
         if config is None or config.is_outdated():

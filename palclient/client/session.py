@@ -14,7 +14,7 @@ from functools import partial
 from weakref import ref
 
 from palclient import logs
-from palclient.client.arguments import CheckoutArguments, closed, this_process
+from palclient.client.arguments import CheckoutArguments, describe_process, make_closed_error
 from palclient.core import checkout as flows
 from palclient.core import reports
 from palclient.core.flow import Flow, Result
@@ -23,7 +23,7 @@ from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import MAX_IDS, CheckoutRequest
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
-from palclient.core.topology import Knowledge, Topology, fresh
+from palclient.core.topology import Knowledge, Topology, new_topology
 from palclient.errors import PalError, TriadUnavailable
 from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned
 from palclient.lazy_typing import TypeVar
@@ -90,34 +90,34 @@ class Session:
     ) -> None:
         self.config = config
         self.transport = transport
+        self.verifier: Verifier | None = getattr(transport, "verifier", None)
         self.pid = os.getpid()
-        self.holder = this_process()
+        self.holder = describe_process()
         self._changing_dispatcher = new_lock()
         self._new_dispatcher = new_dispatcher
-        # None until there is a listener.
-        self._dispatcher: AnyDispatcher | None = None
-        self._on_event = None if on_event is None else self._dispatch().bind_client(on_event)
+        self._dispatcher: AnyDispatcher | None = None  # until there is a listener
+        self._on_event = None if on_event is None else self._get_dispatcher().bind_client(on_event)
         # The listeners of leases, by lease id.
         self._listeners: dict[str, Listener] = {}
         self.is_closed = False
-        # After ``close_flow`` began, seats are returned until then, whoever waits for it.
+        # The deadline for returning seats, set by the first ``close_flow``.
         self._returns_until = 0.0
-        # From then on nothing else returns seats: an interrupted checkout does it itself.
+        # True once closing has finished: an interrupted checkout must then return its own seats.
         self._has_ended = False
         # The running flows of callers; ``close_flow`` stops them.
         self.runs: set[Stoppable] = set()
         # The ids of running checkouts: a master may have granted them already.
         self._requested: set[str] = set()
         self._counting = new_lock()
-        self._checkouts = self._failovers = 0
-        self._spent_s = 0.0
+        self._checkouts, self._failovers, self._spent_s = 0, 0, 0.0
         self.changing = new_lock()
         self.changed = threading.Condition(self.changing)
         # Called at every event; they must not block.
         self.watchers: set[Callable[[], None]] = set()
         self._names = NameLog()
+        topology = new_topology(config.servername)
         self.knowledge = Knowledge(
-            fresh(config.servername), new_lock(), self._report, self._replaced, self._names.check
+            topology, new_lock(), self._report, self._on_new_cluster, self._names.check
         )
         self.leases = LeaseTable(new_lock(), _random, self._report, self._wake)
         self.context = RequestContext(knowledge=self.knowledge, policy=policy, random=_random)
@@ -159,15 +159,14 @@ class Session:
             ttl_s=ttl_s if ttl_s is not None and ttl_s >= MIN_TTL_S else None,
         )
 
-    def _report_context(self, context: RequestContext) -> RequestContext:
+    def _isolate_context(self, context: RequestContext) -> RequestContext:
         """Return the context for a report, which is about no feature.
 
         Each server that the publisher has licensed may answer it, for whatever feature. Until one
         with a license for a feature in use has answered, no report changes what the client knows: a
-        wrong term or cluster would have it pass over the real master.
+        wrong term or cluster would make it ignore the real master.
         """
-        verifier: Verifier | None = getattr(self.transport, "verifier", None)
-        if verifier is None or verifier.has_used_license:
+        if self.verifier is None or self.verifier.has_used_license:
             return context
         return replace(context, knowledge=Knowledge(self.knowledge.topology, new_lock()))
 
@@ -182,7 +181,7 @@ class Session:
         request, progress = arguments.request, flows.CheckoutProgress()
         last_sent = self.transport.last_sent
         try:
-            self._register(request.id, self._bound(on_event))
+            self._register(request.id, self._bind(on_event))
             if arguments.offline == "prefer":
                 lease = self._use_borrowed(request, new_lease, [])
                 if lease is not None:
@@ -191,39 +190,39 @@ class Session:
             flow = flows.checkout(
                 request, context, arguments.limits, progress, now=now, on_waiting=self._report
             )
-            result = yield from self._counted(self._explained(flow))
-            return self.keep(request, result, new_lease, reacquire=arguments.reacquire)
+            result = yield from self._time_flow(self._explain_errors(flow))
+            return self.start_lease(request, result, new_lease, reacquire=arguments.reacquire)
         except BaseException as error:
-            # Else it may seem taken: an interrupted checkout does not know how far it came.
+            # An interrupted checkout assumes a grant, but there is none if nothing was sent.
             progress.may_be_taken &= self.transport.last_sent is not last_sent
             if isinstance(error, TriadUnavailable) and arguments.offline != "never":
                 reasons: list[str] = []
                 lease = self._use_borrowed(request, new_lease, reasons)
                 if lease is not None:
                     if progress.may_be_taken:
-                        # What the master may have granted nevertheless.
+                        # Return the seat that the master may have granted anyway.
                         self._give_up(request.id)
                     return lease
                 error.advice = "\n".join([*reasons, error.advice])
             self._abandon(request.id, progress)
             if self._has_ended and progress.may_be_taken and not isinstance(error, GeneratorExit):
-                yield from self._returning(request.id)
+                yield from self._send_return(request.id)
                 self.transport.close()
             if self.is_closed and isinstance(error, PalError):
                 # The master refused the checkout because ``close_flow`` had returned its id.
-                raise closed() from error
+                raise make_closed_error() from error
             raise
 
     def _register(self, lease_id: str, on_event: Listener | None) -> None:
-        """Register a new checkout and its listener.  Raises ClientClosed."""
+        """Register a new checkout and its listener. Raises ClientClosed."""
         # Before the check, so that a concurrent ``close_flow`` either is noticed or sees the id.
         self._requested.add(lease_id)
         if self.is_closed:
-            raise closed()
+            raise make_closed_error()
         if on_event is not None:
             self._listeners[lease_id] = on_event
 
-    def keep(
+    def start_lease(
         self,
         request: CheckoutRequest,
         result: flows.CheckoutResult,
@@ -231,12 +230,14 @@ class Session:
         *,
         reacquire: bool,
     ) -> NewLease:
-        """Start to renew granted seats.  Raises ClientClosed if the client was closed meanwhile."""
+        """Start to renew granted seats. Raises ClientClosed if the client was closed meanwhile."""
         record = LeaseRecord(result.grant, request, sent_at=result.sent_at, reacquire=reacquire)
+        # Add, discard, then check: a concurrent ``close_flow`` finds the id in one of the two
+        # collections, or this thread sees that the session is closed.
         self.leases.add(record)
         self._requested.discard(request.id)
         if self.is_closed:
-            raise closed()
+            raise make_closed_error()
         self.renewal_thread.start()
         self._count(checkouts=1)
         lease = new_lease(record)
@@ -249,8 +250,8 @@ class Session:
         new_lease: Callable[[LeaseRecord], NewLease],
         reasons: list[str],
     ) -> NewLease | None:
-        """Check out a borrowed seat, if one fits; ``reasons`` gets why others do not."""
-        # Without a descriptor nothing can be imported or read: then there is none.
+        """Check out a borrowed seat, if one fits; append to ``reasons`` why others do not."""
+        # If the process is out of file descriptors, behave as if no seat were borrowed.
         with suppress(ImportError, OSError):
             from palclient.client.borrowing import use_seat
 
@@ -261,7 +262,7 @@ class Session:
                 self._end_borrowed(request.id)
             elif lease is not None and use is not None:
                 self._requested.discard(request.id)
-                # To report its end; ``valid`` and ``wait_lost`` need no thread for it.
+                # The thread only reports expiry; ``valid`` and ``wait_lost`` work without it.
                 with suppress(PalError):
                     self.renewal_thread.start()
                 self._count(checkouts=1)
@@ -271,7 +272,7 @@ class Session:
         return None
 
     def drop(self, lease_id: str) -> None:
-        """Return a lease that was garbage-collected.  Takes no lock."""
+        """Return a lease that was garbage-collected. Takes no lock."""
         borrowed = self.leases.borrowed.pop(lease_id, None)
         if borrowed is None:
             self.leases.drop(lease_id)
@@ -294,34 +295,34 @@ class Session:
 
     def return_flow(self, lease_id: str) -> Flow[None]:
         """Return one lease in at most 2 s; then the renewal thread repeats the request."""
-        self._bound(None)
+        self._bind(None)
         try:
             if self.leases.remove(lease_id) is not None:
                 # Wake the callers of ``wait_lost``.
                 self._wake_waiters()
-                result = yield from self._returning(lease_id)
-                self._returned(lease_id, result.ids)
+                result = yield from self._send_return(lease_id)
+                self._finish_return(lease_id, result.ids)
             else:
                 self._end_borrowed(lease_id)
         except BaseException:
             # KeyboardInterrupt, at any point. To return a seat twice is harmless.
-            self._returned(lease_id, frozenset())
+            self._finish_return(lease_id, frozenset())
             raise
 
     def return_later(self, lease_id: str) -> None:
         """Have the renewal thread return a lease. Does not block."""
         if self.leases.remove(lease_id) is not None:
             self._wake_waiters()
-            self._returned(lease_id, frozenset())
+            self._finish_return(lease_id, frozenset())
         else:
             self._end_borrowed(lease_id)
 
-    def _returning(self, lease_id: str) -> Flow[flows.ReturnResult]:
-        return self._counted(
+    def _send_return(self, lease_id: str) -> Flow[flows.ReturnResult]:
+        return self._time_flow(
             flows.give_back((lease_id,), self.context, now=monotonic(), timeout_s=CHECKIN_S)
         )
 
-    def _counted(self, flow: Flow[Result]) -> Flow[Result]:
+    def _time_flow(self, flow: Flow[Result]) -> Flow[Result]:
         """Run the flow, and add its duration to the counters."""
         began = monotonic()
         try:
@@ -329,7 +330,7 @@ class Session:
         finally:
             self._count(spent_s=monotonic() - began)
 
-    def _explained(self, flow: Flow[Result]) -> Flow[Result]:
+    def _explain_errors(self, flow: Flow[Result]) -> Flow[Result]:
         """Run the flow, and add to its error what is wrong with SERVERNAME."""
         try:
             return (yield from flow)
@@ -338,9 +339,9 @@ class Session:
             self._names.check_silent(findings)
             raise
 
-    def _returned(self, lease_id: str, taken_back: frozenset[str]) -> None:
+    def _finish_return(self, lease_id: str, confirmed: frozenset[str]) -> None:
         """Report the return of a lease; if no master confirmed it, have it repeated."""
-        is_confirmed = lease_id in taken_back
+        is_confirmed = lease_id in confirmed
         if not is_confirmed:
             self._give_up(lease_id)
         self._report(Returned(lease_id=lease_id, confirmed=is_confirmed))
@@ -355,11 +356,13 @@ class Session:
 
     def status_flow(self, timeout_s: float) -> Flow[TriadStatus]:
         """Return the state of every node."""
-        self._bound(None)
-        context = self._report_context(self.context)
-        return self._checked(reports.status(context, now=monotonic(), timeout_s=timeout_s))
+        self._bind(None)
+        context = self._isolate_context(self.context)
+        return self._check_names(
+            reports.fetch_status(context, now=monotonic(), timeout_s=timeout_s)
+        )
 
-    def _checked(self, flow: Flow[TriadStatus]) -> Flow[TriadStatus]:
+    def _check_names(self, flow: Flow[TriadStatus]) -> Flow[TriadStatus]:
         """Run the flow, and log what it shows to be wrong with SERVERNAME."""
         status = yield from flow
         self._names.check_silent(compare_identity(self.config.servername, status.nodes))
@@ -367,10 +370,10 @@ class Session:
 
     def usage_flow(self, policy: RetryPolicy, timeout_s: float) -> Flow[tuple[FeatureUsage, ...]]:
         """Return the usage report of the master."""
-        self._bound(None)
-        context = self._report_context(self.context_for(policy))
-        flow = reports.usage(context, now=monotonic(), timeout_s=timeout_s)
-        return self._explained(flow)
+        self._bind(None)
+        context = self._isolate_context(self.context_for(policy))
+        flow = reports.fetch_usage(context, now=monotonic(), timeout_s=timeout_s)
+        return self._explain_errors(flow)
 
     def borrow_flow(
         self, arguments: CheckoutArguments, policy: RetryPolicy, for_s: float
@@ -378,8 +381,8 @@ class Session:
         """Borrow seats, and keep them in a file."""
         from palclient.client import borrowing
 
-        self._bound(None)
-        return self._explained(borrowing.borrow_flow(self, arguments, policy, for_s))
+        self._bind(None)
+        return self._explain_errors(borrowing.borrow_flow(self, arguments, policy, for_s))
 
     def return_borrowed_flow(
         self, feature: str, policy: RetryPolicy, timeout_s: float
@@ -387,14 +390,14 @@ class Session:
         """Return the borrowed seats of a feature before they end."""
         from palclient.client import borrowing
 
-        self._bound(None)
-        return self._explained(borrowing.return_flow(self, feature, policy, timeout_s))
+        self._bind(None)
+        return self._explain_errors(borrowing.return_flow(self, feature, policy, timeout_s))
 
     def usage_page_flow(self, policy: RetryPolicy, timeout_s: float, after: int) -> Flow[UsagePage]:
         """Return a page of the usage report of the master."""
-        self._bound(None)
-        context, now = self._report_context(self.context_for(policy)), monotonic()
-        return reports.usage_page(
+        self._bind(None)
+        context, now = self._isolate_context(self.context_for(policy)), monotonic()
+        return reports.fetch_usage_page(
             context, after=after, now=now, deadline=now + timeout_s, once=timeout_s <= 0
         )
 
@@ -407,43 +410,46 @@ class Session:
             return
         now = began = monotonic()
         if not self.is_closed:
+            # Set before collecting the ids, so that no checkout can start unnoticed.
             self.is_closed, self._returns_until = True, began + CHECKIN_S
-        self._bound(None)
+        self._bind(None)
+        # Stop first, so that no seat is renewed or claimed while it is being returned.
         self.renewal_thread.stop()
         for lease_id in tuple(self.leases.borrowed):
             self._end_borrowed(lease_id)
         for run in tuple(self.runs):
-            run.stop(closed())
+            run.stop(make_closed_error())
         try:
             while self.runs and now < began + min(STOP_S, timeout_s):
                 # The seats of the stopped flows are returned together with the others.
                 now = yield from flows.sleep(now, now + STOP_POLL_S)
-            yield from self._returning_all(min(began + timeout_s, self._returns_until))
+            yield from self._return_all(min(began + timeout_s, self._returns_until))
         finally:
-            self._has_ended = not (is_followed and self._has_rest)
+            self._has_ended = not (is_followed and self._has_pending_returns)
+            # Stop the dispatcher after the returns: it must still accept their events.
             if self._dispatcher is not None:
                 self._dispatcher.stop()
             self.transport.close()
 
-    def _returning_all(self, until: float) -> Flow[None]:
+    def _return_all(self, until: float) -> Flow[None]:
         """Return all leases and the running checkouts, which masters refuse from then on."""
         ids = tuple({**dict.fromkeys(tuple(self._requested)), **dict.fromkeys(self.leases.ids())})
-        # Only for these the event is still to be reported.
-        kept = [lease_id for lease_id in ids if self.leases.remove(lease_id) is not None]
-        for lease_id in kept:
-            # Known to the next call, if this one has too little time.
+        # Only these leases still need a ``Returned`` event.
+        removed = [lease_id for lease_id in ids if self.leases.remove(lease_id) is not None]
+        for lease_id in removed:
+            # Queue the return before sending it, so that ``close_later`` finds it after a timeout.
             self.leases.give_up(lease_id, now=monotonic())
         confirmed = frozenset[str]()
         while ids and (now := monotonic()) < until:
             batch, ids = ids[:MAX_IDS], ids[MAX_IDS:]
             result = yield from flows.give_back(batch, self.context, now=now, timeout_s=until - now)
-            self.leases.taken_back(result.ids)
+            self.leases.confirm_returns(result.ids)
             confirmed |= result.ids
-        for lease_id in kept:
+        for lease_id in removed:
             self._report(Returned(lease_id=lease_id, confirmed=lease_id in confirmed))
 
     @property
-    def _has_rest(self) -> bool:
+    def _has_pending_returns(self) -> bool:
         """Whether ``close_later`` has something to return, and the time for it.
 
         That includes what a master may have granted to checkouts that are just being stopped.
@@ -452,8 +458,8 @@ class Session:
         return is_left and monotonic() < self._returns_until
 
     def close_later(self) -> None:
-        """Return what ``close_flow`` had no time for, on a thread.  Does not block."""
-        if self._has_rest:
+        """Return what ``close_flow`` had no time for, on a thread. Does not block."""
+        if self._has_pending_returns:
             # If the system has no thread left, the exit of the process returns the seats.
             with suppress(RuntimeError):
                 start_thread(
@@ -468,8 +474,8 @@ class Session:
         self.renewal_thread.forget()
         for borrowed in self.leases.borrowed.values():
             borrowed.forget()
-        under_way, self.runs = self.runs, set()
-        for run in under_way:
+        active, self.runs = self.runs, set()
+        for run in active:
             run.forget()
 
     def _count(self, *, checkouts: int = 0, failovers: int = 0, spent_s: float = 0.0) -> None:
@@ -478,18 +484,18 @@ class Session:
             self._failovers += failovers
             self._spent_s += spent_s
 
-    def _dispatch(self) -> AnyDispatcher:
+    def _get_dispatcher(self) -> AnyDispatcher:
         """Return the dispatcher, created with the first listener."""
         with self._changing_dispatcher:
             if self._dispatcher is None:
                 self._dispatcher = self._new_dispatcher()
             return self._dispatcher
 
-    def _bound(self, listener: Listener | None) -> Listener | None:
-        """Return the listener to notify for this one.  Called on the caller's thread or loop."""
+    def _bind(self, listener: Listener | None) -> Listener | None:
+        """Return the listener to notify for this one. Called on the caller's thread or loop."""
         if listener is None and self._dispatcher is None:
             return None
-        return self._dispatch().bind(listener)
+        return self._get_dispatcher().bind(listener)
 
     def _report(self, event: Event) -> None:
         logs.write("warning" if isinstance(event, Lost) else "info", "%r", event)
@@ -510,9 +516,9 @@ class Session:
         for wake in tuple(self.watchers):
             wake()
 
-    def _replaced(self) -> None:
+    def _on_new_cluster(self) -> None:
         """Mark the leases of the old cluster as lost."""
-        self.leases.cluster_replaced(self.knowledge.topology.cluster, monotonic())
+        self.leases.replace_cluster(self.knowledge.topology.cluster, monotonic())
         self._wake()
 
     def _wake(self) -> None:
@@ -540,16 +546,16 @@ class SharedSession:
         self.is_closed = False
 
     def open(self) -> Session:
-        """Return the session.  Raises ConfigError and ClientClosed."""
+        """Return the session. Raises ConfigError and ClientClosed."""
         with self._mutex.lock:
             if self.is_closed:
-                raise closed()
+                raise make_closed_error()
             if self._session is None or self._session.is_foreign:
                 self._session = self._new_session()
             return self._session
 
     def close(self) -> Session | None:
-        """Open no more sessions.  Returns the session to close, or None."""
+        """Open no more sessions. Returns the session to close, or None."""
         with self._mutex.lock:
             self.is_closed = True
             session, self._session = self._session, None

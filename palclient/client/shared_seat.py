@@ -28,7 +28,7 @@ _seats: dict[object, SharedSeat] = {}
 _user_numbers = count()
 
 
-def shared_lease(
+def share_lease(
     feature: str,
     *,
     servers: str | ServerName | None,
@@ -49,17 +49,17 @@ def shared_lease(
         return SharedLease(shared, user)
 
 
-class Sharing:
+class LeaseUsers:
     """A lease with its users."""
 
     def __init__(self, lease: Lease, user: int) -> None:
         self.lease = lease
         # By number. Removed without a lock, since a finalizer may do it.
         self.users: dict[int, None] = {user: None}
-        self.wake: Callable[[], None] = _nothing
+        self.wake: Callable[[], None] = lambda: None
 
     def leave(self, user: int) -> None:
-        """Remove a user.  Takes no lock."""
+        """Remove a user. Takes no lock."""
         self.users.pop(user, None)
         self.wake()
 
@@ -72,10 +72,10 @@ class SharedSeat:
         self.acquiring = Mutex()
         # Never held for long: the renewal thread takes it, too.
         self._changing = Mutex()
-        self._current: Sharing | None = None
+        self._current: LeaseUsers | None = None
 
-    def join(self, user: int) -> Sharing | None:
-        """Add a user.  Returns the lease with its users, or None if there is none that is valid."""
+    def join(self, user: int) -> LeaseUsers | None:
+        """Add a user. Returns the lease with its users, or None if there is none that is valid."""
         with self._changing.lock:
             shared = self._current
             if shared is None or not shared.lease.valid:
@@ -83,16 +83,16 @@ class SharedSeat:
             shared.users[user] = None
             return shared
 
-    def begin(self, lease: Lease, user: int) -> Sharing:
+    def begin(self, lease: Lease, user: int) -> LeaseUsers:
         """Share a new lease; a lost one stays with those who use it."""
-        shared = Sharing(lease, user)
+        shared = LeaseUsers(lease, user)
         with self._changing.lock:
             self._current = shared
         renewal_thread = lease._session.renewal_thread  # noqa: SLF001 - private to this package
         shared.wake = renewal_thread.submit(self._return_unused(shared)).wake
         return shared
 
-    def _return_unused(self, shared: Sharing) -> Flow[None]:
+    def _return_unused(self, shared: LeaseUsers) -> Flow[None]:
         """Return the lease when it has had no user for ``LINGER_S``."""
         unused_since: float | None = None
         while True:
@@ -117,13 +117,13 @@ class SharedLease(Lease):
 
     __slots__ = ("_shared", "_user")
 
-    def __init__(self, shared: Sharing, user: int) -> None:
+    def __init__(self, shared: LeaseUsers, user: int) -> None:
         super().__init__(shared.lease._session, shared.lease._record)  # noqa: SLF001
         self._shared = shared
         self._user = user
 
     def checkin(self, *, wait: bool = True) -> None:  # noqa: ARG002 - as in Lease
-        """End this use.  Calling this twice is harmless; ``wait`` has no effect."""
+        """End this use. Calling this twice is harmless; ``wait`` has no effect."""
         record = self._record
         ended = LeaseRecord(record.grant, record.request(), sent_at=record.confirmed_at)
         ended.step(LeaseEvent.RETURNED)
@@ -132,7 +132,3 @@ class SharedLease(Lease):
 
     def _drop(self) -> None:
         self._shared.leave(self._user)
-
-
-def _nothing() -> None:
-    """Do nothing: no flow is to be woken yet."""

@@ -15,16 +15,16 @@ from palclient.core.flow import NO_FEATURES, Answered
 from palclient.core.protocol import (
     CheckoutRequest,
     Granted,
+    InvalidReplyError,
     NodeInfo,
-    NotOursError,
+    ReturnReply,
     ReturnRequest,
-    ReturnsTaken,
     as_object,
-    role,
-    shown,
-    text,
-    whole,
-    wrong,
+    read_int,
+    read_printable,
+    read_role,
+    read_text,
+    reject_member,
 )
 from palclient.core.server_selection import Served, Unanswered
 from palclient.models import Grant
@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any, ClassVar
 
-# Ours: a clock that was set back by more ends the use of a seat.
+# Our own limit: a seat is unusable if the clock was set back by more than this.
 CLOCK_SLACK_S = 3600.0
 # In the year 2920. Windows has no local time after the year 3000.
 LATEST_S = 3e10
 FORMAT = "palclient borrowed seat 1"
-DAMAGED = "it is damaged, or no borrowed seat"
+DAMAGED = "it is damaged, or not a borrowed seat"
 CHANGED = "it was changed after palclient had written it"
 
 
@@ -54,7 +54,7 @@ class Borrowed(Value):
 
 
 class BorrowRequest(Value):
-    """Borrow the seats of ``checkout`` for ``for_s`` seconds; repeated, it takes no others."""
+    """Borrow the seats of ``checkout`` for ``for_s`` seconds; idempotent."""
 
     name: ClassVar[str] = "borrow"
     ids: ClassVar[tuple[str, ...]] = ()
@@ -75,19 +75,19 @@ class BorrowRequest(Value):
             return None
         mismatch = self.checkout.mismatch(reply.grant)
         if mismatch:
-            raise NotOursError(mismatch)
-        _instant(body, "borrowed_until")
-        _instant(body, "granted_at")
+            raise InvalidReplyError(mismatch)
+        _read_time(body, "borrowed_until")
+        _read_time(body, "granted_at")
         return Borrowed(sender=sender, grant=reply.grant, answer=answer)
 
 
-def _instant(body: Mapping[str, Any], name: str) -> float:
+def _read_time(body: Mapping[str, Any], name: str) -> float:
     """Return a date as seconds since 1970."""
-    text = shown(body, name)
+    text = read_printable(body, name)
     try:
         at = datetime.fromisoformat(text)
     except ValueError:
-        raise wrong(name, "a date as in RFC 3339", text) from None
+        raise reject_member(name, "a date as in RFC 3339", text) from None
     return (at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp()
 
 
@@ -135,7 +135,7 @@ class SeatFile(Value):
         return replace(
             self,
             version=borrowed.grant.version,
-            until=_own_end(json.loads(text), sent_at),
+            until=_compute_local_end(json.loads(text), sent_at),
             answer=text,
             status=answer.status,
             signature=answer.signature,
@@ -153,7 +153,7 @@ class SeatFile(Value):
         """Return what is left of the seat after a request to return it; None if nothing is."""
         if (
             isinstance(ended, Served)
-            and isinstance(ended.reply, ReturnsTaken)
+            and isinstance(ended.reply, ReturnReply)
             and self.is_from(ended.reply.sender)
         ):
             return None
@@ -190,18 +190,17 @@ class SeatFile(Value):
             return "no license server has confirmed it"
         if self.is_returning:
             return "its return is not confirmed; return it again"
-        foreign = self.foreign(owner)
-        if foreign:
+        if foreign := self.foreign(owner):
             return foreign
         if now < self.used_at - CLOCK_SLACK_S:
             return (
-                f"the clock of this computer was set back: it shows {_shown(now)}, but the seat was"
-                f" used at {_shown(self.used_at)}"
+                f"the clock of this computer was set back: it shows {_format_time(now)}, but the"
+                f" seat was used at {_format_time(self.used_at)}"
             )
         # The answer may be signed, the rest of the file is not.
-        end = min(self.until, _instant(json.loads(self.answer), "borrowed_until"))
+        end = min(self.until, _read_time(json.loads(self.answer), "borrowed_until"))
         if now >= end:
-            return f"it ended at {_shown(max(end, 0))}"
+            return f"it ended at {_format_time(max(end, 0))}"
         unsigned = "" if check is None else check(self.evidence(), self.id)
         return CHANGED if self.until > end else unsigned
 
@@ -234,7 +233,7 @@ class SeatFile(Value):
             granted_at=str(body["granted_at"]),
             nonce=request.nonce,
             node=str(body["node"]),
-            role=role(body, "role"),
+            role=read_role(body, "role"),
             cluster=str(body["cluster"]),
             term=int(body["term"]),
             borrowed_until=datetime.fromtimestamp(self.until, UTC).isoformat(timespec="seconds"),
@@ -244,12 +243,12 @@ class SeatFile(Value):
 _MEMBERS = tuple(SeatFile.__annotations__)
 
 
-def _own_end(body: Mapping[str, Any], sent_at: float) -> float:
+def _compute_local_end(body: Mapping[str, Any], sent_at: float) -> float:
     """Return the end by the clock of this computer, which may be behind that of the server."""
-    return _instant(body, "borrowed_until") + min(0.0, sent_at - _instant(body, "granted_at"))
+    return _read_time(body, "borrowed_until") + min(0.0, sent_at - _read_time(body, "granted_at"))
 
 
-def _shown(at: float) -> str:
+def _format_time(at: float) -> str:
     return datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%d %H:%M UTC")
 
 
@@ -269,7 +268,7 @@ def read_seat_file(content: bytes) -> SeatFile | str:
 
 
 def _is_complete(seat: SeatFile) -> bool:
-    """Return whether the members can be used: anybody can write a file with a right checksum."""
+    """Return whether the members can be used: anybody can write a file with a valid checksum."""
     texts = (seat.id, seat.feature, seat.version, seat.answer, seat.signature)
     if not all(isinstance(each, str) for each in texts) or not seat.id.isascii():
         return False
@@ -283,11 +282,11 @@ def _is_complete(seat: SeatFile) -> bool:
         "".join(texts).encode()
         if seat.answer:
             body = as_object(json.loads(seat.answer), "the answer")
-            _instant(body, "borrowed_until")
+            _read_time(body, "borrowed_until")
             for name in ("version", "granted_at", "node", "cluster"):
-                text(body, name)
+                read_text(body, name)
             for name in ("seq", "term"):
-                whole(body, name)
-    except (ValueError, TypeError, OverflowError, OSError, RecursionError, NotOursError):
+                read_int(body, name)
+    except (ValueError, TypeError, OverflowError, OSError, RecursionError, InvalidReplyError):
         return False
     return True

@@ -14,19 +14,19 @@ from palclient.core.flow import Answered, Event, Flow, Step
 from palclient.core.protocol import (
     CheckoutRequest,
     Granted,
-    NotOursError,
+    InvalidReplyError,
     Problem,
     Queued,
     Reply,
     Request,
+    ReturnReply,
     ReturnRequest,
-    ReturnsTaken,
     decode,
     encode,
 )
 from palclient.core.retry import JITTER
 from palclient.core.server_selection import RequestContext, Served, Unanswered, search_master
-from palclient.core.topology import attempt_s, is_current, observed
+from palclient.core.topology import attempt_s, is_current, observe
 from palclient.events import Waiting
 from palclient.models import Grant
 from palclient.values import Value, replace
@@ -40,7 +40,7 @@ LEAST_POLL_S = 0.1
 def ask_master(
     request: Request, context: RequestContext, *, now: float, deadline: float, once: bool = False
 ) -> Flow[Served | Unanswered]:
-    """Ask the master; search it when none is known, or the known one does not serve at once.
+    """Ask the master; search for it when none is known, or the known one does not serve at once.
 
     Args:
         request: What to ask.
@@ -53,12 +53,12 @@ def ask_master(
         deadline = inf
     batch = context.knowledge.topology.batch
     asked = request if isinstance(request, CheckoutRequest) else batch.next_batch(request)
-    attempt = _attempt_at_master(asked, context, now, deadline)
+    attempt = _plan_attempt(asked, context, now, deadline)
     begun = None
     if attempt is not None:
         late_s = context.policy.stagger_s + context.knowledge.topology.round_trip_s
         event = yield Step(start=(attempt.call,), wake_at=min(now + late_s, deadline))
-        served = _served(attempt, context, event)
+        served = _accept_answer(attempt, context, event)
         if served is not None:
             return served
         begun = attempt, event
@@ -66,10 +66,17 @@ def ask_master(
     return (yield from search)
 
 
-def _attempt_at_master(
+def ask_within(
+    request: Request, context: RequestContext, *, now: float, timeout_s: float
+) -> Flow[Served | Unanswered]:
+    """Ask the master for at most ``timeout_s`` seconds; 0 asks each node once."""
+    return ask_master(request, context, now=now, deadline=now + timeout_s, once=timeout_s <= 0)
+
+
+def _plan_attempt(
     request: Request, context: RequestContext, now: float, deadline: float
 ) -> Attempt | None:
-    """Return the attempt to start; None if no master is known, or not on which port it is."""
+    """Return the attempt to start; None if the master or its port is unknown."""
     topology = context.knowledge.topology
     if topology.master is None or now >= deadline:
         return None
@@ -83,19 +90,19 @@ def _attempt_at_master(
     )
 
 
-def _served(attempt: Attempt, context: RequestContext, event: Event) -> Served | None:
+def _accept_answer(attempt: Attempt, context: RequestContext, event: Event) -> Served | None:
     """Return the answer if it is a current master's."""
     if not isinstance(event, Answered):
         return None
     try:
         reply = decode(attempt.request, event)
-    except NotOursError:
+    except InvalidReplyError:
         return None
     if not reply.serves:
         return None
     ids, call = attempt.request.ids, attempt.call
     took_s = event.now - event.sent_at
-    topology = context.knowledge.learn(observed(call, reply, took_s=took_s, ids=len(ids)))
+    topology = context.knowledge.learn(observe(call, reply, took_s=took_s, ids=len(ids)))
     if not is_current(topology, reply):
         return None
     return Served(reply=reply, node=call.node, sent_at=event.sent_at, now=event.now, ids=ids)
@@ -148,7 +155,7 @@ def checkout(
         on_waiting: Called with each place in the queue.
 
     Raises:
-        CheckoutDenied: The master refused. No other node is asked: the pool is one (G6).
+        CheckoutDenied: The master refused. No other node is asked: all share one pool (G6).
         TriadUnavailable: No master answered in time.
         ProtocolError: A server does not speak the protocol, or granted something else.
     """
@@ -156,26 +163,25 @@ def checkout(
     if limits.wait_s > 0:
         request = replace(request, queue=True)
     master_answered = may_have_acted = False
-    # Until the end is known; the flow may be closed at any step.
+    # Set before the first request: the flow may be closed at any yield, and its caller must then
+    # return the id.
     progress.may_be_taken = True
     while True:
-        ended = yield from ask_master(
-            request, context, now=now, deadline=now + limits.timeout_s, once=limits.timeout_s <= 0
-        )
+        ended = yield from ask_within(request, context, now=now, timeout_s=limits.timeout_s)
         pause_s: float | None = None
         if isinstance(ended, Served):
             if isinstance(ended.reply, Granted) and not request.mismatch(ended.reply.grant):
                 return CheckoutResult(grant=ended.reply.grant, sent_at=ended.sent_at)
             if ended.now < give_up_at:
-                pause_s = _pause_s(ended.reply, request, on_waiting)
+                pause_s = _choose_pause_s(ended.reply, request, on_waiting)
         may_have_acted |= ended.may_have_acted
         if pause_s is None:
             progress.may_be_taken = may_have_acted or _may_be_held(
                 ended, has_waited=master_answered
             )
-            raise error_messages.no_seat(request, ended, master_answered=master_answered)
+            raise error_messages.explain_no_seat(request, ended, master_answered=master_answered)
         master_answered = True
-        # Earlier than the server said rather than later, or the place is lost.
+        # Jitter only shortens the pause: a late poll would lose the place in the queue.
         pause_s *= 1 - JITTER * context.random()
         now = yield from sleep(ended.now, min(give_up_at, ended.now + pause_s))
 
@@ -187,7 +193,7 @@ def _may_be_held(ended: Served | Unanswered, *, has_waited: bool) -> bool:
     return isinstance(ended.reply, Granted | Queued)
 
 
-def _pause_s(
+def _choose_pause_s(
     reply: Reply, request: CheckoutRequest, on_waiting: Callable[[Waiting], None]
 ) -> float | None:
     """Return how long to wait before asking again; None when no seat will come free by waiting."""
@@ -201,7 +207,7 @@ def _pause_s(
 
 
 def sleep(now: float, until: float) -> Flow[float]:
-    """Wait until then; return the current instant."""
+    """Wait until ``until``; return the current time."""
     while now < until:
         event = yield Step(wake_at=until)
         now = event.now
@@ -218,14 +224,14 @@ class ReturnResult(Value):
 def give_back(
     ids: tuple[str, ...], context: RequestContext, *, now: float, timeout_s: float
 ) -> Flow[ReturnResult]:
-    """Return the seats of these ids, or keep the ids from taking any.  Raises nothing."""
+    """Return the seats of these ids, or keep the ids from taking any. Raises nothing."""
     deadline = now + timeout_s
     confirmed: set[str] = set()
     while ids:
         request = ReturnRequest(ids=ids)
         ended = yield from ask_master(request, context, now=now, deadline=deadline)
         now = ended.now
-        if not (isinstance(ended, Served) and isinstance(ended.reply, ReturnsTaken)):
+        if not (isinstance(ended, Served) and isinstance(ended.reply, ReturnReply)):
             break
         confirmed.update(ended.reply.results.keys() & ended.ids)
         # The network may not let all of them through at once.

@@ -8,6 +8,7 @@ from enum import Enum
 
 from palclient.core.flow import Outcome
 from palclient.core.topology import Topology
+from palclient.formats.lexical import comparable_host
 from palclient.models import ROLES, Endpoint, NodeStatus, Role, ServerName
 from palclient.values import Value
 
@@ -23,14 +24,14 @@ _INVALID = {
         Outcome.NOT_OURS,
     )
 }
-# Of a configuration; a server of another make may have others.
+# Parts of a configuration. Other server implementations may report more.
 _PARTS = {"servers": "other SERVER lines", "options": "another options file"}
 # Such a node says itself why it reaches none of the others, or has not asked them yet.
 _NOT_LINKED = {"unreachable", "no_quorum", "starting"}
 
 
 class Mismatch(Enum):
-    """How an entry of SERVERNAME differs from the triad.  The values are stable, for programs."""
+    """How an entry of SERVERNAME differs from the triad. The values are stable, for programs."""
 
     NO_ANSWER = "no-answer"  #: the server cannot be asked; its name may be right
     OTHER_NAME = "other-name"  #: no answer, and the triad's server there has another name or port
@@ -75,7 +76,7 @@ def compare_identity(
     >>> [finding.message for finding in compare_identity(servername, nodes)]
     ['@a is the secondary; SERVERNAME has it first', '@b is the primary; SERVERNAME has it second']
     """
-    triad = triad_of_most(nodes)
+    triad = find_main_triad(nodes)
     findings = [
         _compare(position, servername.endpoints, nodes, triad) for position in range(len(nodes))
     ]
@@ -89,7 +90,7 @@ def compare_answers(
 
     Args:
         topology: what the client knows.
-        names: how the servers of the triad call themselves, in order, if known. Then an entry
+        names: the names that the triad reports for its servers, in order, if known. Then an entry
             that does not answer is found, too, if it has another name.
         unknown: the hosts that this computer cannot resolve.
     """
@@ -110,7 +111,7 @@ def compare_answers(
 
 
 def compare_configuration(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
-    """Return a finding for each server that has other files than most of its triad, by part.
+    """Return a finding for each configuration part in which a server differs from most.
 
     >>> files = [(("licenses", digest),) for digest in "121"]
     >>> nodes = [
@@ -120,7 +121,7 @@ def compare_configuration(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding,
     >>> [finding.message for finding in compare_configuration(nodes)]
     ['@b has other licenses than @a']
     """
-    triad = triad_of_most(nodes)
+    triad = find_main_triad(nodes)
     known = [
         (position, node, dict(node.configuration))
         for position, node in enumerate(nodes)
@@ -146,7 +147,7 @@ def compare_configuration(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding,
 
 
 def compare_links(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
-    """Return a finding for each two servers that answer this computer but not each other.
+    """Return a finding for each pair of servers that answer this computer but not each other.
 
     >>> from palclient.models import Role
     >>> nodes = [
@@ -156,7 +157,7 @@ def compare_links(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
     >>> [finding.message for finding in compare_links(nodes)]
     ['@a gets no answer from @b, which answers this computer']
     """
-    triad = triad_of_most(nodes)
+    triad = find_main_triad(nodes)
     known = [
         (position, node)
         for position, node in enumerate(nodes)
@@ -177,7 +178,7 @@ def compare_links(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
     return tuple(findings.values())
 
 
-def triad_of_most(nodes: Sequence[NodeStatus]) -> NodeStatus | None:
+def find_main_triad(nodes: Sequence[NodeStatus]) -> NodeStatus | None:
     """Return a node of the triad to which most nodes belong, or which has a master."""
     answers = [node for node in nodes if node.reachable]
     sizes = Counter(node.cluster for node in answers)
@@ -232,26 +233,13 @@ def _may_be_same_name(entry: Endpoint, name: str, outcome: str) -> bool:
     An address may belong to any name, but not to one that this computer cannot resolve.
     """
     port, _, host = name.rpartition("@")
-    host = _comparable(host.strip("[]"))
-    short, long = sorted([_comparable(entry.host), host], key=len)
+    host = comparable_host(host.strip("[]"))
+    short, long = sorted([comparable_host(entry.host), host], key=len)
     has_same_port = entry.port is None or not port or str(entry.port) == port
     if short == long or outcome == Outcome.NAME_UNKNOWN.value:
         return has_same_port and short == long
     is_same_host = long.startswith(f"{short}.") or _is_address(entry.host) != _is_address(host)
     return has_same_port and is_same_host
-
-
-def _comparable(host: str) -> str:
-    """Return what all spellings of a host have in common."""
-    if ":" not in host:
-        return host.rstrip(".").lower()
-    # Imported late, since few servers are named by such an address.
-    from ipaddress import ip_address
-
-    try:
-        return ip_address(host).exploded
-    except ValueError:
-        return host
 
 
 def _is_address(host: str) -> bool:

@@ -7,7 +7,7 @@
 2. When that node is late by ``stagger_s``, fails, or is not master, the request is *parked* at the
    next one at once (``parking.py``), and at the last when that one is late, fails or refuses, too.
    A master that failed is asked without parking first.
-3. A hint is followed at once if its term is news, but never to a node that has an open request.
+3. A hint is followed at once if its term is newer, but never to a node that has an open request.
 4. A node that did not answer is asked again after ``RetryPolicy.delay_s``, without parking; one
    that answered may hold the request again. No node is asked more than three times in
    ``RetryPolicy.probe_s``: at its time, by a hint, and to hold the request.
@@ -20,10 +20,11 @@ from math import inf
 
 from palclient.core.attempt_log import Attempt, AttemptLog
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, Outcome, Step, Woke
-from palclient.core.parking import may_hold_again, parking_for
+from palclient.core.parking import choose_parking, may_hold_again
 from palclient.core.protocol import (
+    INVALID_REQUEST,
     NOT_SERVING,
-    NotOursError,
+    InvalidReplyError,
     Parking,
     Problem,
     Reply,
@@ -39,17 +40,15 @@ from palclient.core.topology import (
     Topology,
     attempt_s,
     is_current,
-    observed,
+    observe,
 )
 from palclient.models import Probe
 from palclient.values import Value
 
-# After the deadline, for the runner to report how the calls ended that had the same one.
+# A grace period in which the runner reports the calls that timed out at the deadline.
 LAST_EVENTS_S = 0.05
-# At least so many fit into the time that is left, so that every node is asked within it.
+# At least this many staggered starts fit in the remaining time, so that every node is asked.
 STAGGERS = 4
-# No other node would answer otherwise.
-INVALID_REQUEST = frozenset({"bad-request", "too-large", "unsupported-version"})
 
 
 class RequestContext(Value):
@@ -111,7 +110,7 @@ def search_master(
         now: When the request began.
         deadline: When to give up.
         once: Ask each node only once.
-        begun: An attempt that was begun at ``now``, and what it came to so far.
+        begun: An attempt that was begun at ``now``, and its first event.
     """
     search = MasterSearch(request, context, now=now, deadline=deadline, once=once)
     end: Served | Unanswered | None = None
@@ -122,14 +121,14 @@ def search_master(
     while end is None:
         event = yield search.next_step(now)
         now, end = event.now, search.take(event)
-    left_open = search.left_open()
+    left_open = search.list_open_calls()
     if left_open:
-        # Now, and not at the end of the flow: whoever asked may go on for ever.
+        # Cancel now: the calling flow may never end.
         yield Step(cancel=left_open, wake_at=now)
     return end
 
 
-class _Node:
+class _NodeState:
     """What one search knows of a node."""
 
     __slots__ = (
@@ -153,11 +152,11 @@ class _Node:
         self.hint_followed_at = -inf
         self.hinted_term = -1  # of the hint that led here last
         self.held_again_at = -inf  # when it was last asked at once to hold the request again
-        self.resigned_term = -1  # it was master in this term, and reports that it is no more
+        self.resigned_term = -1  # it was master in this term, and has since stepped down
 
 
 class MasterSearch:
-    """The state of one search.  Only ``search_master`` uses it."""
+    """The state of one search. Only ``search_master`` uses it."""
 
     def __init__(
         self, request: Request, context: RequestContext, *, now: float, deadline: float, once: bool
@@ -169,7 +168,7 @@ class MasterSearch:
         self.deadline = deadline
         self.once = once
         self.generation = topology.generation
-        self.nodes = [_Node() for _ in topology.nodes]
+        self.nodes = [_NodeState() for _ in topology.nodes]
         must_widen = topology.master is None and topology.failed_term
         self.schedule = Schedule(
             topology.order,
@@ -179,7 +178,7 @@ class MasterSearch:
         self.open: dict[int, Attempt] = {}
         self.cancelled: list[int] = []
         self.log = AttemptLog()
-        # No master of a term up to this one will do.
+        # Masters of this term and earlier ones count as failed.
         self.failed_term = topology.failed_term
         self.may_have_acted = False
         self.calls = 0
@@ -212,16 +211,16 @@ class MasterSearch:
         return None if wake_at == inf else wake_at
 
     def _suspect_late_master(self, now: float) -> None:
-        """Take a master that is late for failed: the other nodes are to wait for the next one."""
+        """Treat a late master as failed, so that the other nodes wait for its successor."""
         for attempt in self.open.values():
             if self._is_late(attempt, now):
                 self._note_failed(attempt.master_term)
 
     def _ask(self, node: int, now: float) -> tuple[Call, ...]:
         topology = self.context.knowledge.topology
-        master_term = self._believed_term(node)
+        master_term = self._take_master_term(node)
         may_park = master_term is None and not self.schedule.is_alone(now)
-        parking = self._parking(node, now) if may_park else None
+        parking = self._choose_parking(node, now) if may_park else None
         if parking is None:
             answer_s = attempt_s(
                 self.context.ttl_s, self.nodes[node].failures, topology.round_trip_s
@@ -250,9 +249,9 @@ class MasterSearch:
     def _note_asked(self, node: int, now: float) -> None:
         policy = self.context.policy
         gap_s = 0.0 if self.once else min(self._late_s, (self.deadline - now) / STAGGERS)
-        self.schedule.asked(node, again_at=now + policy.probe_s, more_at=now + gap_s)
+        self.schedule.note_asked(node, again_at=now + policy.probe_s, more_at=now + gap_s)
 
-    def _believed_term(self, node: int) -> int | None:
+    def _take_master_term(self, node: int) -> int | None:
         """Return the term in which this node is thought to be master, known or just hinted at."""
         topology = self.context.knowledge.topology
         if topology.master == node:
@@ -260,7 +259,7 @@ class MasterSearch:
         hinted_term, self.nodes[node].hinted_term = self.nodes[node].hinted_term, -1
         return hinted_term if hinted_term > self.failed_term else None
 
-    def _parking(self, node: int, now: float) -> Parking | None:
+    def _choose_parking(self, node: int, now: float) -> Parking | None:
         known_node, topology = self.nodes[node], self.context.knowledge.topology
         is_failed_master = node == topology.failed_master
         if self.once or known_node.failures or (is_failed_master and not known_node.has_answered):
@@ -268,7 +267,7 @@ class MasterSearch:
             return None
         # A node may serve again in the term in which it resigned itself.
         has_resigned = known_node.resigned_term == self.failed_term
-        return parking_for(
+        return choose_parking(
             self.deadline - now - topology.round_trip_s,
             after_term=self.failed_term - has_resigned,
             has_answered=known_node.has_answered,
@@ -294,16 +293,16 @@ class MasterSearch:
             attempt = self.open.pop(event.call_id, None)
             # None: the call was cancelled while its end was on its way.
             if attempt is not None:
-                served = self._after_call(attempt, event)
-        return served or (self._unanswered(event.now) if self._is_over(event.now) else None)
+                served = self._handle_end(attempt, event)
+        return served or (self._give_up(event.now) if self._is_over(event.now) else None)
 
-    def _after_call(self, attempt: Attempt, event: Answered | Failed) -> Served | None:
+    def _handle_end(self, attempt: Attempt, event: Answered | Failed) -> Served | None:
         lacks_feature = isinstance(event, Failed) and event.lacks_feature
         self.nodes[attempt.call.node].lacks_feature = lacks_feature
         if isinstance(event, Answered):
             try:
-                return self._after_reply(attempt, event, decode(attempt.request, event))
-            except NotOursError as error:
+                return self._handle_reply(attempt, event, decode(attempt.request, event))
+            except InvalidReplyError as error:
                 outcome, detail, sent = Outcome.NOT_OURS, str(error), True
         else:
             outcome, detail, sent = event.outcome, event.detail, event.sent
@@ -312,16 +311,16 @@ class MasterSearch:
             detail = f"held the request: {detail}" if outcome is Outcome.TIMED_OUT else detail
         self._note(attempt, event.now, outcome.value, detail, answered=False)
         if not self._is_asked(attempt.call.node):
-            # Else another of its ports may still answer.
+            # Otherwise another of its ports may still answer.
             # A node that holds a request answers in time, too.
             is_lost = outcome is Outcome.TIMED_OUT and sent
-            self._after_failure(attempt, event.now, ids=len(attempt.request.ids) * is_lost)
+            self._handle_failure(attempt, event.now, ids=len(attempt.request.ids) * is_lost)
             if isinstance(event, Failed) and event.was_idle:
                 # The connection may have been dead, not the node: the next one is new.
                 self.schedule.ask_again(attempt.call.node, event.now)
         return None
 
-    def _after_failure(self, attempt: Attempt, now: float, *, ids: int) -> None:
+    def _handle_failure(self, attempt: Attempt, now: float, *, ids: int) -> None:
         node = self.nodes[attempt.call.node]
         node.failures += 1
         delay_s = self.context.policy.delay_s(node.failures, self.context.random)
@@ -333,22 +332,22 @@ class MasterSearch:
         self.schedule.ask_others(now)
 
     def _note_failed(self, term: int | None) -> None:
-        """Take the master of ``term`` for failed, in this search."""
+        """Treat the master of ``term`` as failed for the rest of this search."""
         if term is not None:
             self.failed_term = max(self.failed_term, term)
 
-    def _after_reply(self, attempt: Attempt, answer: Answered, reply: Reply) -> Served | None:
+    def _handle_reply(self, attempt: Attempt, answer: Answered, reply: Reply) -> Served | None:
         index, now = attempt.call.node, answer.now
         took_s = None if attempt.parking else now - answer.sent_at
         ids = attempt.request.ids
-        observation = observed(attempt.call, reply, took_s=took_s, ids=len(ids))
+        observation = observe(attempt.call, reply, took_s=took_s, ids=len(ids))
         topology = self.context.knowledge.learn(observation)
         self.nodes[index].failures, self.nodes[index].has_answered = 0, True
         if topology.generation != self.generation:
             self._restart(topology, now)
         if reply.sender.cluster != topology.cluster:
             detail = f"{reply.sender.node} belongs to another triad"
-            self._distrust(attempt, now, "another cluster", detail)
+            self._ignore_reply(attempt, now, "another cluster", detail)
             return None
         self._cancel_other_ports(index)
         is_final = isinstance(reply, Problem) and reply.name in INVALID_REQUEST
@@ -365,16 +364,16 @@ class MasterSearch:
             )
         if isinstance(reply, Problem):
             self._note(attempt, now, reply.name, reply.words, answered=True)
-            self._after_problem(attempt, reply, now)
+            self._handle_problem(attempt, reply, now)
         else:
             self.may_have_acted = True
-            self._distrust(
+            self._ignore_reply(
                 attempt, now, "stale master", "its term is over, or two nodes serve in it"
             )
         return None
 
-    def _distrust(self, attempt: Attempt, now: float, outcome: str, detail: str) -> None:
-        """Pass over an answer, and ask its sender again at the common pace."""
+    def _ignore_reply(self, attempt: Attempt, now: float, outcome: str, detail: str) -> None:
+        """Ignore a reply, and ask its sender again after the usual interval."""
         self._note(attempt, now, outcome, detail, answered=True)
         self.schedule.ask_again(attempt.call.node, now + self.context.policy.probe_s)
         self.schedule.ask_others(now)
@@ -385,10 +384,10 @@ class MasterSearch:
         self.failed_term = topology.failed_term
         self.cancelled += self.open
         self.open.clear()
-        self.nodes = [_Node(has_answered=node.has_answered) for node in self.nodes]
+        self.nodes = [_NodeState(has_answered=node.has_answered) for node in self.nodes]
         self.schedule.ask_all(now)
 
-    def _after_problem(self, attempt: Attempt, problem: Problem, now: float) -> None:
+    def _handle_problem(self, attempt: Attempt, problem: Problem, now: float) -> None:
         index, probe_s = attempt.call.node, self.context.policy.probe_s
         node = self.nodes[index]
         self.may_have_acted |= problem.may_have_acted
@@ -399,7 +398,7 @@ class MasterSearch:
         if problem.name in NOT_SERVING:
             node.names_master = problem.master is not None
             if attempt.master_term is not None and problem.master is None:
-                # It resigned, and its followers may not know it yet: they are to wait for the next.
+                # It resigned, and its followers may not know it yet: they must await its successor.
                 node.resigned_term = attempt.master_term
                 self._note_failed(attempt.master_term)
         if problem.name == "not-master" and self._follow_hint(problem, now):
@@ -413,7 +412,7 @@ class MasterSearch:
         self.schedule.ask_others(now)
 
     def _pause(self, attempt: Attempt, problem: Problem, now: float) -> None:
-        """Leave an overloaded node alone; if it is master, wait: nobody else serves."""
+        """Back off from an overloaded node; if it is master, wait: nobody else serves."""
         index = attempt.call.node
         pause_s = max(self.context.policy.probe_s, problem.retry_after_s or 0.0)
         until = now + pause_s * (1 + JITTER * self.context.random())
@@ -450,7 +449,7 @@ class MasterSearch:
         is_repeated = now < node.hint_followed_at + self.context.policy.probe_s
         if term <= self.failed_term or self._is_asked(target) or is_repeated:
             return False
-        if not self.schedule.hurry(target, now):
+        if not self.schedule.expedite(target, now):
             return False
         node.hint_followed_at, node.hinted_term = now, term
         self._ask_alone(target, now)
@@ -464,7 +463,7 @@ class MasterSearch:
 
     # --- the end ---
 
-    def left_open(self) -> tuple[int, ...]:
+    def list_open_calls(self) -> tuple[int, ...]:
         """Return the calls that nobody waits for any more."""
         return (*self.cancelled, *self.open)
 
@@ -478,7 +477,7 @@ class MasterSearch:
         is_unlicensed = all(node.lacks_feature for node in self.nodes)
         return is_exhausted or is_unlicensed or now >= self._over_at
 
-    def _unanswered(self, now: float) -> Unanswered:
+    def _give_up(self, now: float) -> Unanswered:
         for attempt in self.open.values():
             self.may_have_acted = True
             detail = "held the request" if attempt.parking else "no answer"

@@ -20,19 +20,19 @@ from palclient.values import Value, replace
 SHORT_ROUND_TRIP_S = 0.01
 LONG_ROUND_TRIP_S = 1.0
 
-# Systems repeat a lost SYN after 1 s (RFC 6298). A limit of just that would give up a connection in
-# the instant in which it is saved, so these leave time for the answer to the second SYN, too.
+# Systems repeat a lost SYN after 1 s (RFC 6298). These limits leave time for the reply to the
+# second SYN.
 CONNECT_S = 1.2
 SURVIVES_LOST_SYN_S = 1.3
 
 LONGEST_ATTEMPT_S = 5.0
 # The first, the second and any later attempt in a row at one node, while no ttl is known.
 ATTEMPTS_WITHOUT_TTL_S = (SURVIVES_LOST_SYN_S, 3.0, LONGEST_ATTEMPT_S)
-# Of the ttl: more do not fit between a renewal and the end of its lease.
+# The longest attempt, in twelfths of the ttl, that fits between a renewal and the lease's expiry.
 MOST_TWELFTHS = 4
-# But so many do after one short attempt, which is what a new connection over a slow path takes.
+# The limit after a single short attempt; a new connection over a slow path needs this long.
 LAST_TWELFTHS = 5
-# To connect and to ask, with a quarter to spare.
+# One round trip to connect and one for the request, plus 25 %.
 ROUND_TRIPS = 2.5
 
 
@@ -46,7 +46,7 @@ def attempt_s(ttl_s: float | None, failures: int = 0, round_trip_s: float = 0.0)
     Args:
         ttl_s: The ttl of the leases that depend on the answer; None when none is known.
         failures: How many attempts in a row the node left unanswered before this one.
-        round_trip_s: What was measured of the path to the triad.
+        round_trip_s: The measured round-trip time to the triad.
     """
     if ttl_s is None:
         usual_s = ATTEMPTS_WITHOUT_TTL_S[min(failures, len(ATTEMPTS_WITHOUT_TTL_S) - 1)]
@@ -62,7 +62,7 @@ class NodeView(Value):
     """What is known of one node.
 
     ``endpoint`` is the entry of SERVERNAME, ``port`` where the node was found, ``role`` what it
-    reported, before that its place in SERVERNAME. ``name`` is how it calls itself, empty until it
+    reported, before that its place in SERVERNAME. ``name`` is the name it reports, empty until it
     has answered. ``other_cluster`` is the cluster id of its last answer if that is not the triad's.
     """
 
@@ -152,7 +152,7 @@ class Topology(Value):
         return found[0] if role is not None and len(found) == 1 else None
 
 
-def fresh(servername: ServerName) -> Topology:
+def new_topology(servername: ServerName) -> Topology:
     """Return the initial topology: entry n of SERVERNAME is assumed to have role n."""
     roles = ROLES if servername.is_triad else (None,)
     return Topology(
@@ -194,9 +194,7 @@ class NodeFailed(Value):
 Observation = NodeAnswered | NodeFailed
 
 
-def observed(
-    call: Call, reply: Reply, *, took_s: float | None = None, ids: int = 0
-) -> NodeAnswered:
+def observe(call: Call, reply: Reply, *, took_s: float | None = None, ids: int = 0) -> NodeAnswered:
     """Return what a reply to ``call`` tells about the triad."""
     return NodeAnswered(
         node=call.node,
@@ -221,7 +219,7 @@ def is_current(topology: Topology, reply: Reply) -> bool:
 def updated(topology: Topology, observation: Observation) -> Topology:
     """Return the knowledge after the observation."""
     if isinstance(observation, NodeFailed):
-        return _after_failure(topology, observation)
+        return _with_failure(topology, observation)
     topology = _with_cluster(topology, observation)
     if observation.sender.cluster != topology.cluster:
         return topology
@@ -240,7 +238,7 @@ def _with_round_trip(topology: Topology, took_s: float | None) -> Topology:
     return topology if measured_s == known_s else replace(topology, round_trip_s=measured_s)
 
 
-def _after_failure(topology: Topology, failure: NodeFailed) -> Topology:
+def _with_failure(topology: Topology, failure: NodeFailed) -> Topology:
     if failure.ids:
         topology = _with_batch(topology, topology.batch.after_timeout(failure.ids))
     node = topology.nodes[failure.node]
@@ -333,7 +331,7 @@ class Knowledge:
     Args:
         topology: What is known at first.
         lock: Held during an update; any context manager.
-        on_master_changed: Called when another node serves than before, or the same in a new term.
+        on_master_changed: Called when the master or its term changes.
         on_cluster_replaced: Called when another cluster answers at the triad's addresses.
         on_nodes_changed: Called when an answer tells something new about its sender.
     """
@@ -367,7 +365,7 @@ class Knowledge:
         with self._lock:
             before = self.topology
             topology = self.topology = updated(before, observation)
-            changed = self._change_of_master(topology)
+            changed = self._detect_master_change(topology)
         if topology.generation != before.generation:
             self._on_cluster_replaced()
         if topology.nodes is not before.nodes:
@@ -376,7 +374,7 @@ class Knowledge:
             self._on_master_changed(changed)
         return topology
 
-    def _change_of_master(self, topology: Topology) -> MasterChanged | None:
+    def _detect_master_change(self, topology: Topology) -> MasterChanged | None:
         if topology.master is None or self._served == (topology.master, topology.term):
             return None
         before, self._served = self._served, (topology.master, topology.term)

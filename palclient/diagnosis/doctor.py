@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection
+from dataclasses import asdict
 
-from palclient.client.arguments import checked_timeout
+from palclient.client.arguments import check_timeout
 from palclient.diagnosis.catalog import SEAT, Verdict
 from palclient.diagnosis.checks import Check, run_checks
 from palclient.diagnosis.facts import Facts
-from palclient.diagnosis.gather import Questions, gather
+from palclient.diagnosis.gather import DoctorOptions, gather
 from palclient.models import ServerName
 from palclient.values import Value, field
 
@@ -38,7 +39,7 @@ class Diagnosis(Value):
 
     @property
     def conclusion(self) -> str:
-        """One sentence on the whole."""
+        """A one-sentence summary."""
         first = self.first_failure
         if first is not None:
             check = f"{first.code}, {first.name}"
@@ -54,17 +55,7 @@ class Diagnosis(Value):
         return {
             "conclusion": self.conclusion,
             "first_failure": None if first is None else first.code,
-            "checks": [
-                {
-                    "code": check.code,
-                    "name": check.name,
-                    "verdict": check.verdict.value,
-                    "reason": check.reason,
-                    "found": check.found,
-                    "advice": check.advice,
-                }
-                for check in self.checks
-            ],
+            "checks": [asdict(check) | {"verdict": check.verdict.value} for check in self.checks],
         }
 
     def save(self, path: str | os.PathLike[str], *, redact: bool = False) -> None:
@@ -100,7 +91,7 @@ def doctor(
     timeout: float = 5.0,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> Diagnosis:
-    """Check the configuration, the servers and a checkout.  Blocks for at most ``timeout``.
+    """Check the configuration, the servers and a checkout. Blocks for at most ``timeout``.
 
     The servers are found as ``checkout`` and ``Client`` find them. One seat is taken and returned
     at once.
@@ -122,7 +113,7 @@ def doctor(
         ConfigError: An argument other than SERVERNAME is wrong, or a file that it names cannot be
             read. A wrong SERVERNAME is a result.
     """
-    questions = Questions(
+    options = DoctorOptions(
         servers=servers,
         ini=ini,
         app=app,
@@ -131,7 +122,7 @@ def doctor(
         license_file=license_file,
         lmstat=lmstat,
         publisher_keys=tuple(publisher_keys),
-        timeout_s=min(LONGEST_S, checked_timeout(timeout)),
+        timeout_s=min(LONGEST_S, check_timeout(timeout)),
     )
-    facts = gather(questions, on_progress or (lambda _done, _all: None))
+    facts = gather(options, on_progress or (lambda _done, _all: None))
     return Diagnosis(checks=run_checks(facts), facts=facts)

@@ -19,8 +19,8 @@ from threading import Thread
 from typing import IO
 
 from palclient.client.client import Client
-from palclient.config import find_outranking, find_overridden
-from palclient.diagnosis.checks import feature_to_try
+from palclient.config import TlsSettings, find_outranking, find_overridden
+from palclient.diagnosis.checks import choose_feature
 from palclient.diagnosis.facts import Facts
 from palclient.errors import ConfigError, PalError
 from palclient.formats.license.reader import read_license_file
@@ -29,22 +29,22 @@ from palclient.models import Endpoint, FeatureUsage, ServerName, TriadStatus
 from palclient.transport import monotonic
 from palclient.values import Value, replace
 
-# What each part may take of the time for everything; the rest is for the checks.
+# Each step's share of the total timeout; the rest is for the checks.
 STATUS, USAGE, SEAT, RETURN, LMUTIL = 0.4, 0.2, 0.2, 0.1, 0.4
 ALL = 0.96
 # For the addresses of a host, after the servers have been asked.
 LOOKUP_S = 0.05
-# A server that takes longer is asked no more than it must be.
+# A server that takes longer gets no optional requests.
 PROMPT_S = 0.3
 # For a process that was killed.
 KILLED_S = 0.2
 
 STEPS = 5
 
-Report = Callable[[Facts], None]
+OnFacts = Callable[[Facts], None]
 
 
-class Questions(Value):
+class DoctorOptions(Value):
     """The arguments of a diagnosis; see ``doctor``."""
 
     servers: str | ServerName | None = None
@@ -58,85 +58,85 @@ class Questions(Value):
     timeout_s: float = 5.0
 
 
-def gather(questions: Questions, on_progress: Callable[[int, int], None]) -> Facts:
+def gather(options: DoctorOptions, on_progress: Callable[[int, int], None]) -> Facts:
     """Return what is known when the time is over, or earlier if that is all.
 
     Raises ConfigError if a file that the caller named cannot be read.
     """
-    until = monotonic() + ALL * questions.timeout_s
+    until = monotonic() + ALL * options.timeout_s
     inbox: SimpleQueue[Facts | Exception] = SimpleQueue()
-    Thread(target=_run, args=(questions, inbox.put), name="palclient-doctor", daemon=True).start()
+    Thread(target=_run, args=(options, inbox.put), name="palclient-doctor", daemon=True).start()
     facts = Facts(at=datetime.now(UTC))
     done = 0
     while not facts.is_complete:
         try:
-            news = inbox.get(timeout=max(0.0, until - monotonic()))
+            update = inbox.get(timeout=max(0.0, until - monotonic()))
         except Empty:
             break
-        if isinstance(news, Exception):
-            raise news
-        facts, done = news, done + 1
+        if isinstance(update, Exception):
+            raise update
+        facts, done = update, done + 1
         on_progress(min(done, STEPS), STEPS)
     return facts
 
 
-def _run(questions: Questions, report: Callable[[Facts | Exception], None]) -> None:
+def _run(options: DoctorOptions, report: Callable[[Facts | Exception], None]) -> None:
     try:
-        report(_gather(questions, report))
+        report(_gather(options, report))
     except Exception as error:  # noqa: BLE001
         # The thread of the caller raises it.
         report(error)
 
 
-def _gather(questions: Questions, report: Report) -> Facts:
-    path, lmstat = questions.license_file, questions.lmstat
+def _gather(options: DoctorOptions, report: OnFacts) -> Facts:
+    path, lmstat = options.license_file, options.lmstat
     flexnet, usage = (None, ()) if lmstat is None else read_lmstat(lmstat)
     facts = Facts(
         at=datetime.now(UTC),
         outranking=find_outranking(),
-        is_signed=bool(questions.publisher_keys),
-        feature=questions.feature,
+        is_signed=bool(options.publisher_keys),
+        feature=options.feature,
         license_file=None if path is None else read_license_file(path),
         flexnet=flexnet,
         usage=usage,
     )
     try:
         client = Client(
-            questions.servers,
-            ini=questions.ini,
-            app=questions.app,
-            ini_names=questions.ini_names,
-            publisher_keys=questions.publisher_keys,
+            options.servers,
+            ini=options.ini,
+            app=options.app,
+            ini_names=options.ini_names,
+            publisher_keys=options.publisher_keys,
             reacquire="never",
         )
         config = client.config
     except ConfigError as error:
         return replace(facts, config_error=error, is_complete=True)
-    overridden = find_overridden(config, app=questions.app, ini_names=questions.ini_names)
+    overridden = find_overridden(config, app=options.app, ini_names=options.ini_names)
     facts = replace(facts, config=config, overridden=overridden)
     report(facts)
     try:
-        facts = _ask_servers(client, facts, questions.timeout_s, report)
+        facts = _ask_servers(client, facts, options.timeout_s, report)
     finally:
-        client.close(timeout=RETURN * questions.timeout_s)
+        client.close(timeout=RETURN * options.timeout_s)
     return replace(facts, is_complete=True)
 
 
-def _ask_servers(client: Client, facts: Facts, timeout_s: float, report: Report) -> Facts:
+def _ask_servers(client: Client, facts: Facts, timeout_s: float, report: OnFacts) -> Facts:
     lookups = Lookups({endpoint.host for endpoint in client.config.servername.endpoints})
-    with _lmutil(client.config.servername) as read_report:
+    with _run_lmutil(client.config.servername) as read_report:
         status = client.status(timeout=STATUS * timeout_s)
         facts = replace(facts, at=datetime.now(UTC), status=status, addresses=lookups.addresses())
         report(facts)
         if any(node.reachable for node in status.nodes):
-            # A report of FLEXnet servers is about others.
+            # These are not FLEXnet servers, so an lmstat report does not apply.
             facts = replace(facts, flexnet=None, usage=())
         elif facts.flexnet is None:
             flexnet, usage = read_report(LMUTIL * timeout_s)
             facts = replace(facts, flexnet=flexnet, usage=usage)
     if facts.flexnet is not None:
         return facts
-    facts = replace(facts, reasons=_ask_reasons(status))
+    facts = replace(facts, reasons=_ask_reasons(status, client.config.tls))
     report(facts)
     if status.master is None:
         return facts
@@ -150,22 +150,22 @@ def _ask_servers(client: Client, facts: Facts, timeout_s: float, report: Report)
 
 def _take_seat(client: Client, facts: Facts, timeout_s: float) -> Facts:
     """Check out a seat, and return it at once."""
-    feature = feature_to_try(facts)
+    feature = choose_feature(facts)
     if feature is None:
         return facts
     try:
-        with client.checkout(feature, timeout=timeout_s) as lease:
+        with client.checkout(feature, timeout=timeout_s, offline="never") as lease:
             return replace(facts, grant=lease.grant)
     except PalError as error:
         return replace(facts, seat_error=error)
 
 
-def _ask_reasons(status: TriadStatus) -> dict[Endpoint, str]:
+def _ask_reasons(status: TriadStatus, tls: TlsSettings) -> dict[Endpoint, str]:
     """Ask the servers without a quorum why they do not serve: their status does not tell."""
     reasons: dict[Endpoint, str] = {}
     for node in status.nodes:
         if node.state == "no_quorum" and node.took_s < PROMPT_S:
-            with Client(str(node.endpoint)) as client:
+            with Client(str(node.endpoint), tls=tls.argument) as client:
                 try:
                     client.usage(timeout=0)
                 except PalError as error:
@@ -192,7 +192,7 @@ class Lookups:
             self._found[host] = tuple(dict.fromkeys(str(address[0]) for *_, address in found))
 
     def addresses(self) -> dict[str, tuple[str, ...]]:
-        """Return what is known; the servers have been asked meanwhile, so that is all or late."""
+        """Return the addresses found so far; look-ups that are still running are skipped."""
         for thread in self._threads:
             thread.join(LOOKUP_S)
         return dict(self._found)
@@ -204,11 +204,11 @@ FlexnetReport = tuple[TriadStatus | None, tuple[FeatureUsage, ...]]
 
 
 @contextmanager
-def _lmutil(servername: ServerName) -> Iterator[Callable[[float], FlexnetReport]]:
+def _run_lmutil(servername: ServerName) -> Iterator[Callable[[float], FlexnetReport]]:
     """Run ``lmutil lmstat`` beside the block, if it is on the PATH.
 
-    Gives a function that waits so many seconds for its report. The report is empty if no FLEXnet
-    server answers.
+    Yields a function that waits a given number of seconds for its report. The report is empty if no
+    FLEXnet server answers.
     """
     program = shutil.which("lmutil")
     if program is None:
@@ -221,7 +221,7 @@ def _lmutil(servername: ServerName) -> Iterator[Callable[[float], FlexnetReport]
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.DEVNULL,
-                # No window of a console, where a program without one asks.
+                # Do not open a console window from a GUI program.
                 creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),
             )
         except OSError:

@@ -5,14 +5,14 @@ A disk is fastest with a few, a share that takes 30 ms for each answer with as m
 
 from __future__ import annotations
 
-MOST = 64
+MAX_JOBS = 64
 _FIRST = 8
 _WINDOW_S = 0.25
-# Results in a window for each job: the speed of less would be chance.
+# The minimum number of results per job in a window; fewer would be noise.
 _ROUNDS = 2
 # Twice as many jobs must be faster by this factor to be worth it.
 _GAIN = 1.2
-# After so many windows more jobs are tried again: other files may be elsewhere.
+# After this many windows more jobs are tried again: other files may be elsewhere.
 _RETRY_WINDOWS = 20
 
 
@@ -35,7 +35,7 @@ class JobLimit:
         self._ended = 0
 
     def note(self, ended: int, now: float, *, is_used: bool) -> None:
-        """Count ``ended`` more results.  ``is_used``: as many jobs run as may."""
+        """Count ``ended`` more results. ``is_used``: the limit is reached."""
         if self._is_fixed:
             return
         if not is_used:
@@ -44,16 +44,16 @@ class JobLimit:
         self._ended += ended
         passed_s = now - self._since
         if passed_s >= _WINDOW_S and self._ended >= _ROUNDS * self.current:
-            self._judge(self._ended / passed_s)
+            self._adjust(self._ended / passed_s)
             self._begin_window(now)
 
-    def _judge(self, speed: float) -> None:
+    def _adjust(self, speed: float) -> None:
         if self._before is not None and speed < _GAIN * self._before[1]:
             self.current, self._windows_to_retry = self._before[0], _RETRY_WINDOWS
             self._before = None
         elif self._windows_to_retry:
             self._windows_to_retry -= 1
-        elif self.current < MOST:
+        elif self.current < MAX_JOBS:
             self._before = self.current, speed
             self.current *= 2
 

@@ -7,31 +7,22 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
 from palclient.formats.lexical import PORT_LIMIT
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.redirect.atomic_write import KEEP, WriteOptions, create_file
-from palclient.redirect.edit import EditRequest, source_values
-from palclient.redirect.file_batches import (
-    PATH_TIMEOUT_S,
-    Limits,
-    Progress,
-)
-from palclient.redirect.hosts import host_pattern
-from palclient.redirect.results import (
-    FileChange,
-    FileOutcome,
-    RedirectInterrupted,
-    RedirectReport,
-)
+from palclient.redirect.atomic_write import DEFAULTS, WriteOptions, create_file
+from palclient.redirect.edit import EditRequest, expand_sources
+from palclient.redirect.file_batches import PATH_TIMEOUT_S, Limits, Progress
+from palclient.redirect.hosts import parse_host
+from palclient.redirect.results import FileChange, FileOutcome, RedirectInterrupted, RedirectReport
 from palclient.redirect.spooled_plan import (
     SpooledPlan,
     SpooledReport,
-    foresee,
     plan_files,
     plan_restores,
-    status_of,
+    predict,
+    predict_status,
 )
 from palclient.values import as_int, quoted
 
@@ -53,7 +44,7 @@ def plan_redirect(
     path_timeout: float = PATH_TIMEOUT_S,
     on_progress: Progress | None = None,
 ) -> RedirectPlan:
-    """Find out what to change in which files.  Writes nothing, and blocks for reading them.
+    """Find out what to change in which files. Writes nothing, and blocks for reading them.
 
     Args:
         paths: files, folders (all ``*.ini`` below them) and patterns (``*``, ``?``, ``[...]``, and
@@ -62,29 +53,29 @@ def plan_redirect(
         port: instead of ``to``: the new port (1 to 65535) for the hosts that each file names.
         only_from: skip files whose SERVERNAME is none of these texts; it need not be valid.
         from_host: skip files that name none of these hosts, with or without their domain; they may
-            be patterns (``lic*``). With ``only_from``, one of both must fit.
+            be patterns (``lic*``). With ``only_from``, either may match.
         add: the section in which files without SERVERNAME get one; missing files are created.
         with_diff: False leaves the diff of the plan empty, which saves time and memory.
         allow_group_change: change files of this user even if their group cannot be kept.
         preserve_mtime: keep the time of the last modification of each file.
-        jobs: how many files are read at the same time, 1 to 64; None for as many as speed it up.
+        jobs: how many files are read at the same time, 1 to 64; None tunes it automatically.
         path_timeout: seconds after which a file or folder that does not answer is given up.
         on_progress: called on this thread with the number of paths that are done and of all.
 
     Raises:
-        ServerNameError: ``to`` is no valid SERVERNAME (R2).
+        ServerNameError: ``to`` is not a valid SERVERNAME (R2).
         ConfigError: another argument is out of range, or two exclude each other.
     """
-    keeping = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
-    request = edit_request(
-        to, port, only_from, from_host, add=add, with_diff=with_diff, keeping=keeping
+    options = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
+    request = make_request(
+        to, port, only_from, from_host, add=add, with_diff=with_diff, options=options
     )
     names = map(os.fsdecode, [paths] if isinstance(paths, str | os.PathLike) else paths)
     plan = plan_files(names, request, Limits(jobs=jobs, path_timeout=path_timeout), on_progress)
-    return RedirectPlan(results=tuple(plan.results), run=plan.run, keeping=keeping)
+    return RedirectPlan(results=tuple(plan.results), run=plan.run, options=options)
 
 
-def edit_request(
+def make_request(
     to: str | ServerName | None,
     port: int | None,
     only_from: str | ServerName | Iterable[str | ServerName],
@@ -92,19 +83,19 @@ def edit_request(
     *,
     add: str | None,
     with_diff: bool,
-    keeping: WriteOptions,
+    options: WriteOptions,
 ) -> EditRequest:
-    """Check these arguments of `plan_redirect`.  Raises as it does."""
-    sources, from_hosts = _listed(only_from), _listed(from_host)
+    """Check these arguments of `plan_redirect`. Raises as it does."""
+    sources, from_hosts = _as_tuple(only_from), _as_tuple(from_host)
     to = _check_edit(to, port, add, has_source=bool(sources or from_hosts))
     return EditRequest(
         to=to,
         port=as_int(port),
-        sources=source_values(sources, to, port) if sources or from_hosts else frozenset(),
-        from_hosts=tuple(map(host_pattern, from_hosts)),
+        sources=expand_sources(sources, to, port) if sources or from_hosts else frozenset(),
+        from_hosts=tuple(map(parse_host, from_hosts)),
         add=add and add.strip(),
         with_diff=with_diff,
-        keeping=keeping,
+        options=options,
     )
 
 
@@ -112,7 +103,7 @@ def make_ini(path: Path, to: str | ServerName, *, section: str = "License") -> N
     """Create an INI file with a SERVERNAME, for the installers of new clients on Windows.
 
     Raises:
-        ServerNameError: ``to`` is no valid SERVERNAME.
+        ServerNameError: ``to`` is not a valid SERVERNAME.
         ConfigError: the file exists or cannot be written, or the section has no valid name.
     """
     name = os.fsdecode(path)
@@ -121,8 +112,9 @@ def make_ini(path: Path, to: str | ServerName, *, section: str = "License") -> N
     try:
         create_file(os.path.abspath(name), content)
     except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or error
-        raise ConfigError(f"{name}: cannot create the INI file: {reason}.", path=name) from error
+        raise ConfigError(
+            f"{name}: cannot create the INI file: {explain(error)}.", path=name
+        ) from error
 
 
 def plan_undo(
@@ -134,19 +126,19 @@ def plan_undo(
     path_timeout: float = PATH_TIMEOUT_S,
     on_progress: Progress | None = None,
 ) -> RedirectPlan:
-    """Find out what undoing the run of ``journal`` changes (R5).  Writes nothing.
+    """Find out what undoing the run of ``journal`` changes (R5). Writes nothing.
 
     Blocks for reading the files. See `plan_redirect` for the other arguments.
 
     Raises:
-        ConfigError: the journal cannot be read or is none, or an argument is out of range.
+        ConfigError: the journal is unreadable or invalid, or an argument is out of range.
     """
-    keeping = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
+    options = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
     limits = Limits(jobs=jobs, path_timeout=path_timeout)
-    plan = plan_restores(os.fsdecode(journal), keeping, limits, on_progress, with_diff=True)
+    plan = plan_restores(os.fsdecode(journal), options, limits, on_progress, with_diff=True)
     results, undone = tuple(plan.results), dict(plan.undone or ())
     return RedirectPlan(
-        results=results, run=plan.run, keeping=keeping, undone=undone, journal=plan.journal
+        results=results, run=plan.run, options=options, undone=undone, journal=plan.journal
     )
 
 
@@ -163,8 +155,8 @@ def undo_redirect(
     See `plan_undo` for arguments and errors.
     """
     limits = Limits(jobs=jobs, path_timeout=path_timeout)
-    plan = plan_restores(os.fsdecode(journal), KEEP, limits, None, with_diff=False)
-    return _in_memory(plan.apply(None, limits, on_progress))
+    plan = plan_restores(os.fsdecode(journal), DEFAULTS, limits, None, with_diff=False)
+    return _load_report(plan.apply(None, limits, on_progress))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,7 +166,7 @@ class RedirectPlan:
     Attributes:
         results: a ``FileChange`` for each file to write, a ``FileOutcome`` for each other one.
         run: the name of the run.
-        keeping: what a changed file keeps of the old one.
+        options: which attributes of a changed file to preserve.
         undone: the last change of each file that this plan restores, by its number in the journal;
             None if it undoes no run.
         journal: the journal of that run.
@@ -182,7 +174,7 @@ class RedirectPlan:
 
     results: tuple[FileChange | FileOutcome, ...]
     run: str
-    keeping: WriteOptions = KEEP
+    options: WriteOptions = DEFAULTS
     undone: Mapping[int, FileChange] | None = None
     journal: str | None = None
 
@@ -198,7 +190,7 @@ class RedirectPlan:
 
     def foreseen(self) -> tuple[FileOutcome, ...]:
         """Return the outcomes if every change succeeds, with warnings where that is in doubt."""
-        return tuple(foresee(self.results))
+        return tuple(predict(self.results))
 
     def diff(self) -> str:
         """Return the changes as a unified diff, for people."""
@@ -212,7 +204,7 @@ class RedirectPlan:
         path_timeout: float = PATH_TIMEOUT_S,
         on_progress: Progress | None = None,
     ) -> RedirectReport:
-        """Write the changes.  Blocks until all files are written.
+        """Write the changes. Blocks until all files are written.
 
         Files that were changed since they were planned are skipped (R9); a failure does not end the
         run (R6). ``journal`` is the file for the old values (default: a new one in the user's state
@@ -228,16 +220,16 @@ class RedirectPlan:
         limits = Limits(jobs=jobs, path_timeout=path_timeout)
         plan = SpooledPlan(
             results=self.results,
-            counts=Counter(map(status_of, self.results)),
+            counts=Counter(map(predict_status, self.results)),
             run=self.run,
-            keeping=self.keeping,
+            options=self.options,
             undone=None if self.undone is None else self.undone.items(),
             journal=self.journal,
         )
-        return _in_memory(plan.apply(journal, limits, on_progress))
+        return _load_report(plan.apply(journal, limits, on_progress))
 
 
-def _in_memory(spooled: SpooledReport) -> RedirectReport:
+def _load_report(spooled: SpooledReport) -> RedirectReport:
     """Return the report, or raise it with ``RedirectInterrupted``."""
     try:
         outcomes, is_interrupted = tuple(spooled.outcomes), spooled.is_interrupted
@@ -249,7 +241,7 @@ def _in_memory(spooled: SpooledReport) -> RedirectReport:
     return report
 
 
-def _listed(texts: str | ServerName | Iterable[str | ServerName] | None) -> tuple[str, ...]:
+def _as_tuple(texts: str | ServerName | Iterable[str | ServerName] | None) -> tuple[str, ...]:
     if texts is None:
         return ()
     return tuple(map(str, [texts] if isinstance(texts, str | ServerName) else texts))
@@ -258,7 +250,7 @@ def _listed(texts: str | ServerName | Iterable[str | ServerName] | None) -> tupl
 def _check_edit(
     to: str | ServerName | None, port: int | None, add: str | None, *, has_source: bool
 ) -> ServerName | None:
-    """Return ``to``, parsed.  Raises as `plan_redirect` does."""
+    """Return ``to``, parsed. Raises as `plan_redirect` does."""
     if (to is None) == (port is None):
         raise ConfigError("Exactly one of to and port must be given.")
     if port is not None and not 1 <= (as_int(port) or 0) <= PORT_LIMIT:

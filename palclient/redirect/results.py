@@ -9,7 +9,7 @@ from enum import Enum
 from functools import lru_cache
 from typing import TypeVar, cast
 
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
 from palclient.formats.excerpt import printable
 from palclient.formats.ini import IniWarning
 
@@ -20,7 +20,7 @@ _KNOWN_PARTS = 1024
 
 
 class Status(Enum):
-    """What became of a file."""
+    """The kind of outcome for a file."""
 
     CHANGED = "changed"
     RIGHT = "already right"
@@ -115,7 +115,7 @@ class FileChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileOutcome:
-    """What became of one file.
+    """The outcome for one file.
 
     ``why`` (for programs) and ``reason`` (for people) explain a file that was skipped or failed.
     ``line`` (from 1) is where the value is; ``old`` and ``new`` are the value before and after.
@@ -170,24 +170,24 @@ class RedirectReport:
 
 
 class RedirectInterrupted(KeyboardInterrupt):
-    """Ctrl-C ended a run; ``report`` has what became of each file until then."""
+    """Ctrl-C ended a run; ``report`` has the outcomes so far."""
 
     def __init__(self, report: RedirectReport) -> None:
         super().__init__()
         self.report = report
 
 
-def shared(part: Part) -> Part:
+@lru_cache(_KNOWN_PARTS)
+def _cache(part: Hashable) -> Hashable:
+    return part
+
+
+def intern(part: Part) -> Part:
     """Return an equal part of an earlier change: most files of a fleet are alike.
 
     So the plan for 100,000 files takes half the memory.
     """
-    return cast("Part", _known_part(part))
-
-
-@lru_cache(_KNOWN_PARTS)
-def _known_part(part: Hashable) -> Hashable:
-    return part
+    return cast("Part", _cache(part))
 
 
 def spliced(raw: bytes, splices: Sequence[Splice]) -> bytes:
@@ -197,7 +197,7 @@ def spliced(raw: bytes, splices: Sequence[Splice]) -> bytes:
     return raw
 
 
-def outcome_of(
+def make_outcome(
     change: FileChange, status: Status, why: Why | None = None, reason: str = ""
 ) -> FileOutcome:
     """Return the outcome of a planned change."""
@@ -222,20 +222,20 @@ def with_remarks(outcome: FileOutcome, remarks: Iterable[str]) -> FileOutcome:
     return replace(outcome, warnings=(*outcome.warnings, *warnings)) if warnings else outcome
 
 
-def failure(path: str, error: OSError | ValueError) -> FileOutcome:
+def report_failure(path: str, error: OSError | ValueError) -> FileOutcome:
     """Return the outcome of a file that could not be read or written."""
     cause = error.__cause__ if isinstance(error, ConfigError) else error
     why = Why.SYSTEM if isinstance(cause, OSError) else Why.UNUSABLE
-    return FileOutcome(path=path, status=Status.FAILED, why=why, reason=reason_of(error))
+    return FileOutcome(path=path, status=Status.FAILED, why=why, reason=get_reason(error))
 
 
-def reason_of(error: OSError | ValueError) -> str:
+def get_reason(error: OSError | ValueError) -> str:
     """Return the message of ``error`` without the path, which the outcome has already."""
     if isinstance(error, ConfigError):
         return error.message.removeprefix(f"{error.path}: ").removeprefix(f"{error.path}, ")
     if isinstance(error, FileNotFoundError):
         return "there is no such file (or the symbolic link is broken)"
-    return getattr(error, "strerror", None) or str(error) or type(error).__name__
+    return explain(error)
 
 
 def sha256(content: bytes) -> str:

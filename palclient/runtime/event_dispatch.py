@@ -60,8 +60,8 @@ class EventDispatcher:
         return listener
 
     def deliver(self, listeners: Iterable[Listener | None], event: Event) -> None:
-        """Queue an event.  Blocks only while another thread appends one."""
-        for listener in distinct(listeners):
+        """Queue an event. Blocks only while another thread appends one."""
+        for listener in deduplicate(listeners):
             with self._lock:
                 if self._is_stopped:
                     return
@@ -79,7 +79,7 @@ class EventDispatcher:
             self._thread = thread
 
     def stop(self) -> None:
-        """End the thread when the queue is empty.  Does not wait: a listener may be slow."""
+        """End the thread when the queue is empty. Does not wait: a listener may be slow."""
         with self._lock:
             self._is_stopped = True
             self._has_changed.notify()
@@ -96,30 +96,32 @@ class EventDispatcher:
                 # After KeyboardInterrupt in _start, another thread may have replaced this one.
                 if self._thread is not threading.current_thread():
                     return
-                while not self._queue:
-                    if self._is_stopped or not self._has_changed.wait(IDLE_S):
-                        # The next event starts another thread.
-                        self._thread = None
-                        return
+                if not self._queue and not self._is_stopped:
+                    self._has_changed.wait(IDLE_S)
+                # Check the queue even after a timeout: ``deliver`` may have got the lock first.
+                if not self._queue:
+                    # The next event starts another thread.
+                    self._thread = None
+                    return
                 listener, event = self._queue.popleft()
             # On this thread sys.exit() would only end the delivery.
             call_listener(listener, event, BaseException)
 
 
-def listener_key(listener: Listener) -> object:
+def make_key(listener: Listener) -> object:
     """Return a key for a listener; each access to a method creates a new, equal object."""
     return listener if hasattr(listener, "__self__") else id(listener)
 
 
-def distinct(listeners: Iterable[Listener | None]) -> Iterable[Listener]:
+def deduplicate(listeners: Iterable[Listener | None]) -> Iterable[Listener]:
     """Return each listener once, so that an event of many leases is queued only once."""
-    return {listener_key(each): each for each in listeners if each is not None}.values()
+    return {make_key(each): each for each in listeners if each is not None}.values()
 
 
 def call_listener(
     listener: Listener, event: Event, caught: type[BaseException] = Exception
 ) -> None:
-    """Call a listener.  Exceptions of the type ``caught`` are logged, or else shown."""
+    """Call a listener. Exceptions of the type ``caught`` are logged, or else shown."""
     try:
         listener(event)
     except caught as error:

@@ -14,19 +14,18 @@ from typing import Any
 from palclient.core.flow import Flow, Result
 from palclient.errors import PalError
 from palclient.lazy_typing import Generic
+from palclient.runtime.thread_loop import LONG_SLICE_S
 from palclient.runtime.threads import NOTHING, NUDGED, CanCall, FlowRun, Stoppable
 from palclient.transport.system import monotonic
 
-# The longest wait: the timers of a loop do not include the time that the machine sleeps.
-SLICE_S = 5.0
 # The shortest wait: a timer of the loop may be early by the resolution of its clock.
 LEAST_WAIT_S = 0.001
 # Stands for a timeout in the set of ready descriptors, as NUDGED for a nudge.
 TIMED_OUT = -2
 
 
-def running_loop() -> asyncio.AbstractEventLoop:
-    """Return the running event loop of asyncio.  Raises PalError if none runs, as under trio."""
+def require_loop() -> asyncio.AbstractEventLoop:
+    """Return the running event loop of asyncio. Raises PalError if none runs, as under trio."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError as error:
@@ -42,21 +41,21 @@ class LoopRun(Generic[Result]):
     __slots__ = ("_error", "_loop", "_ready", "_run", "_waiter")
 
     def __init__(self, flow: Flow[Result], transport: CanCall) -> None:
-        self._loop = running_loop()
+        self._loop = require_loop()
         self._run = FlowRun(flow, transport, self)
         self._ready: set[int] = set()
         self._waiter: asyncio.Future[None] | None = None
         self._error: Exception | None = None
 
-    async def result(self, under_way: set[Stoppable] | None = None) -> Result:
+    async def result(self, active: set[Stoppable] | None = None) -> Result:
         """Run the flow to its end.
 
         Returns its result or raises its error. No call is left open in either case.
         """
         run = self._run
         ready: Collection[int] = NOTHING
-        under_way = set() if under_way is None else under_way
-        under_way.add(self)
+        active = set() if active is None else active
+        active.add(self)
         try:
             run.begin()
             while True:
@@ -76,15 +75,15 @@ class LoopRun(Generic[Result]):
             result: Result = end.value
             return result
         finally:
-            under_way.discard(self)
+            active.discard(self)
             run.close()
 
     def wake(self) -> None:
-        """Resume the flow with ``Woke`` soon.  From any thread."""
+        """Resume the flow with ``Woke`` soon. From any thread."""
         self._run.wake()
 
     def stop(self, error: Exception) -> None:
-        """Have the flow raise this error soon.  From any thread."""
+        """Have the flow raise this error soon. From any thread."""
         self._error = error
         self.nudge()
 
@@ -95,7 +94,7 @@ class LoopRun(Generic[Result]):
         """Do nothing: a loop can always be nudged."""
 
     def nudge(self) -> None:
-        """End the wait.  From any thread."""
+        """End the wait. From any thread."""
         # If the loop is closed, no flow runs on it any more.
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._note, NUDGED)
@@ -110,7 +109,7 @@ class LoopRun(Generic[Result]):
         """Wait for a descriptor or a nudge, for ``timeout_s`` at most; return what is ready."""
         loop, reading, writing = self._loop, [], []
         self._waiter = loop.create_future()
-        delay_s = max(LEAST_WAIT_S, min(timeout_s, SLICE_S)) if timeout_s > 0 else 0.0
+        delay_s = max(LEAST_WAIT_S, min(timeout_s, LONG_SLICE_S)) if timeout_s > 0 else 0.0
         timer = loop.call_later(delay_s, self._note, TIMED_OUT)
         try:
             for exchange in self._run.exchanges:
@@ -133,12 +132,12 @@ class LoopRun(Generic[Result]):
 
 
 def run(
-    flow: Flow[Result], transport: CanCall, under_way: set[Stoppable] | None = None
+    flow: Flow[Result], transport: CanCall, active: set[Stoppable] | None = None
 ) -> Coroutine[Any, Any, Result]:
     """Run one flow on the running loop, in the task that awaits this.
 
     Returns the result of the flow or raises its error. The flow sets its own deadlines. When the
     task is cancelled, every connection of the flow is closed, and CancelledError is raised. While
-    it runs, ``under_way`` contains the run, whose ``stop`` ends it.
+    it runs, ``active`` contains the run, whose ``stop`` ends it.
     """
-    return LoopRun(flow, transport).result(under_way)
+    return LoopRun(flow, transport).result(active)

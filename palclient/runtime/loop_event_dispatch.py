@@ -9,25 +9,22 @@ from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from palclient.events import Event, Listener
-from palclient.runtime.event_dispatch import call_listener, distinct, listener_key
+from palclient.runtime.event_dispatch import MAX_EVENTS, call_listener, deduplicate, make_key
 
-# The capacity of the queue of a relay.
-MAX_WAITING = 1000
-
-Value = TypeVar("Value")
+Item = TypeVar("Item")
 
 
-class Relay(Generic[Value]):
+class Relay(Generic[Item]):
     """Passes values from any thread to one function, in order, on the current loop of the relay.
 
     While there is no running loop, values are queued for the next one. When the queue is full, the
     oldest value is dropped, and ``on_drop`` is called.
     """
 
-    def __init__(self, take: Callable[[Value], None], on_drop: Callable[[], None]) -> None:
+    def __init__(self, take: Callable[[Item], None], on_drop: Callable[[], None]) -> None:
         self._take = take
         self._on_drop = on_drop
-        self._queue: deque[Value] = deque(maxlen=MAX_WAITING)
+        self._queue: deque[Item] = deque(maxlen=MAX_EVENTS)
         self._is_scheduled = False
         self._loop: asyncio.AbstractEventLoop | None = None
 
@@ -37,9 +34,9 @@ class Relay(Generic[Value]):
             self._loop, self._is_scheduled = loop, False
             self._schedule()
 
-    def __call__(self, value: Value) -> None:
+    def __call__(self, value: Item) -> None:
         """Queue a value; never blocks."""
-        if len(self._queue) == MAX_WAITING:
+        if len(self._queue) == MAX_EVENTS:
             self._on_drop()
         self._queue.append(value)
         self._schedule()
@@ -73,7 +70,7 @@ class LoopEventDispatcher:
 
     def bind_client(self, listener: Listener) -> Listener:
         """Return the relay that calls ``listener`` on the loop of the last ``bind``."""
-        self._of_client = self._relayed(listener, None)
+        self._of_client = self._get_relay(listener, None)
         return self._of_client
 
     def bind(self, listener: Listener | None) -> Listener | None:
@@ -90,20 +87,20 @@ class LoopEventDispatcher:
             self._of_client.follow(loop)
         if listener is None:
             return None
-        relay = self._relayed(listener, loop)
+        relay = self._get_relay(listener, loop)
         relay.follow(loop)
         return relay
 
     def deliver(self, listeners: Iterable[Listener | None], event: Event) -> None:
         """Queue an event in each relay; never blocks."""
-        for listener in distinct(listeners):
+        for listener in deduplicate(listeners):
             listener(event)
 
     def stop(self) -> None:
         """Do nothing: queued events are still delivered."""
 
-    def _relayed(self, listener: Listener, loop: object) -> Relay[Event]:
-        key = (listener_key(listener), loop)
+    def _get_relay(self, listener: Listener, loop: object) -> Relay[Event]:
+        key = (make_key(listener), loop)
         relay = self._relays.get(key)
         if relay is None:
             relay = self._relays[key] = Relay(

@@ -13,6 +13,7 @@ import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
+from palclient.errors import explain
 from palclient.lazy_typing import Any
 from palclient.transport.system import Nudged, monotonic, new_lock
 
@@ -30,8 +31,8 @@ Address = tuple[int, tuple[Any, ...]]
 Resolve = Callable[[str, int], tuple[Address, ...]]
 
 
-def system_addresses(host: str, family: int, flags: int = 0) -> tuple[Address, ...]:
-    """Return the addresses from the system's resolver.  Blocks without a limit; raises OSError.
+def resolve_host(host: str, family: int, flags: int = 0) -> tuple[Address, ...]:
+    """Return the addresses from the system's resolver. Blocks without a limit; raises OSError.
 
     With ``AI_NUMERICHOST`` in ``flags`` it only parses numeric addresses, and does not block.
     """
@@ -77,7 +78,7 @@ class Resolver:
         if addresses:
             return self.sorted(host, addresses) if resolved_at >= since else ()
         with suppress(OSError, ValueError):
-            return system_addresses(host, socket.AF_UNSPEC, socket.AI_NUMERICHOST)
+            return resolve_host(host, socket.AF_UNSPEC, socket.AI_NUMERICHOST)
         return ()
 
     def look_up(self, host: str, wakeup: Nudged) -> Lookup:
@@ -119,7 +120,7 @@ class Resolver:
         try:
             addresses = self._resolve(host, family)
         except OSError as problem:
-            error = problem.strerror or str(problem)
+            error = explain(problem)
         except ValueError as problem:
             # A label is empty or too long.
             error = str(problem)
@@ -141,7 +142,7 @@ class Resolver:
             wakeup.nudge()
 
     def sorted(self, host: str, addresses: Iterable[Address]) -> tuple[Address, ...]:
-        """Return the addresses with the one first that connected last."""
+        """Return the addresses starting with the one that connected last."""
         preferred = self._preferred.get(host)
         return tuple(sorted(addresses, key=lambda address: address != preferred))
 
@@ -157,7 +158,7 @@ class Resolver:
             self._known[host] = (float("-inf"), addresses)
 
 
-class Search:
+class AddressSearch:
     """The addresses of one host for one attempt to connect: cached ones, or those of a look-up."""
 
     def __init__(self, host: str, resolver: Resolver, wakeup: Nudged, *, now: float) -> None:
@@ -180,7 +181,7 @@ class Search:
                 return fresh
             self._lookup = self._resolver.look_up(self._host, self._wakeup)
         lookup = self._lookup
-        # First: a result that comes just now must not be missed.
+        # Read ``running`` before the addresses, so that a concurrent result is not missed.
         self.is_over, self.error = not lookup.running, lookup.error
         if lookup.addresses:
             return self._resolver.sorted(self._host, lookup.addresses)

@@ -18,6 +18,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+NodeKey = tuple[str, int]  # host and port
+
 # The clock of all flows, in seconds. It must include the time that the machine sleeps, since leases
 # expire meanwhile. On Linux CLOCK_BOOTTIME does. On macOS CLOCK_MONOTONIC does, unlike
 # time.monotonic(). On Windows time.monotonic() does.
@@ -29,7 +31,7 @@ else:
     monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 
 
-def unpatched_socket(name: str) -> Any:
+def get_unpatched(name: str) -> Any:
     """Return a function of the module ``socket``, as it was before gevent replaced it.
 
     All sockets here are non-blocking and watched by their runners; those of gevent also belong to
@@ -53,7 +55,7 @@ def close_socket(sock: socket.socket) -> None:
         sock.close()
 
 
-class _SurvivingLock(type(threading.RLock())):  # type: ignore[misc]
+class _InterruptSafeLock(type(threading.RLock())):  # type: ignore[misc]
     """A lock for ``with`` that KeyboardInterrupt never leaves taken.
 
     Python 3.14 may raise it after the lock was taken and before the block begins (seen in half of
@@ -73,9 +75,9 @@ class _SurvivingLock(type(threading.RLock())):  # type: ignore[misc]
 
 
 new_lock: Callable[[], threading.RLock] = (
-    _SurvivingLock if sys.version_info[:2] == (3, 14) else threading.RLock
+    _InterruptSafeLock if sys.version_info[:2] == (3, 14) else threading.RLock
 )
-"""Return a lock for ``with``.  Re-entrant, because a signal handler may interrupt its holder."""
+"""Return a lock for ``with``. Re-entrant, because a signal handler may interrupt its holder."""
 
 socket_creation = new_lock()
 """Held while a socket is created and registered; a fork waits for it (``process_exit``).
@@ -85,7 +87,7 @@ because a signal handler may fork.
 """
 
 
-def _codes(*names: str) -> frozenset[int]:
+def _find_codes(*names: str) -> frozenset[int]:
     """Return the system's numbers of these errors, by both names that Windows has."""
     spellings = (spelling for name in names for spelling in (name, f"WSA{name}"))
     return frozenset(getattr(errno, spelling) for spelling in spellings if hasattr(errno, spelling))
@@ -94,15 +96,15 @@ def _codes(*names: str) -> frozenset[int]:
 NO_SIGNAL = getattr(socket, "MSG_NOSIGNAL", 0)
 """For ``send``: a program that embeds Python may die of SIGPIPE when the server has hung up."""
 
-IN_PROGRESS = _codes("EINPROGRESS", "EWOULDBLOCK", "EALREADY")
+IN_PROGRESS = _find_codes("EINPROGRESS", "EWOULDBLOCK", "EALREADY")
 _OUTCOMES = (
-    (_codes("ECONNREFUSED"), Outcome.REFUSED),
-    (_codes("ECONNRESET", "ECONNABORTED", "EPIPE", "ESHUTDOWN"), Outcome.RESET),
-    (_codes("ETIMEDOUT"), Outcome.TIMED_OUT),
+    (_find_codes("ECONNREFUSED"), Outcome.REFUSED),
+    (_find_codes("ECONNRESET", "ECONNABORTED", "EPIPE", "ESHUTDOWN"), Outcome.RESET),
+    (_find_codes("ETIMEDOUT"), Outcome.TIMED_OUT),
 )
 
 
-def outcome_of(code: int) -> Outcome:
+def classify_errno(code: int) -> Outcome:
     """Return the outcome for an error number of the system."""
     return next((outcome for codes, outcome in _OUTCOMES if code in codes), Outcome.UNREACHABLE)
 
@@ -111,13 +113,13 @@ def describe_errno(code: int) -> tuple[Outcome, str]:
     """Return the outcome for an error number, and the system's text for it."""
     # os.strerror does not know the socket errors of Windows.
     words = getattr(socket, "errorTab", {}).get(code) or os.strerror(code)
-    return outcome_of(code), f"{words} (errno {code})"
+    return classify_errno(code), f"{words} (errno {code})"
 
 
 class TransportError(Exception):
-    """Why a call failed: its outcome and a description.  Never raised outside this package.
+    """Why a call failed: its outcome and a description. Never raised outside this package.
 
-    ``is_other_name``: the certificate of the server is for another name than was asked for.
+    ``is_other_name``: the certificate of the server does not match the host name.
     """
 
     def __init__(self, outcome: Outcome, detail: str, *, is_other_name: bool = False) -> None:
@@ -127,7 +129,7 @@ class TransportError(Exception):
         self.is_other_name = is_other_name
 
 
-def transport_error(error: OSError) -> TransportError:
+def convert_os_error(error: OSError) -> TransportError:
     """Convert an error; on Windows its class may be right while its number is not."""
     outcome, detail = describe_errno(error.errno or 0)
     if outcome is Outcome.UNREACHABLE:
@@ -152,21 +154,21 @@ class Nudged(Protocol):
         """Prepare for nudges."""
 
     def nudge(self) -> None:
-        """End the wait.  From any thread; never blocks."""
+        """End the wait. From any thread; never blocks."""
 
 
 # The limit of the protocol for a body.
 REPLY_LIMIT_BYTES = 4 * 1024 * 1024
 
 
-def too_long(length: int | str) -> TransportError:
-    """Return the error for a longer one."""
+def reject_length(length: int | str) -> TransportError:
+    """Return the error for a body over the limit."""
     detail = f"an answer of {length} bytes; the protocol allows {REPLY_LIMIT_BYTES}"
     return TransportError(Outcome.NOT_OURS, detail)
 
 
 def add_bounded(body: bytearray, data: bytes) -> None:
-    """Add received bytes to a body.  Raises TransportError when it gets too long."""
+    """Add received bytes to a body. Raises TransportError when it gets too long."""
     body += data
     if len(body) > REPLY_LIMIT_BYTES:
-        raise too_long(f"more than {REPLY_LIMIT_BYTES}")
+        raise reject_length(f"more than {REPLY_LIMIT_BYTES}")

@@ -12,9 +12,8 @@ from contextlib import suppress
 from palclient.core.flow import Outcome
 from palclient.errors import ConfigError
 from palclient.formats.excerpt import printable
-from palclient.transport.system import TransportError
-
-NodeKey = tuple[str, int]
+from palclient.transport.system import NodeKey, TransportError
+from palclient.values import quoted
 
 # The most that one record contains (RFC 8446, 5.1).
 RECORD_BYTES = 16384
@@ -45,7 +44,7 @@ class Trust:
             given = os.fsdecode(given)
         if not (given and isinstance(given, bool | str | ssl.SSLContext)):
             raise ConfigError(
-                f"tls must be True, False, a path or an ssl.SSLContext, got {given!r:.40}."
+                f"tls must be True, False, a path or an ssl.SSLContext, got {quoted(given)}."
             )
         # ``ssl`` checks names only if it verifies certificates.
         if isinstance(given, ssl.SSLContext) and not given.check_hostname:
@@ -60,7 +59,7 @@ class Trust:
         self._sessions: dict[NodeKey, ssl.SSLSession] = {}
 
     def stream(self, key: NodeKey) -> TlsStream:
-        """Return the stream for a new connection.  Raises TransportError for a bad CA file."""
+        """Return the stream for a new connection. Raises TransportError for a bad CA file."""
         if self._context is None:
             self._context = self._new_context()
         return TlsStream(self._context, key[0], self._sessions.get(key))
@@ -82,8 +81,9 @@ class Trust:
     def keep_session(self, key: NodeKey, stream: TlsStream) -> None:
         """Resume this session with the next connection to the same server.
 
-        Called after each answer. Only the first matters, with which the server's ticket has come:
-        ``ssl`` copies the session at each look, which takes as long as half a request.
+        Called after each answer. Only the first call matters, because the session ticket has
+        arrived by then. ``ssl`` copies the session on each access, which takes as long as half a
+        request.
         """
         if stream.is_session_kept:
             return
@@ -140,7 +140,7 @@ class TlsStream:
         """Return what is wrong with the names in the certificate of a server."""
         entries = (self._object.getpeercert() or {}).get("subjectAltName", ())
         if ("DNS", self._host) in entries:
-            # Only an address is refused that is written like a name.
+            # The host matches, so it must be an IP address listed as a DNS name.
             return (
                 f"its certificate has {self._host} as the name of a host (DNS:{self._host}), and"
                 f" must have it as an address (IP:{self._host})"
@@ -148,8 +148,8 @@ class TlsStream:
         names = ", ".join(str(entry[1]) for entry in entries) or "no name"
         return f"its certificate is for {printable(names, limit=500)}, not {self._host}"
 
-    def shake_hands(self, received: bytes) -> bytes:
-        """Continue the handshake; at first without received bytes.  Returns the bytes to send.
+    def handshake(self, received: bytes) -> bytes:
+        """Continue the handshake; at first without received bytes. Returns the bytes to send.
 
         Afterwards ``is_ready`` is True when it is complete. Raises TransportError.
         """
@@ -195,7 +195,7 @@ class TlsStream:
 def describe_tls_error(error: ssl.SSLError, host: str) -> TransportError:
     """Return the error of a call for one of ``ssl``, in words for an administrator."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        detail = _certificate_words(error, host)
+        detail = _explain_certificate(error, host)
         return TransportError(
             Outcome.NOT_TRUSTED, detail, is_other_name=error.verify_code in OTHER_NAMES
         )
@@ -211,7 +211,7 @@ def describe_tls_error(error: ssl.SSLError, host: str) -> TransportError:
     return TransportError(Outcome.NO_TLS, detail)
 
 
-def _certificate_words(error: ssl.SSLCertVerificationError, host: str) -> str:
+def _explain_certificate(error: ssl.SSLCertVerificationError, host: str) -> str:
     code = error.verify_code
     if code in OTHER_NAMES:
         return f"its certificate is for another name than {host}"

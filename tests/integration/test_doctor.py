@@ -18,7 +18,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client, ConfigError, Diagnosis, Verdict, cli, doctor
 from palclient.core.identity import compare_links
-from palclient.diagnosis.checks import JUDGES, run_checks
+from palclient.diagnosis.checks import CHECKS, run_checks
 from palclient.values import replace
 from tests import hostile
 from tests.children import wait_until
@@ -76,7 +76,7 @@ def test_a_healthy_triad_passes_every_check(triad: FakeTriad) -> None:
     skipped = [check.name for check in diagnosis.checks if check.verdict is not Verdict.OK]
     assert skipped == ["TLS", "signatures", "license file"]
     assert [check.code for check in diagnosis.checks] == [
-        f"PAL-D{number:02}" for number in range(1, len(JUDGES) + 1)
+        f"PAL-D{number:02}" for number in range(1, len(CHECKS) + 1)
     ]
     assert steps[-1] == (5, 5)
     assert triad.usage()["features"][0]["in_use"] == 0
@@ -199,6 +199,16 @@ def test_a_triad_with_tls_and_signatures(tmp_path: Path) -> None:
         triad.tertiary.pause()
         frozen = doctor(ini=ini, publisher_keys=keys, timeout=TIMEOUT_S)
         assert first(frozen) == ("PAL-D06", "silent")
+
+
+def test_a_server_without_a_quorum_is_asked_over_tls(tmp_path: Path) -> None:
+    """The TLS settings of the INI file apply to every request."""
+    with FakeTriad(features={"X": 3}, in_process=True, tls=True) as triad:
+        triad.wait_until_serving(45)
+        triad.tertiary.disk_full()
+        ini = triad.write_ini(tmp_path / "x.ini")
+        # A server that answered slowly is not asked.
+        wait_until(lambda: "disk of this node is full" in str(doctor(ini=ini)), "it gives a reason")
 
 
 def test_a_server_without_a_port_was_searched_on_ten() -> None:

@@ -6,8 +6,8 @@ import re
 from collections.abc import Collection
 
 from palclient.formats.diagnostics import DiagnosticLog, Token
-from palclient.formats.lexical import ipv6_bytes
-from palclient.formats.license.lexer import shown
+from palclient.formats.excerpt import clip
+from palclient.formats.lexical import parse_ipv6
 
 FORMS = (
     "A host ID is an Ethernet address without separators (12 hexadecimal digits), a number of up to"
@@ -23,18 +23,18 @@ _match_ipv4 = re.compile(r"(?:[0-9]{1,3}|\*)(?:\.(?:[0-9]{1,3}|\*)){3}").fullmat
 def check_hostid(at: Token, text: str, log: DiagnosticLog, *, of_server: bool = False) -> None:
     """Check one or more host IDs, separated by blanks; log what is wrong at the token ``at``."""
     for hostid in text.split() or [""]:
-        fault = hostid_fault(hostid)
+        fault = find_id_error(hostid)
         if fault is not None:
-            log.error(at, f"Invalid host ID '{shown(hostid)}': {fault}.", FORMS)
+            log.error(at, f"Invalid host ID '{clip(hostid)}': {fault}.", FORMS)
         elif _match_hex(hostid) and len(hostid) not in _HEX_LENGTHS:
-            what = f"Host ID {shown(hostid)} has {len(hostid)} digits."
+            what = f"Host ID {clip(hostid)} has {len(hostid)} digits."
             log.warning(at, what, "An Ethernet address has 12 digits, other numbers at most 8.")
         elif of_server and hostid.upper() == "DEMO":
             advice = "DEMO is for uncounted FEATURE lines; ANY matches every server."
             log.error(at, "A server cannot have the host ID DEMO.", advice)
 
 
-def hostid_fault(text: str) -> str | None:
+def find_id_error(text: str) -> str | None:
     """Return what is wrong with one host ID in a few words, or None.
 
     Valid are hexadecimal digits, ``#`` and decimal digits, ANY, DEMO, and KEYWORD=VALUE. Only the
@@ -50,15 +50,15 @@ def hostid_fault(text: str) -> str | None:
     if not value:
         return f"no value after {key}="
     if key.upper() == "INTERNET" and not _is_internet(value):
-        return f"{shown(value)} is not an IP address"
+        return f"{clip(value)} is not an IP address"
     if key.upper() == "DISK_SERIAL_NUM" and not _match_hex(value):
-        return f"{shown(value)} is not hexadecimal"
+        return f"{clip(value)} is not hexadecimal"
     return None
 
 
 def _is_internet(value: str) -> bool:
     if ":" in value:
-        return ipv6_bytes(value) is not None
+        return parse_ipv6(value) is not None
     octets = value.split(".")
     return bool(_match_ipv4(value)) and all(one == "*" or int(one) < 256 for one in octets)
 
@@ -68,8 +68,8 @@ def is_hostid_of(hostid: str, own: Collection[str]) -> bool:
 
     ``hostid`` may be several, separated by blanks; one that matches is enough.
     """
-    owned = {comparable_hostid(one) for one in own}
-    return any(_matches(comparable_hostid(one), owned) for one in hostid.split())
+    owned = {normalize_hostid(one) for one in own}
+    return any(_matches(normalize_hostid(one), owned) for one in hostid.split())
 
 
 def _matches(wanted: str, owned: set[str]) -> bool:
@@ -79,7 +79,7 @@ def _matches(wanted: str, owned: set[str]) -> bool:
     return any(pattern.fullmatch(one) for one in owned)
 
 
-def comparable_hostid(text: str) -> str:
+def normalize_hostid(text: str) -> str:
     """Return what all spellings of a host ID have in common.
 
     Case, the dashes of ``ID=``, and decimal or hexadecimal notation do not matter.

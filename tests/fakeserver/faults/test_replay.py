@@ -7,4 +7,4 @@ from tests.fakeserver.faults.rejections import signature_error
 
 def test_a_client_rejects_a_replayed_answer() -> None:
     """K7: the error says which check failed."""
-    assert "not of this answer to this request" in signature_error("replay")
+    assert "does not match this answer and request" in signature_error("replay")

@@ -8,7 +8,7 @@ import pytest
 
 from palclient.core.borrowing import Borrowed, BorrowRequest, Owner, SeatFile, read_seat_file
 from palclient.core.flow import Answered
-from palclient.core.protocol import CheckoutRequest, NotOursError, decode
+from palclient.core.protocol import CheckoutRequest, InvalidReplyError, decode
 from palclient.models import Holder
 from palclient.values import replace
 
@@ -93,7 +93,7 @@ def test_an_answer_for_another_feature_is_refused() -> None:
 )
 def test_a_damaged_file_is_refused(content: bytes) -> None:
     """B2."""
-    assert read_seat_file(content) == "it is damaged, or no borrowed seat"
+    assert read_seat_file(content) == "it is damaged, or not a borrowed seat"
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ def test_a_file_that_was_edited_with_care_is_refused(edited: dict[str, object]) 
     """B2: anybody can compute the checksum. NaN would never end, and other values were errors."""
     members = {name: getattr(borrowed(), name) for name in SeatFile.__annotations__}
     content = SeatFile(**members | edited).encode()
-    assert read_seat_file(content) == "it is damaged, or no borrowed seat"
+    assert read_seat_file(content) == "it is damaged, or not a borrowed seat"
 
 
 def test_a_copy_is_refused_on_another_computer_and_for_another_user() -> None:
@@ -166,5 +166,5 @@ def test_a_clock_behind_that_of_the_servers_gains_no_time() -> None:
 )
 def test_an_answer_that_is_not_in_the_protocol_lends_nothing(members: dict[str, object]) -> None:
     """Protocol, Borrowing."""
-    with pytest.raises(NotOursError):
+    with pytest.raises(InvalidReplyError):
         decode(BorrowRequest(checkout=ASKED, for_s=10.0), answered(**members))

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -89,7 +90,7 @@ def test_a_reader_with_the_old_file_open_keeps_the_old_content(tmp_path: Path) -
 
 @posix
 @pytest.mark.parametrize("mode", [0o600, 0o664, 0o644, 0o4755])
-def test_the_mode_is_carried_over(tmp_path: Path, mode: int) -> None:
+def test_the_mode_is_delegated_over(tmp_path: Path, mode: int) -> None:
     """R1, R4."""
     path = ini(tmp_path)
     path.chmod(mode)
@@ -101,7 +102,7 @@ def test_the_mode_is_carried_over(tmp_path: Path, mode: int) -> None:
 @pytest.mark.skipif(
     not hasattr(os, "geteuid") or os.geteuid() != 0, reason="only the superuser gives files away"
 )
-def test_the_owner_is_carried_over_with_the_set_user_bit(tmp_path: Path) -> None:
+def test_the_owner_is_delegated_over_with_the_set_user_bit(tmp_path: Path) -> None:
     """R1, R4: a change of owner clears the bit, so it comes first."""
     path = ini(tmp_path)
     give_away(path, 65534, 65533)
@@ -309,3 +310,13 @@ def test_a_file_whose_owner_cannot_be_kept_is_unchanged() -> None:
         with as_nobody(), pytest.raises(PermissionError):
             replace_file(str(path), b"new")
         assert (path.read_bytes(), path.stat().st_uid, names(folder)) == (b"old", 0, ["x.ini"])
+
+
+@posix
+def test_a_file_is_created_where_hard_links_are_not_supported(tmp_path: Path) -> None:
+    """SMB shares report ENOTSUP, not EPERM. An existing file is still refused."""
+    with patch("os.link", side_effect=OSError(errno.ENOTSUP, "Operation not supported")):
+        create_file(str(tmp_path / "x.ini"), b"new")
+        with pytest.raises(FileExistsError):
+            create_file(str(tmp_path / "x.ini"), b"other")
+    assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"new"]
