@@ -169,7 +169,7 @@ def explain_unexpected(request: Request, reply: Reply) -> ProtocolError:
         what = f"an answer of another kind ({type(reply).__name__})"
     return ProtocolError(
         f"The server {reply.sender.node} answered a {request.name} with {what}",
-        advice="Compare the versions of client and servers: palclient status shows them.",
+        advice="Compare the versions of client and servers: palclient status --json shows them.",
         code=reply.code if isinstance(reply, Problem) else None,
     )
 
@@ -180,7 +180,7 @@ def explain_wrong_grant(request: CheckoutRequest, grant: Grant, mismatch: str) -
         f"The server {grant.node} granted {request.feature}, but {mismatch}. The seat is returned.",
         advice=(
             "Check that no proxy answers with an old response, and compare the versions of client"
-            " and servers: palclient status shows them."
+            " and servers: palclient status --json shows them."
         ),
     )
 

@@ -48,7 +48,7 @@ def numbers() -> str:
         rows[PROBLEMS[reason].code, f"`{reason}`", name] = ADVICE[reason]
     for reason in CLIENT_ERRORS:
         rows[PROBLEMS[reason].code, f"`{reason}`", "ProtocolError"] = (
-            "Compare the versions of client and servers: `palclient status` shows them."
+            "Compare the versions of client and servers: `palclient status --json` shows them."
         )
     table = ["| number | reason | error | what to do |", "|---|---|---|---|"]
     for (code, reason, name), advice in sorted(rows.items(), reverse=True):
