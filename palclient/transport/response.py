@@ -67,9 +67,10 @@ def begin_response(method: str, data: bytes) -> Response:
         return plain
     try:
         from palclient.transport.h11_response import H11Response
-    except ModuleNotFoundError as error:  # the one-file tool has only the standard library (R9)
-        detail = f"an answer that begins with {data[:40]!r}; without h11 it cannot be read"
-        raise TransportError(Outcome.NOT_OURS, detail) from error
+    except ModuleNotFoundError:  # the one-file tool has only the standard library (R9)
+        from palclient.transport.stdlib_response import StdlibResponse
+
+        return StdlibResponse()
     return H11Response(method)
 
 

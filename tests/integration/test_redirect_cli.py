@@ -641,6 +641,20 @@ def test_verify_requires_a_master(tool: Tool) -> None:
         assert "none of these servers is master" in said.err
 
 
+def test_verify_uses_tls_if_the_environment_asks_for_it(
+    tool: Tool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """R3: the same settings as ``palclient status --servers``."""
+    path = tool.ini()
+    with FakeTriad(in_process=True, tls=True) as triad:
+        triad.wait_until_serving()
+        said = tool("--to", triad.servername, "--verify", ".")
+        assert (said.code, path.read_text()) == (5, TEXT)
+        monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
+        assert tool("--to", triad.servername, "--verify", ".").code == 0
+        assert "PALCLIENT_CAFILE" in said.err
+
+
 def test_verify_wants_the_triad_that_servername_names(tool: Tool) -> None:
     """Issue "what administrators are told", who is who: order, doubles, strangers and silence."""
     path = tool.ini()

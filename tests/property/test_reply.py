@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
-from itertools import pairwise
+from dataclasses import dataclass, replace
+from itertools import pairwise, product
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -17,6 +18,7 @@ from palclient.transport.response import (
     begin_plain_response,
     begin_response,
 )
+from palclient.transport.stdlib_response import LIMIT_BYTES, StdlibResponse
 from palclient.transport.system import TransportError
 
 TOKENS = st.sampled_from(
@@ -112,6 +114,35 @@ def test_both_parsers_return_the_same_reply(
     pieces = [data[a:b] for a, b in pairwise(places)] + [b""] * ends
     with_h11 = read(lambda method, _: H11Response(method), pieces)
     assert read(begin_response, pieces) == with_h11
+    # This parser is more lenient; it must raise nothing but TransportError.
+    read(lambda *_: StdlibResponse(), pieces)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"HTTP/1.0 200 OK\r\nContent-Type: a/b\r\n\r\nabc",
+        b"HTTP/1.1 503 x\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n2\r\nbc\r\n0\r\n\r\n",
+        b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n",
+    ],
+)
+def test_the_one_file_tool_reads_valid_responses_like_h11(data: bytes) -> None:
+    """R9: byte by byte, and when the connection stalls or ends after any byte."""
+    for length, end in product(range(1, len(data) + 1), ([], [b""])):
+        pieces = [bytes([byte]) for byte in data[:length]] + end
+        with_h11 = read(lambda method, _: H11Response(method), pieces)
+        assert read(lambda *_: StdlibResponse(), pieces) == replace(with_h11, leaves_open=False)
+
+
+def test_the_one_file_tool_rejects_other_protocols_and_endless_responses() -> None:
+    """R9, style 5."""
+    for data, outcome in [
+        (b"SSH-2.0-x\r\n", Outcome.NOT_HTTP),
+        (b"HTTP/1.0 200 OK\r\nContent-Length: %d\r\n\r\n" % 10**30, Outcome.NOT_OURS),
+        (b"HTTP/1.0 200 OK\r\n\r\n" + bytes(LIMIT_BYTES), Outcome.NOT_OURS),
+    ]:
+        assert read(lambda *_: StdlibResponse(), [data]).failure is outcome
 
 
 def test_replies_of_the_fake_server_need_no_h11() -> None:
