@@ -125,6 +125,7 @@ def test_both_parsers_return_the_same_reply(
         b"HTTP/1.1 503 x\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n2\r\nbc\r\n0\r\n\r\n",
         b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n",
+        b"HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n",
     ],
 )
 def test_the_one_file_tool_reads_valid_responses_like_h11(data: bytes) -> None:
@@ -143,6 +144,28 @@ def test_the_one_file_tool_rejects_other_protocols_and_endless_responses() -> No
         (b"HTTP/1.0 200 OK\r\n\r\n" + bytes(LIMIT_BYTES), Outcome.NOT_OURS),
     ]:
         assert read(lambda *_: StdlibResponse(), [data]).failure is outcome
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        pytest.param(b"\x15\x03\x03\x00\x02\x02F", id="TLS alert"),
+        pytest.param(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", id="chunk"),
+        pytest.param(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n-1\r\n", id="negative"),
+        pytest.param(b"HTTP/1.1 200 OK\r\nA: " + b"a" * 70_000, id="long line"),
+    ],
+)
+def test_the_one_file_tool_does_not_wait_for_the_rest_of_an_invalid_response(data: bytes) -> None:
+    """R9: a timeout would suggest a slow license server instead of another program."""
+    assert read(lambda method, _: H11Response(method), [data]).failure is Outcome.NOT_HTTP
+    assert read(lambda *_: StdlibResponse(), [data]).failure is Outcome.NOT_HTTP
+
+
+@pytest.mark.parametrize("parameters", [b"boundary*=a; boundary*0=b", b"boundary*=a\0b''%ff"])
+def test_the_one_file_tool_survives_errors_of_the_header_parser(parameters: bytes) -> None:
+    """R9: ``email`` raises TypeError and ValueError for these, depending on the Python version."""
+    data = b"HTTP/1.0 200 OK\r\nContent-Type: multipart/x; %b\r\n\r\n" % parameters
+    assert read(lambda *_: StdlibResponse(), [data, b""]).failure in {None, Outcome.NOT_HTTP}
 
 
 def test_replies_of_the_fake_server_need_no_h11() -> None:
