@@ -90,7 +90,7 @@ def test_a_reader_with_the_old_file_open_keeps_the_old_content(tmp_path: Path) -
 
 @posix
 @pytest.mark.parametrize("mode", [0o600, 0o664, 0o644, 0o4755])
-def test_the_mode_is_delegated_over(tmp_path: Path, mode: int) -> None:
+def test_the_mode_is_carried_over(tmp_path: Path, mode: int) -> None:
     """R1, R4."""
     path = ini(tmp_path)
     path.chmod(mode)
@@ -102,7 +102,7 @@ def test_the_mode_is_delegated_over(tmp_path: Path, mode: int) -> None:
 @pytest.mark.skipif(
     not hasattr(os, "geteuid") or os.geteuid() != 0, reason="only the superuser gives files away"
 )
-def test_the_owner_is_delegated_over_with_the_set_user_bit(tmp_path: Path) -> None:
+def test_the_owner_is_carried_over_with_the_set_user_bit(tmp_path: Path) -> None:
     """R1, R4: a change of owner clears the bit, so it comes first."""
     path = ini(tmp_path)
     give_away(path, 65534, 65533)
