@@ -215,11 +215,8 @@ class FaultInjector:
         rates = [each.clock_rate for each in behaviors if each.clock_rate != 1.0]
         self._node.set_clock_rate(next(iter(rates), 1.0))
         ports = {each.port for each in behaviors}
-        port = next(
-            (each for each in (PortState.CLOSED, PortState.UNANSWERED) if each in ports),
-            PortState.OPEN,
-        )
-        await self.port.change(port)
+        blocked = (each for each in (PortState.CLOSED, PortState.UNANSWERED) if each in ports)
+        await self.port.change(next(blocked, PortState.OPEN))
         self._set_disk_full(any(each.is_disk_full for each in behaviors))
         expired = frozenset(each.expired for each in behaviors if each.expired)
         self._node.handle(Expired(features=expired))

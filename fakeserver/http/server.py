@@ -474,10 +474,13 @@ class HttpServer:
         return False
 
     def close_idle(self) -> None:
-        """Close the idle connections of clients."""
+        """Close idle connections of clients, and handshakes that stalled while TLS was off."""
         for connection in tuple(self.connections):
+            is_plain = connection.transport.get_extra_info("ssl_object") is None
             if connection.is_idle:
                 connection.close()
+            elif self.tls is not None and is_plain and connection.request is None:
+                connection.transport.close()
 
     def _close_unused(self) -> None:
         """Close connections without a request in the last ``KEEP_ALIVE_S`` seconds, and repeat."""
