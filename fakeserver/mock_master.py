@@ -172,7 +172,7 @@ def _decoded(request: httpx.Request) -> Request:
     return Request(
         method=request.method,
         path=request.url.path,
-        # The mock answers forevery host.
+        # The mock answers for every host.
         headers=tuple(field for field in headers if field[0] != b"host"),
         body=request.read(),
     )
