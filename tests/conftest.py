@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import gc
 import os
+import tempfile
 from collections.abc import Generator, Iterator
+from pathlib import Path
 from signal import SIG_IGN, SIGINT, default_int_handler, getsignal, signal
 
 import pytest
@@ -83,6 +85,14 @@ def _triad_cache() -> Iterator[TriadCache]:
     cache = TriadCache()
     yield cache
     cache.close()
+
+
+@pytest.fixture
+def child_tmpdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let pytest delete the temporary files of child processes; a killed one cannot."""
+    # `tempfile` reads the variable once, and this process must keep its folder.
+    tempfile.gettempdir()
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

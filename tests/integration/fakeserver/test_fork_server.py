@@ -104,6 +104,7 @@ with FakeTriad() as triad:
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+@pytest.mark.usefixtures("child_tmpdir")
 def test_fork_server_and_nodes_end_with_their_owner(number: signal.Signals) -> None:
     """Holds for each signal and for frozen nodes."""
     with subprocess.Popen(
@@ -144,6 +145,7 @@ print(mine, flush=True)
 
 
 @pytest.mark.parametrize("end", ["killed", "by itself"])
+@pytest.mark.usefixtures("child_tmpdir")
 def test_a_forked_program_starts_its_own_fork_server(end: str) -> None:
     """Each fork server ends with its own program, not with a child of it."""
     with subprocess.Popen(

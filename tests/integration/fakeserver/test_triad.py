@@ -467,6 +467,7 @@ with FakeTriad(features={"X": 5}) as triad:
 """
 
 
+@pytest.mark.usefixtures("child_tmpdir")
 def test_no_node_outlives_its_parent_even_if_frozen() -> None:
     """Issue "the main job": no process remains, whatever signal ends the parent."""
     with subprocess.Popen(
