@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from time import monotonic
 from typing import TYPE_CHECKING
 
 from palclient.client.client import Client
-from palclient.core.flow import Outcome
 from palclient.core.identity import Mismatch, compare_identity
 from palclient.errors import ConfigError, NoQuorum, NoServerReachable
 
@@ -38,7 +36,8 @@ def require_triad(
         NoQuorum: some answer, and none is master.
         ConfigError: a server does not match its entry in SERVERNAME.
     """
-    nodes = _query(servername, timeout_s)
+    with Client(servername) as client:
+        nodes = client.status(timeout=timeout_s).nodes
     states = "".join(
         f"\n    {node.endpoint!s:<28} {node.state}{f' ({node.detail})' if node.detail else ''}"
         for node in nodes
@@ -67,19 +66,3 @@ def _advise(servername: ServerName, nodes: Sequence[NodeStatus]) -> str:
     names = ",".join(*triads) if len(triads) == 1 else ""
     is_new = names and names != str(servername)
     return f"No INI file was changed.{f' The servers call themselves {names}.' if is_new else ''}"
-
-
-def _query(servername: ServerName, timeout_s: float) -> Sequence[NodeStatus]:
-    """Return the status of each node. A slow name look-up may take all of ``timeout_s``."""
-    until = monotonic() + timeout_s
-    with Client(servername) as client:
-        nodes = client.status(timeout=timeout_s).nodes
-        # ``status`` stops connecting after about a second; the client's look-ups continue.
-        while any(map(_is_late, nodes)) and (left_s := until - monotonic()) > 0:
-            pairs = zip(nodes, client.status(timeout=left_s).nodes, strict=True)
-            nodes = tuple(new if _is_late(old) and not _is_late(new) else old for old, new in pairs)
-    return nodes
-
-
-def _is_late(node: NodeStatus) -> bool:
-    return node.outcome == Outcome.TIMED_OUT.value

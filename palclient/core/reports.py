@@ -138,7 +138,8 @@ def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Fl
     calls: dict[int, Call] = {}
     for node in range(len(topology.nodes)):
         asked = topology.calls(node, http, now=now, answer_by=now + timeout_s, first_id=len(calls))
-        calls.update((call.id, call) for call in asked)
+        # A checkout stops connecting early, to try another node. A status needs each of them.
+        calls.update((call.id, replace(call, connect_by=call.answer_by)) for call in asked)
     found: dict[int, NodeStatus] = {}
     start, cancel = tuple(calls.values()), tuple[int, ...]()
     again_at: float | None = now + timeout_s / 2
@@ -169,7 +170,7 @@ def _repeat_calls(calls: Mapping[int, Call]) -> tuple[Call, ...]:
     """Return the same calls once more, for new connections."""
     first_id = max(calls) + 1
     return tuple(
-        replace(call, id=number, connect_by=call.answer_by, may_be_held=True)
+        replace(call, id=number, may_be_held=True)
         for number, call in enumerate(calls.values(), first_id)
     )
 

@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -25,7 +24,7 @@ from palclient.cli.redirect import main as redirect
 from palclient.cli.redirect_input import read_path_list
 from palclient.errors import ConfigError
 from tests import hostile
-from tests.children import clean_environment, wait_until
+from tests.children import clean_environment
 
 ROOT = Path(__file__).resolve().parents[2]
 OLD, NEW = "27000@old1,27000@old2,27000@old3", "27000@new1,27000@new2,27000@new3"
@@ -654,27 +653,6 @@ def test_verify_uses_tls_if_the_environment_asks_for_it(
         monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
         assert tool("--to", triad.servername, "--verify", ".").code == 0
         assert "PALCLIENT_CAFILE" in said.err
-
-
-def test_verify_waits_for_a_name_server_that_is_slower_than_one_attempt(
-    tool: Tool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    """R3: the servers have 5 s, although the client stops connecting after 1.2 s."""
-    resolve = socket.getaddrinfo
-
-    def resolve_late(host: Any, *rest: Any, **keywords: Any) -> Any:
-        if host == b"localhost" and not rest[-1] & socket.AI_NUMERICHOST:
-            wait_until(lambda: "was not resolved" in caplog.text, "the first attempt has ended")
-            host = "127.0.0.1"
-        return resolve(host, *rest, **keywords)
-
-    tool.ini()
-    caplog.set_level("DEBUG", "palclient")
-    with FakeTriad(in_process=True) as triad:
-        triad.wait_until_serving()
-        monkeypatch.setattr(socket, "getaddrinfo", resolve_late)
-        said = tool("--to", triad.servername.replace("127.0.0.1", "localhost"), "--verify", ".")
-    assert said.code == 0, said.err
 
 
 def test_verify_wants_the_triad_that_servername_names(tool: Tool) -> None:

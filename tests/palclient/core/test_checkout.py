@@ -527,6 +527,12 @@ def test_an_answer_on_one_port_outweighs_silence_on_the_others() -> None:
     assert one.knowledge.topology.nodes[0].port == 27003
 
 
+def test_a_status_may_spend_its_whole_timeout_on_connecting() -> None:
+    """A node behind a slow name server is not unreachable, and there is no other node to try."""
+    calls = next(fetch_status(ScriptedTriad().context, now=10.0, timeout_s=5.0)).start
+    assert [call.connect_by for call in calls] == [15.0] * 3
+
+
 def test_after_a_failed_master_a_status_is_still_asked_of_all() -> None:
     """Knowledge of failures concerns requests to the master only."""
     one = ScriptedTriad()
