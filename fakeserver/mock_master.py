@@ -166,12 +166,12 @@ class _Endpoint:
 
 
 def _decoded(request: httpx.Request) -> Request:
-    from fakeserver.http.messages import Request
+    from fakeserver.http.messages import Request, decode_target
 
     headers = [(name.lower(), value) for name, value in request.headers.raw]
     return Request(
         method=request.method,
-        path=request.url.path,
+        path=decode_target(request.url.raw_path),
         # The mock answers for every host.
         headers=tuple(field for field in headers if field[0] != b"host"),
         body=request.read(),

@@ -76,9 +76,7 @@ class H11Exchange:
             while (event := self._h11.next_event()) is not h11.NEED_DATA:
                 if isinstance(event, h11.Request):
                     self._head = event
-                    # An escaped question mark stays escaped: it does not start the query.
-                    path, mark, query = event.target.decode("ascii").partition("?")
-                    self._path = unquote(path).replace("?", "%3F") + mark + unquote(query)
+                    self._path = decode_target(event.target)
                     self._limit_bytes = self._limit_of(self._path, tuple(event.headers))
                 elif isinstance(event, h11.Data):
                     self._take(event.data)
@@ -137,3 +135,9 @@ class H11Exchange:
             raise codec.too_large(self._limit_bytes)
         if len(self._body) <= self._limit_bytes:
             self._body += data
+
+
+def decode_target(target: bytes) -> str:
+    """Return path and query without escapes. An escaped ``?`` does not start the query."""
+    path, mark, query = target.decode("ascii").partition("?")
+    return unquote(path).replace("?", "%3F") + mark + unquote(query)

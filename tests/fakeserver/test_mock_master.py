@@ -13,6 +13,7 @@ import pytest
 
 import fakeserver
 from fakeserver import FakeTriad
+from fakeserver.licensing.usage_report import PAGE_LIMIT
 from palclient import AsyncClient, Client, SeatsTaken
 
 SERVERS = "27000@a,27001@b,27002@c"
@@ -161,3 +162,12 @@ def test_wrong_arguments_are_refused(arguments: dict[str, object], message: str)
     """Style: an error says what is wrong when the mock is made, not at the first request."""
     with pytest.raises(ValueError, match=message):
         fakeserver.answer(**arguments)  # type: ignore[arg-type]
+
+
+def test_a_usage_report_of_several_pages_is_complete() -> None:
+    """The number of the page is in the query, which the mock once dropped."""
+    seats = PAGE_LIMIT + 1
+    transport = httpx.MockTransport(fakeserver.answer({"X": seats}))
+    with Client("27000@a", transport=transport) as client:
+        leases = [client.checkout("X") for _ in range(seats)]
+        assert len(client.usage()[0].holders) == len(leases)
