@@ -232,7 +232,7 @@ def write_source_pages(app: Sphinx, error: Exception | None) -> None:
 
 
 def file_page(file: Path, name: str) -> str:
-    """Return a page with the text of a file, and with colours if it is Python."""
+    """Return a page with the text of a file, and with colors if it is Python."""
     lexer = PythonLexer() if file.suffix == ".py" else TextLexer()
     page: str = highlight(file.read_text("utf-8"), lexer, HtmlFormatter(full=True, title=name))
     return page

@@ -1,4 +1,4 @@
-"""The values that all parts of palclient share, without behaviour of their own."""
+"""The values that all parts of palclient share, without behavior of their own."""
 
 from __future__ import annotations
 

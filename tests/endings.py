@@ -1,4 +1,4 @@
-"""List each kind of failed reply: the server's behaviour, the outcome and words of the detail."""
+"""List each kind of failed reply: the server's behavior, the outcome and words of the detail."""
 
 from __future__ import annotations
 

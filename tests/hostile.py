@@ -1,7 +1,7 @@
 """Faulty servers on loopback, with one daemon thread per connection.
 
 ``with Server(drips) as server:`` listens on ``server.port`` until the block ends, then closes every
-connection and joins its threads. A behaviour is a function ``behave(visit)``; it ends when it
+connection and joins its threads. A behavior is a function ``behave(visit)``; it ends when it
 returns or when the connection does.
 """
 
@@ -25,7 +25,7 @@ LINGER = "hh" if sys.platform == "win32" else "ii"  # two shorts on Windows, two
 
 
 class Visit:
-    """One accepted connection, as passed to a behaviour."""
+    """One accepted connection, as passed to a behavior."""
 
     def __init__(self, sock: socket.socket, server: Server, number: int) -> None:
         self.sock = sock
@@ -73,7 +73,7 @@ Behaviour = Callable[[Visit], None]
 
 
 class Server:
-    """A listening socket that handles all its connections with one behaviour.
+    """A listening socket that handles all its connections with one behavior.
 
     ``requests`` has the requests read, ``visits`` the connections; ``was_asked`` is set by the
     first request, ``saw_end`` when a peer closed.
@@ -135,13 +135,13 @@ class Server:
             self._behave(visit)
 
 
-# --------------------------------------------------------------------------------------- behaviours
+# --------------------------------------------------------------------------------------- behaviors
 
 GOOD = reply(b"200 OK", '{"good":true}')
 
 
 def answers(visit: Visit) -> None:
-    """Correct behaviour: one reply per request on a keep-alive connection."""
+    """Correct behavior: one reply per request on a keep-alive connection."""
     while visit.read_request():
         visit.send(GOOD)
 

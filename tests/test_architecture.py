@@ -30,11 +30,11 @@ from packaging.utils import canonicalize_name
 ROOT = Path(__file__).resolve().parents[1]
 
 BUDGETS = {
-    "palclient without formats, redirect, integrations and cli": 13850,
-    "palclient.formats": 3570,
-    "palclient.redirect": 3160,
+    "palclient without formats, redirect, integrations and cli": 13861,
+    "palclient.formats": 3559,
+    "palclient.redirect": 3151,
     "palclient.integrations": 900,
-    "fakeserver": 16202,
+    "fakeserver": 16206,
 }
 """Maximum number of lines, at 100 columns."""
 

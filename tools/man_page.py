@@ -22,7 +22,7 @@ ENVIRONMENT = {
     "PALCLIENT_INI": "the INI file that sets SERVERNAME",
     "PALCLIENT_TLS, PALCLIENT_CAFILE": "whether to use TLS, and which certificates to trust",
     "PALCLIENT_LOG": "debug, info, warning or error: log to standard error",
-    "NO_COLOR": "turns colours off",
+    "NO_COLOR": "turns colors off",
 }
 
 

@@ -39,14 +39,14 @@ def is_terminal(stream: TextIO | None) -> bool:
     return stream is not None and stream.isatty() and os.environ.get("TERM") != "dumb"
 
 
-def has_colour(stream: TextIO | None) -> bool:
+def has_color(stream: TextIO | None) -> bool:
     """Whether ``stream`` is such a terminal and NO_COLOR is unset or empty."""
     return is_terminal(stream) and not os.environ.get("NO_COLOR")
 
 
 def styled(text: str, style: str, stream: TextIO | None) -> str:
-    """Return ``text`` in a style of `STYLES` if ``stream`` shows colour, else unchanged."""
-    return f"\x1b[{STYLES[style]}m{text}\x1b[0m" if has_colour(stream) else text
+    """Return ``text`` in a style of `STYLES` if ``stream`` shows color, else unchanged."""
+    return f"\x1b[{STYLES[style]}m{text}\x1b[0m" if has_color(stream) else text
 
 
 def print_result(text: str = "") -> None:
@@ -229,7 +229,7 @@ def _open_console(stream: TextIO | None) -> Console | None:
         from rich.console import Console
     except ImportError:
         return None
-    is_plain = not has_colour(stream)
+    is_plain = not has_color(stream)
     return Console(
         file=stream,
         color_system=None if is_plain else "auto",

@@ -423,7 +423,7 @@ def test_config_prints_warnings_with_file_and_line(
     )
 
 
-# --- pipes, colours, interruptions ----------------------------------------------------------------
+# --- pipes, colors, interruptions ----------------------------------------------------------------
 
 
 class Terminal(io.StringIO):
@@ -435,7 +435,7 @@ class Terminal(io.StringIO):
 
 
 @pytest.mark.parametrize(
-    "variables, stream, coloured",
+    "variables, stream, colored",
     [
         ({}, Terminal(), True),
         ({"NO_COLOR": ""}, Terminal(), True),  # an empty value does not count (no-color.org)
@@ -444,10 +444,10 @@ class Terminal(io.StringIO):
         ({}, io.StringIO(), False),
     ],
 )
-def test_only_terminals_get_colours(
+def test_only_terminals_get_colors(
     variables: dict[str, str],
     stream: io.StringIO,
-    coloured: bool,  # noqa: FBT001 - a column of the table
+    colored: bool,  # noqa: FBT001 - a column of the table
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """API: ``NO_COLOR``."""
@@ -455,7 +455,7 @@ def test_only_terminals_get_colours(
     monkeypatch.setenv("TERM", "xterm")
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    assert output.styled("held", "green", stream) == ("\x1b[32mheld\x1b[0m" if coloured else "held")
+    assert output.styled("held", "green", stream) == ("\x1b[32mheld\x1b[0m" if colored else "held")
 
 
 def test_characters_that_a_terminal_lacks_are_replaced() -> None:

@@ -57,10 +57,10 @@ def name_of(*ports: int) -> str:
 
 
 @contextmanager
-def triad_of(*behaviours: Behaviour) -> Iterator[tuple[tuple[Server, ...], str]]:
-    """Start servers with these behaviours, primary first; yield them and their SERVERNAME."""
+def triad_of(*behaviors: Behaviour) -> Iterator[tuple[tuple[Server, ...], str]]:
+    """Start servers with these behaviors, primary first; yield them and their SERVERNAME."""
     with ExitStack() as stack:
-        servers = tuple(stack.enter_context(Server(behave)) for behave in behaviours)
+        servers = tuple(stack.enter_context(Server(behave)) for behave in behaviors)
         yield servers, name_of(*(server.port for server in servers))
 
 
@@ -132,7 +132,7 @@ class Failure:
 
 
 def other_json(body: object, status: int = 200) -> Behaviour:
-    """Build a behaviour that replies to every request with these bytes."""
+    """Build a behavior that replies to every request with these bytes."""
 
     def behave(visit: hostile.Visit) -> None:
         while visit.read_request():

@@ -24,10 +24,10 @@ LIMIT_S = 20.0
 def master(monkeypatch: pytest.MonkeyPatch) -> Iterator[CannedMaster]:
     """Serve the default client of ``seat``; the linger is short."""
     monkeypatch.setattr(shared_seat, "LINGER_S", 0.05)
-    behaviour = CannedMaster()
-    with Server(behaviour) as server:
+    behavior = CannedMaster()
+    with Server(behavior) as server:
         monkeypatch.setenv("PALCLIENT_SERVERNAME", f"{server.port}@127.0.0.1")
-        yield behaviour
+        yield behavior
         leases = default_client()._shared.open().leases
         wait_until(lambda: leases.is_empty, "every seat is returned")
 

@@ -40,7 +40,7 @@ def good() -> ssl.SSLContext:
 
 
 def encrypted(context: ssl.SSLContext, behave: hostile.Behaviour) -> hostile.Behaviour:
-    """Return the same behaviour behind TLS."""
+    """Return the same behavior behind TLS."""
 
     def serve(visit: hostile.Visit) -> None:
         # The client may refuse the server.
@@ -82,20 +82,20 @@ def address_as_name(name: str = "127.0.0.1") -> ssl.SSLContext:
 @contextmanager
 def master(context: ssl.SSLContext) -> Iterator[tuple[CannedMaster, str]]:
     """Run a master behind TLS; yield it with its SERVERNAME."""
-    behaviour = CannedMaster()
-    with hostile.Server(encrypted(context, behaviour)) as server:
-        yield behaviour, f"{server.port}@127.0.0.1"
+    behavior = CannedMaster()
+    with hostile.Server(encrypted(context, behavior)) as server:
+        yield behavior, f"{server.port}@127.0.0.1"
 
 
 def refusal(context: ssl.SSLContext, ca_file: Path) -> str:
     """Return what the error says of a server with this context."""
     with (
-        master(context) as (behaviour, servername),
+        master(context) as (behavior, servername),
         Client(servername, tls=str(ca_file)) as client,
         pytest.raises(NoServerReachable) as caught,
     ):
         client.checkout("X", timeout=0)
-    assert behaviour.asked == [], "no request is sent to a server that is not trusted"
+    assert behavior.asked == [], "no request is sent to a server that is not trusted"
     return str(caught.value)
 
 
@@ -103,14 +103,14 @@ def test_seats_are_taken_renewed_and_returned_over_tls(ca_file: Path) -> None:
     """S2: the address in SERVERNAME is what the certificate must be for."""
     context = good()
     with (
-        master(context) as (behaviour, servername),
+        master(context) as (behavior, servername),
         Client(servername, tls=str(ca_file)) as client,
     ):
         with client.checkout("X") as lease:
             assert lease.valid
             lease._session.leases.make_all_due(0)
             wait_until(lambda: client.counters.renewals > 0, "the lease is renewed")
-        assert [method for _, method, _ in behaviour.asked] == ["PUT", "POST", "DELETE"]
+        assert [method for _, method, _ in behavior.asked] == ["PUT", "POST", "DELETE"]
 
 
 def test_an_event_loop_uses_the_same_tls(ca_file: Path) -> None:
@@ -128,13 +128,13 @@ def test_an_event_loop_uses_the_same_tls(ca_file: Path) -> None:
 def test_a_second_connection_resumes_the_session(ca_file: Path) -> None:
     """S4: a failover pays no full handshake where the server allows it."""
     resumed: list[bool | None] = []
-    context, behaviour = good(), CannedMaster()
+    context, behavior = good(), CannedMaster()
 
     def serve(visit: hostile.Visit) -> None:
         with context.wrap_socket(visit.sock, server_side=True) as sock:
             visit.sock = sock
             resumed.append(sock.session_reused)
-            behaviour(visit)
+            behavior(visit)
 
     with (
         hostile.Server(serve) as server,

@@ -136,7 +136,7 @@ class RenewalFlows(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from(NAMES), part=PARTS)
     def plays(self, name: str, part: Part) -> None:
-        """Change the behaviour of a node."""
+        """Change the behavior of a node."""
         if part.serve is serves_all:
             part = replace(
                 self.promises.serve(180.0, ("renews",)), term=part.term, cluster=part.cluster

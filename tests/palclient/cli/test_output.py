@@ -1,4 +1,4 @@
-"""Tables, colours and progress bars: drawn by rich on a terminal, plain everywhere else."""
+"""Tables, colors and progress bars: drawn by rich on a terminal, plain everywhere else."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Terminal(io.StringIO):
 
 @pytest.fixture
 def terminal(monkeypatch: pytest.MonkeyPatch) -> Terminal:
-    """A terminal that shows colours."""
+    """A terminal that shows colors."""
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setenv("TERM", "xterm-256color")
     monkeypatch.setenv("COLUMNS", "80")

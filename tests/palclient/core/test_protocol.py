@@ -361,7 +361,7 @@ def test_all_members_of_a_problem_are_read() -> None:
 def test_unknown_members_and_roles_are_skipped() -> None:
     """Protocol: members that the reader does not know are skipped."""
     reply = read(
-        CHECKOUT, {**problem("not-master", master="quaternary"), "colour": "blue", "role": 4}, 421
+        CHECKOUT, {**problem("not-master", master="quaternary"), "color": "blue", "role": 4}, 421
     )
     assert (reply.master, reply.sender.role) == (None, None)
 

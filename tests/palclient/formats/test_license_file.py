@@ -845,7 +845,7 @@ def test_what_is_licensed_is_signed(old: str, new: str) -> None:
     assert signed_text(before, before.features[0]) != signed_text(after, after.features[0])
 
 
-def test_a_damaged_signature_of_our_own_form_is_recognised() -> None:
+def test_a_damaged_signature_of_our_own_form_is_recognized() -> None:
     """T12: damage must not look like another vendor's form."""
     sign = written_sign(b"k" * 32, b"s" * 64)
     assert read_sign(sign) == (b"k" * 32, b"s" * 64)

@@ -94,7 +94,7 @@ def forgetful(term: int, denial: str = "") -> Part:
 
 
 def part_of(words: list[str], ttl_s: float) -> Part:
-    """Build the behaviour that a line of a scenario names."""
+    """Build the behavior that a line of a scenario names."""
     is_hasty = words[0] == "hasty"
     name, *rest = words[is_hasty:]
     cluster = [word.partition("=")[2] for word in rest if word.startswith("cluster=")]
@@ -119,7 +119,7 @@ def part_of(words: list[str], ttl_s: float) -> Part:
 
 
 def set_up(triad: ScriptedTriad, given: list[str], ttl_s: float = 180.0) -> None:
-    """Run the nodes' behaviours at the times that the scenario gives."""
+    """Run the nodes' behaviors at the times that the scenario gives."""
     for text in given:
         words = text.split()
         if words[0][0].isdigit():
