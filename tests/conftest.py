@@ -98,11 +98,13 @@ def child_tmpdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start with the longest tests, so that short ones fill the gaps at the end.
 
-    First come tests with a longer timeout, then tests that start processes.
+    First come tests with a longer timeout, then tests that start processes, then the other
+    integration tests, which wait for sockets.
     """
     items.sort(key=_shortness)
 
 
-def _shortness(item: pytest.Item) -> tuple[float, bool]:
+def _shortness(item: pytest.Item) -> tuple[float, bool, bool]:
     limit = item.get_closest_marker("timeout")
-    return (-limit.args[0] if limit else 0.0, item.get_closest_marker("real") is None)
+    is_unit_test = "/integration/" not in item.nodeid
+    return (-limit.args[0] if limit else 0.0, item.get_closest_marker("real") is None, is_unit_test)

@@ -105,6 +105,8 @@ def client_of(master: SigningMaster, *keys: SigningKey) -> Iterator[Client]:
         ) as client,
     ):
         yield client
+        # A server that the client does not believe cannot confirm a return; do not wait for it.
+        client.close(timeout=0)
 
 
 def refusal(master: SigningMaster, *keys: SigningKey) -> str:
