@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from palclient.client.arguments import CheckoutArguments
 from palclient.client.borrowed_files import StoredSeat, get_owner, new_file, read_seats
@@ -20,12 +21,10 @@ from palclient.core.protocol import CheckoutRequest
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext, Served, Unanswered
 from palclient.errors import ConfigError, PalError
-from palclient.lazy_typing import Protocol, TypeVar
 from palclient.models import BorrowedSeat
 from palclient.transport import monotonic
 from palclient.values import replace
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from palclient.core.signatures import Verifier
 

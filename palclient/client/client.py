@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from palclient.client.arguments import (
     check_arguments,
@@ -22,17 +23,14 @@ from palclient.core.lease_states import Phase
 from palclient.core.lease_table import UNCONFIRMED, LeaseRecord
 from palclient.errors import LeaseForked, LeaseLost
 from palclient.events import Listener
-from palclient.lazy_typing import TypeVar
 from palclient.models import Endpoint, FeatureUsage, Grant, LeaseState, ServerName, TriadStatus
 from palclient.runtime.process_exit import Mutex
 from palclient.runtime.thread_loop import LONG_SLICE_S
 from palclient.runtime.threads import run
 from palclient.transport import AnyTransport, Transport, monotonic
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from datetime import datetime
-    from typing import Any, Self
 
     from palclient.config import Config
     from palclient.models import BorrowedSeat

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
 from palclient.client.arguments import (
     Defaults,
@@ -17,15 +18,12 @@ from palclient.client.session import Session, SharedSession
 from palclient.core.retry import RetryPolicy
 from palclient.errors import ConfigError
 from palclient.events import Listener
-from palclient.lazy_typing import Generic, TypeVar
 from palclient.models import Counters, Holder, ServerName
 from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
 from palclient.transport import AnyTransport
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     import ssl
-    from typing import Self
 
     from palclient.config import Config, TlsSettings
     from palclient.core.signatures import Verifier

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING, TypeVar
 from weakref import ref
 
 from palclient import logs
@@ -26,7 +27,6 @@ from palclient.core.server_selection import RequestContext
 from palclient.core.topology import Knowledge, Topology, new_topology
 from palclient.errors import PalError, TriadUnavailable
 from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned
-from palclient.lazy_typing import TypeVar
 from palclient.models import Counters, FeatureUsage, TriadStatus
 from palclient.runtime import process_exit
 from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
@@ -36,7 +36,6 @@ from palclient.transport import AnyTransport, monotonic
 from palclient.transport.system import new_lock
 from palclient.values import replace
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from palclient.config import Config
     from palclient.core.reports import UsagePage

@@ -20,8 +20,8 @@ from __future__ import annotations
 
 from collections.abc import Generator, Mapping
 from enum import Enum
+from typing import TypeVar
 
-from palclient.lazy_typing import TypeVar
 from palclient.models import Endpoint
 from palclient.values import Value
 

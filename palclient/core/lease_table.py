@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from math import inf
+from typing import Protocol
 
 from palclient.core.lease_states import TRANSITIONS, LeaseEvent, Phase
 from palclient.core.protocol import LEAST_TTL_S, MAX_IDS, CheckoutRequest, Granted, Renewed
@@ -13,7 +14,6 @@ from palclient.core.retry import JITTER, RandomSource
 from palclient.core.server_selection import Served
 from palclient.core.topology import LONGEST_ATTEMPT_S
 from palclient.events import Event, Lost, Reacquired, Recovered, Returned, Suspect
-from palclient.lazy_typing import Protocol
 from palclient.models import Grant, LeaseState
 from palclient.values import replace
 

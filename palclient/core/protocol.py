@@ -10,16 +10,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from typing import Any, ClassVar, Protocol, TypeVar
 
 from palclient.core.flow import NO_FEATURES, Answered, HttpRequest
 from palclient.formats.excerpt import printable
-from palclient.lazy_typing import Protocol, TypeVar
 from palclient.models import Grant, Holder, Role
 from palclient.values import Value, replace
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any, ClassVar
 
 PROBLEM_PREFIX = "urn:palclient:problem:"
 # The most ids in one request.

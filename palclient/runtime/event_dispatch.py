@@ -6,11 +6,11 @@ import threading
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
+from typing import Protocol
 
 from palclient import logs
 from palclient.core.renewal import IDLE_S
 from palclient.events import Event, Listener
-from palclient.lazy_typing import Protocol
 from palclient.transport.system import new_lock
 
 # The capacity of the queue; when it is full, the oldest event is dropped.

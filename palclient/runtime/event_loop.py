@@ -9,11 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Coroutine
 from contextlib import suppress
-from typing import Any
+from typing import Any, Generic
 
 from palclient.core.flow import Flow, Result
 from palclient.errors import PalError
-from palclient.lazy_typing import Generic
 from palclient.runtime.thread_loop import LONG_SLICE_S
 from palclient.runtime.threads import NOTHING, NUDGED, CanCall, FlowRun, Stoppable
 from palclient.transport.system import monotonic

@@ -12,14 +12,13 @@ import os
 import sys
 import weakref
 from contextlib import suppress
+from typing import TYPE_CHECKING, Protocol
 
 from palclient import logs
-from palclient.lazy_typing import Protocol
 from palclient.runtime.threads import run
 from palclient.transport import monotonic
 from palclient.transport.system import new_lock, socket_creation
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from palclient.core.flow import Flow
     from palclient.runtime.threads import CanCall

@@ -11,6 +11,7 @@ import sys
 import threading
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from palclient import logs
 from palclient.core import renewal
@@ -21,7 +22,6 @@ from palclient.core.server_selection import RequestContext
 from palclient.core.ttl_check import check_fit, least_ttl_s
 from palclient.errors import ClientClosed, PalError
 from palclient.events import Event, Resumed
-from palclient.lazy_typing import Any
 from palclient.runtime.event_dispatch import EventDispatcher
 from palclient.runtime.thread_loop import Loop
 from palclient.runtime.threads import FlowRun

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from typing import Any
 
 from palclient import logs
 from palclient.core.flow import Flow, Result
 from palclient.errors import ClientClosed
-from palclient.lazy_typing import Any
 from palclient.runtime.threads import NEVER, NOTHING, SLICE_S, CanCall, FlowRun, Wakeup, wait
 from palclient.transport.system import monotonic, new_lock
 

@@ -12,10 +12,10 @@ import socket
 import time
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from typing import TYPE_CHECKING, Generic, Protocol
 
 from palclient import logs
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, Result, Step, Woke
-from palclient.lazy_typing import Generic, Protocol
 from palclient.transport.system import (
     NO_SIGNAL,
     close_socket,
@@ -25,7 +25,6 @@ from palclient.transport.system import (
     socket_creation,
 )
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from palclient.transport import AnyExchange
     from palclient.transport.system import Nudged

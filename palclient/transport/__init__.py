@@ -6,8 +6,9 @@ Does not: what a request asks (`core`), threads and event loops (`runtime`).
 
 from __future__ import annotations
 
+from typing import Protocol
+
 from palclient.core.flow import Answered, Call, Failed
-from palclient.lazy_typing import Protocol
 from palclient.transport.exchange import Exchange, Transport
 from palclient.transport.system import Nudged, monotonic
 

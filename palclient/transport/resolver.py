@@ -12,9 +12,9 @@ import socket
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from typing import Any
 
 from palclient.errors import explain
-from palclient.lazy_typing import Any
 from palclient.transport.system import Nudged, monotonic, new_lock
 
 # For this time the cached addresses are used without a look-up.

@@ -7,9 +7,9 @@ decision 6.
 from __future__ import annotations
 
 import re
+from typing import Protocol
 
 from palclient.core.flow import Outcome
-from palclient.lazy_typing import Protocol
 from palclient.transport.system import REPLY_LIMIT_BYTES, TransportError, reject_length
 
 # The same limit as in h11.

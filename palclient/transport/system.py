@@ -10,13 +10,9 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
+from typing import Any, Protocol
 
 from palclient.core.flow import Outcome
-from palclient.lazy_typing import Protocol
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 NodeKey = tuple[str, int]  # host and port
 

@@ -16,10 +16,9 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Any
+from typing import Any, Generic
 
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, Outcome, Result, Step, Woke
-from palclient.lazy_typing import Generic
 
 STEP_LIMIT = 100_000  # a flow that never comes to an end fails its test instead of hanging it
 
