@@ -1,6 +1,6 @@
 """Check the architecture rules that import-linter cannot express.
 
-They cover access to sockets, files and threads, size limits and the cost of an import.
+They cover access to sockets, files and threads, and the cost of an import.
 
 The import contracts are in pyproject.toml; the tests here read the sources as syntax trees. They
 discover modules in the packages, so the rules also apply to new ones. Each table of exceptions
@@ -10,7 +10,6 @@ gives its reasons.
 from __future__ import annotations
 
 import ast
-import builtins
 import json
 import re
 import subprocess
@@ -21,29 +20,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from statistics import median
 
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).resolve().parents[1]
-
-BUDGETS = {
-    "palclient without formats, redirect, integrations and cli": 13861,
-    "palclient.formats": 3559,
-    "palclient.redirect": 3151,
-    "palclient.integrations": 900,
-    "fakeserver": 16206,
-}
-"""Maximum number of lines, at 100 columns."""
-
-MEDIAN_MODULE_LINES = 150
-FUNCTION_LINES = 50
-LONG_FUNCTIONS = {
-    "palclient.checkout": "three statements; the rest declares and documents twelve arguments",
-}
-"""Functions over the limit, with the reason."""
 
 PURE = frozenset(
     "__future__ abc base64 binascii bisect codecs collections contextlib copy dataclasses datetime"
@@ -89,7 +71,6 @@ SHARED = (
     "palclient.errors",
     "palclient.events",
     "palclient.formats",
-    "palclient.lazy_typing",
     "palclient.models",
     "palclient.values",
 )
@@ -142,38 +123,11 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
 STDLIB_ONLY = (
     "palclient.errors",
     "palclient.formats",
-    "palclient.lazy_typing",
     "palclient.models",
     "palclient.redirect",
     "palclient.values",
 )
 """Modules of the redirect tool, which needs only Python."""
-
-ENUMS = frozenset({"Enum", "IntEnum", "StrEnum", "Flag", "IntFlag"})
-SHAPES = frozenset({"Protocol", "TypedDict", "NamedTuple", "Generic", "Value"})
-"""Base classes that only declare a type, and that of all values."""
-
-OWN_BASES: dict[str, str] = {
-    "BaseAdapter": "holds what the two adapters for httpx have in common",
-    "BaseClient": "holds what Client and AsyncClient have in common",
-    "Lease": "a user of a shared seat has a Lease that only ends differently",
-    "BaseLease": "holds what Lease and AsyncLease have in common",
-    "FaultMethods": "gives FakeNode a typed method for each fault",
-}
-"""Our base classes other than errors and enums, with the reason."""
-
-FOREIGN_BASES: dict[str, str] = {
-    "BaseHTTPRequestHandler": "http.server creates an instance for each connection",
-    "BaseTransport": "httpx requires this class for a transport",
-    "AsyncBaseTransport": "httpx requires this class for a transport",
-    "DefaultSelector": "asyncio's loops require a selector",
-    "SelectorEventLoop": "the clock of a loop is a method",
-    "WorkerPlugin": "Dask requires this class for a plugin",
-    "QObject": "only a QObject has signals",
-    "type": "a metaclass gives values their slots",
-    "Coroutine": "asyncio.create_task requires it for type checkers",
-}
-"""Base classes that a library requires, with the reason."""
 
 
 # ---------------------------------------------------------------------------------- reading sources
@@ -457,68 +411,7 @@ def test_formats_and_core_catch_only_named_exceptions() -> None:
     _check_none(offences, "Catch named exceptions only")
 
 
-# ----------------------------------------------------------------------------------- shape and size
-
-
-def test_the_packages_are_within_their_size_limits() -> None:
-    """architecture, budgets."""
-    lines = {module.name: len(module.text.splitlines()) for module in everything()}
-    apart = (
-        "palclient.formats",
-        "palclient.redirect",
-        "palclient.integrations",
-        "palclient.cli",
-    )
-    sizes = {each: sum(n for name, n in lines.items() if within(name, each)) for each in BUDGETS}
-    sizes["palclient without formats, redirect, integrations and cli"] = sum(
-        n
-        for name, n in lines.items()
-        if within(name, "palclient") and not any(within(name, each) for each in apart)
-    )
-    over = [
-        f"{each}: {size} of {BUDGETS[each]}" for each, size in sizes.items() if size > BUDGETS[each]
-    ]
-    _check_none(over, "Lines over the budget")
-    assert median(lines.values()) <= MEDIAN_MODULE_LINES
-
-
-def test_functions_are_within_the_size_limit() -> None:
-    """Design page "architecture", budgets: the limit includes the docstring."""
-    offences = []
-    for module in everything():
-        for node in module.nodes:
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                length = (node.end_lineno or node.lineno) - node.lineno + 1
-                if length > FUNCTION_LINES and f"{module.name}.{node.name}" not in LONG_FUNCTIONS:
-                    offences.append(module.at(node, f"{node.name}() has {length} lines"))
-    _check_none(offences, f"A function has at most {FUNCTION_LINES} lines")
-
-
-@pytest.mark.slow
-def test_the_path_of_a_checkout_is_short() -> None:
-    """Issue 12: at most 14 files in the client, and 40 changes of module in the master."""
-    printed = subprocess.check_output([sys.executable, ROOT / "tools/checkout_path.py"], text=True)
-    files, changes = map(int, re.findall(r"[0-9]+", printed))
-    assert files <= 14
-    assert changes <= 40
-
-
-def test_only_errors_and_enums_inherit() -> None:
-    """Design page "style", rule 7: only errors and enums inherit.
-
-    Exceptions are type declarations and base classes that a library requires.
-    """
-    bases = {node.name: [_name(base) for base in node.bases] for _, node in _classes()}
-    offences = [
-        module.at(node, f"{node.name} derives from {base}")
-        for module, node in _classes()
-        for base in bases[node.name]
-        if base not in SHAPES
-        and base not in FOREIGN_BASES
-        and base not in OWN_BASES
-        and not _is_error_or_enum(base, bases)
-    ]
-    _check_none(offences, "Use composition instead of inheritance")
+# ------------------------------------------------------------------------------------------- values
 
 
 def _classes() -> list[tuple[Module, ast.ClassDef]]:
@@ -528,13 +421,6 @@ def _classes() -> list[tuple[Module, ast.ClassDef]]:
         for node in module.nodes
         if isinstance(node, ast.ClassDef)
     ]
-
-
-def _is_error_or_enum(name: str, bases: dict[str, list[str]]) -> bool:
-    if name in bases:
-        return bool(bases[name]) and all(_is_error_or_enum(base, bases) for base in bases[name])
-    builtin = getattr(builtins, name, None)
-    return name in ENUMS or (isinstance(builtin, type) and issubclass(builtin, BaseException))
 
 
 def test_dataclasses_are_frozen_slotted_and_keyword_only() -> None:

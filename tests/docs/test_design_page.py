@@ -39,15 +39,12 @@ def layer_diagram(package: str) -> str:
 
 
 def module_table(package: str) -> str:
-    """List the first docstring line of each module, top layer first."""
-    rows = ["| module | contents |", "|---|---|"]
+    """List the first docstring line of each subpackage, top layer first."""
+    rows = ["| package | contents |", "|---|---|"]
     for name in (name for layer in layers(package) for name in layer):
         path = ROOT / package / name
-        files = [path.with_suffix(".py")] if path.with_suffix(".py").exists() else []
-        files += sorted(path.rglob("*.py"), key=lambda file: (file.parent, file.name))
-        for file in files:
-            short = file.relative_to(ROOT / package).as_posix().replace("__init__.py", "")
-            rows.append(f"| [`{short}`](../../{package}/{short}) | {summary(file)} |")
+        if (face := path / "__init__.py").exists():
+            rows.append(f"| [`{name}/`](../../{package}/{name}/) | {summary(face)} |")
     return "\n".join([*rows, ""])
 
 
