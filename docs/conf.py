@@ -67,7 +67,7 @@ html_theme_options = {"top_of_page_buttons": []}
 
 # The pages in the order in which they are read; others of the same folder follow by themselves.
 MENU = {
-    "Start": ["install", "tutorial"],
+    "Start": ["install", "tutorial", "upgrade"],
     "How to": [
         "howto/test-your-application",
         "howto/desktop",

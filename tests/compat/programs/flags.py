@@ -1,0 +1,50 @@
+"""Print what the commands accept and require: JSON, one text for each fact."""
+
+import argparse
+import importlib
+import json
+import sys
+from contextlib import suppress
+
+PROGRAMS = {
+    "palclient": "palclient.cli",
+    "palclient-redirect.pyz": "palclient.cli.redirect",
+    "fakeserver": "fakeserver.__main__",
+}
+accepts, requires = [], []
+
+
+def describe(parser, command):
+    """Note the facts of a parser, and of its subcommands."""
+    accepts.append(command)
+    place = 0
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            for name, part in action.choices.items():
+                describe(part, f"{command} {name}")
+            continue
+        place += not action.option_strings
+        counts = {None: [1], "?": [0, 1], "+": [1, 2], "*": [0, 1, 2], "...": [0, 1, 2]}
+        for flag in action.option_strings or [f"argument {place}"]:
+            name = f"{command}: {flag}"
+            numbers = counts.get(action.nargs, [action.nargs])
+            accepts.extend(f"{name} with {number} values" for number in numbers)
+            accepts.extend(f"{name}={choice}" for choice in action.choices or ["*"] * any(numbers))
+            if isinstance(action, argparse._AppendAction):
+                accepts.append(f"{name} repeated")
+            if action.required and 0 not in numbers:
+                requires.append(name)
+
+
+for program, module in PROGRAMS.items():
+
+    def intercept(parser, *_, command=program):
+        """Stand in for the parsing, since not every release has a function for its parser."""
+        describe(parser, command)
+        raise SystemExit
+
+    argparse.ArgumentParser.parse_known_args = intercept
+    with suppress(SystemExit):
+        importlib.import_module(module).main(["--help"])
+    assert program in accepts
+json.dump({"accepts": accepts, "requires": requires}, sys.stdout)

@@ -1,0 +1,83 @@
+"""The source of each release, taken from git, and programs that run on it."""
+
+import io
+import os
+import subprocess
+import sys
+import tempfile
+import zipfile
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+PROGRAMS = Path(__file__).with_name("programs")
+
+RELEASES = ("87c3004", "e0d88e9")
+"""Oldest first. Both report version 0.1.0, so they are named by commit."""
+
+
+@dataclass(frozen=True)
+class Source:
+    """A folder with the packages. They run with the libraries of this environment."""
+
+    folder: Path
+
+    def env(self, **more):
+        """The environment in which Python imports from here, and finds no setting of the user."""
+        own = ("PALCLIENT_", "FAKESERVER_")
+        kept = {name: value for name, value in os.environ.items() if not name.startswith(own)}
+        return {**kept, "PYTHONPATH": str(self.folder), "PYTHONSAFEPATH": "1", **more}
+
+    def command(self, program, *arguments):
+        """The command line of a file in ``programs``."""
+        return [sys.executable, str(PROGRAMS / f"{program}.py"), *map(str, arguments)]
+
+    def run(self, program, *arguments, cwd=None, **env):
+        """Run a file in ``programs``, which must succeed, and return its output."""
+        done = subprocess.run(
+            self.command(program, *arguments),
+            env=self.env(**env),
+            cwd=cwd,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=170,
+            check=False,
+        )
+        assert done.returncode == 0, f"{program} failed on {self.folder}:\n{done.stderr}"
+        return done.stdout
+
+
+TODAY = Source(ROOT)
+
+
+@cache
+def released(commit):
+    """Return the source of a release. Without its commit, fail in CI and skip elsewhere."""
+    folder = ROOT / "build" / "releases" / commit
+    if not folder.exists():
+        archive = zipfile.ZipFile(io.BytesIO(_archive(commit)))
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=folder.parent) as scratch:
+            archive.extractall(Path(scratch, commit))
+            with suppress(OSError):  # another worker was faster
+                Path(scratch, commit).rename(folder)
+    # Otherwise Python would find today's packages, and compare them with themselves.
+    assert (folder / "palclient" / "__init__.py").exists()
+    return Source(folder)
+
+
+def _archive(commit):
+    command = ["git", "archive", "--format=zip", commit, "palclient", "fakeserver"]
+    try:
+        return subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
+    except (OSError, subprocess.CalledProcessError):
+        end = pytest.fail if os.environ.get("CI") else pytest.skip
+    return end(
+        f"Release {commit} is not in the git history of this folder."
+        " Use a full clone, or run `git fetch --unshallow`."
+    )

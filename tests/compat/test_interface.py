@@ -1,0 +1,132 @@
+"""Every public name, parameter and flag of a release is still there."""
+
+import json
+from functools import cache
+from pathlib import Path
+
+import griffe
+import pytest
+
+from tests.compat.releases import RELEASES, TODAY, released
+
+FAULTS = (
+    "Blackhole,ClockRate,Cut,DiskFull,DoubleCount,Drip,DropSyn,Expire,FailAt,Fill,Garbage,"
+    "LoseReply,Overloaded,Partition,Refuse,Slow,StaleMaster,WrongVersion"
+)
+PUBLIC = (
+    "palclient",
+    "palclient.licensefile",
+    "palclient.redirect",
+    "fakeserver",
+    # What the manual of a release names in other modules.
+    "palclient.__main__:main",
+    "palclient.cli:main",
+    "palclient.config:find_outranking",
+    "palclient.models:Grant",
+    f"fakeserver.faults:{FAULTS}",
+    "fakeserver.faults.behavior:Behavior",
+    "fakeserver.faults.catalog:FAULTS",
+    "fakeserver.faults.latency:Latency",
+    "fakeserver.faults.settings:Flag,Seconds",
+    "fakeserver.http.codec:Refused",
+    "fakeserver.model.events:Answer,Checkout,Request",
+    "fakeserver.pytest_plugin:triad,triad_ini",
+)
+# These need packages that are not installed here, so griffe reads their source.
+INTEGRATIONS = (
+    "integrations.dask.SeatBudget",
+    "integrations.dask.SeatPlugin",
+    "integrations.ray.SeatBudget",
+    "integrations.ray.kill",
+    "qt.LeaseMonitor",
+)
+# Only the library calls these constructors; their arguments are private objects.
+NOT_CONSTRUCTED_BY_USERS = ("Lease", "AsyncLease", "FakeNode")
+
+
+@cache
+def stubs(source):
+    """The public names, by module."""
+    return json.loads(source.run("api", *PUBLIC))
+
+
+@cache
+def flags(source):
+    """What the commands accept and require."""
+    return json.loads(source.run("flags"))
+
+
+def breaks(old, new):
+    """What griffe finds between two modules, one line each."""
+    for each in griffe.find_breaking_changes(old, new):
+        if not any(f".{name}.__init__" in each.obj.path for name in NOT_CONSTRUCTED_BY_USERS):
+            values = (each.old_value, each.new_value)
+            changed = [str(value) for value in values if isinstance(value, griffe.Parameter)]
+            yield f"{each.obj.path}: {each.kind.value} {' -> '.join(changed)}".strip()
+
+
+def parsed(name, stub):
+    """A stub as a module of griffe."""
+    return griffe.visit(name, Path("stub.py"), stub)
+
+
+@pytest.mark.parametrize("commit", RELEASES[1:])
+def test_the_python_api_of_a_release_is_kept(commit):
+    """Names, members, parameters, defaults, and the base classes of errors."""
+    old, new = stubs(released(commit)), stubs(TODAY)
+    assert "def checkout(feature, *" in old["palclient"]
+    found = [
+        line for name in old for line in breaks(parsed(name, old[name]), parsed(name, new[name]))
+    ]
+    assert not found, "\n".join(found)
+
+
+def test_the_integrations_are_kept():
+    """Dask, Ray and Qt."""
+
+    def integrations(source):
+        package = griffe.load("palclient", search_paths=[source.folder], allow_inspection=False)
+        module = griffe.Module("integrations")
+        for path in INTEGRATIONS:
+            found = package[path]
+            module.members[path] = found.final_target if found.is_alias else found
+        return module
+
+    assert not list(breaks(integrations(released("e0d88e9")), integrations(TODAY)))
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+def test_the_flags_of_a_release_are_kept(commit):
+    """Each takes the values that it took, and no released command has a new required one."""
+    old, new = flags(released(commit)), flags(TODAY)
+    assert "palclient status: --json with 0 values" in old["accepts"]
+    accepted = set(new["accepts"])
+    gone = [fact for fact in old["accepts"] if not {fact, f"{fact.split('=')[0]}=*"} & accepted]
+    assert not gone, "\n".join(gone)
+    required = {name for name in new["requires"] if name.split(":")[0] in old["accepts"]}
+    assert required <= set(old["requires"])
+
+
+@pytest.mark.parametrize(
+    "before,after",
+    [
+        ("def seat(", "def _seat("),
+        ("def checkout(feature, *,", "def checkout(feature, *, product,"),
+        ("timeout='10.0'", "timeout='5.0'"),
+        ("is_a_CheckoutDenied", "is_a_Other"),
+        ("__enter__", "_enter"),
+    ],
+)
+def test_a_break_is_found(before, after):
+    """The guard itself."""
+    stub = stubs(TODAY)["palclient"]
+    assert list(breaks(parsed("palclient", stub), parsed("palclient", stub.replace(before, after))))
+
+
+@pytest.mark.parametrize("ci,end", [("true", pytest.fail), ("", pytest.skip)])
+def test_missing_history_fails_in_ci_and_skips_elsewhere(monkeypatch, ci, end):
+    """A shallow clone must not turn the guards off in silence."""
+    monkeypatch.setenv("CI", ci)
+    with pytest.raises((pytest.fail.Exception, pytest.skip.Exception), match="unshallow") as ended:
+        released("0000000")
+    assert ended.type is end.Exception
