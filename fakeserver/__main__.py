@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Any
 
 from fakeserver.arguments import add_triad_arguments, triad_options
 from fakeserver.backends.interpreter import require_packages
-from fakeserver.model.config import Settings, named
+from fakeserver.model.config import Settings
 from fakeserver.model.errors import EXIT_REFUSED, FakeTriadError
-from fakeserver.model.roles import ROLES
 from fakeserver.runtime.main import run_node
 from fakeserver.runtime.signals import on_termination, wait_for
 from palclient.errors import LicenseFileError
+from palserver.model.addresses import named
+from palserver.model.roles import ROLES
 
 if TYPE_CHECKING:
     import socket

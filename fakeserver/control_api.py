@@ -22,11 +22,11 @@ from fakeserver import page
 from fakeserver.fake_node import FakeNode
 from fakeserver.faults.catalog import describe_all
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.roles import ROLES
 from fakeserver.page.snapshot import holders, node_state
 from fakeserver.page.updates import Updates
 from fakeserver.runtime.clock import wall_s
 from fakeserver.triad import FakeTriad
+from palserver.model.roles import ROLES
 
 BODY_LIMIT_BYTES = 64 * 1024  # a fault takes about fifty
 IDLE_LIMIT_S = 60.0  # idle time after which a connection is closed

@@ -16,11 +16,11 @@ from fakeserver.backends.subprocess_node import COMMAND_LIMIT_S, SubprocessNode
 from fakeserver.faults import catalog
 from fakeserver.faults.behavior import Fault
 from fakeserver.faults.catalog import FaultMethods, read_fault, to_json
-from fakeserver.model.config import named
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.authentication import peer_context
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.journal import Entry, read_entries, read_log_lines, read_report
+from palserver.model.addresses import named
 
 if TYPE_CHECKING:
     from fakeserver.backends.credentials import TriadCredentials

@@ -13,26 +13,25 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, NoReturn
 
 from fakeserver.backends.triad_config import checked_features
-from fakeserver.http import codec
 from fakeserver.model.events import (
     Answer,
-    ClientCall,
     DiskImage,
     Event,
-    NodeConfig,
     PeerAnswer,
     PeerCall,
     PeerReply,
     PeerSend,
-    Status,
     Tick,
 )
 from fakeserver.model.peer_messages import Message
-from fakeserver.model.roles import Role
-from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl
 from fakeserver.node.inactive import node_info
 from fakeserver.node.node import Node
 from palclient.formats.servername import parse_servername
+from palserver.model.node_config import NodeConfig
+from palserver.model.requests import ClientCall, Status
+from palserver.model.roles import Role
+from palserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl
+from palserver.wire import codec
 
 if TYPE_CHECKING:
     import httpx

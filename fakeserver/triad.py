@@ -17,10 +17,10 @@ from fakeserver.fake_node import POLL_S, SETTLE_S, FakeNode, is_serving, newest_
 from fakeserver.faults.catalog import read_fault, with_id
 from fakeserver.faults.partition import Partition
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.roles import ROLES
-from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, LONG_AGO
 from fakeserver.runtime.journal import Entry, Journal, merged
 from fakeserver.runtime.log_follower import LogFollower
+from palserver.model.roles import ROLES
+from palserver.model.timing import DEFAULT_HEARTBEAT_S, LONG_AGO
 
 
 class NotServing(FakeTriadError, TimeoutError):
@@ -323,7 +323,7 @@ class FakeTriad:
         """Write a license file for this triad, with three SERVER lines and signed features."""
         written, text = Path(path), self._plan.license_text
         if text is None:
-            from fakeserver.licensing.license_file import written_license
+            from palserver.licensing.license_file import written_license
 
             addresses = [(node.host, node.port) for node in self.nodes]
             text = written_license(

@@ -39,7 +39,8 @@ LAZY_PURE_IMPORTS = {
     "palclient.core.retry": "tenacity",
     # inet_pton parses an address without network access.
     "palclient.formats.lexical": "socket",
-    "fakeserver.licensing.license_file": "cryptography",
+    "palserver.licensing.license_file": "cryptography",
+    "palserver.wire.guard": "cryptography",
 }
 """Packages of which one module each may import a pure part inside a function."""
 
@@ -48,10 +49,11 @@ PURE_PACKAGES = (
     "palclient.formats",
     "fakeserver.model",
     "fakeserver.consensus",
-    "fakeserver.licensing",
     "fakeserver.node",
     "fakeserver.faults",
-    "fakeserver.http.codec",
+    "palserver.model",
+    "palserver.licensing",
+    "palserver.wire",
 )
 """Pure packages. Clock readings, random numbers and messages are arguments of their functions."""
 
@@ -178,8 +180,8 @@ def _read(path: Path) -> Module:
 
 
 def everything() -> tuple[Module, ...]:
-    """Return the modules of both packages."""
-    return modules("palclient") + modules("fakeserver")
+    """Return the modules of all packages."""
+    return modules("palclient") + modules("palserver") + modules("fakeserver")
 
 
 def sdk() -> list[Module]:
@@ -277,7 +279,8 @@ def _impure(module: Module, own: tuple[str, ...]) -> Iterator[str]:
 def test_pure_packages_have_no_side_effects(package: str) -> None:
     """architecture: decision code uses no socket, file, clock, thread, random number or log."""
     root = package.partition(".")[0]
-    own = SHARED + tuple(each for each in PURE_PACKAGES if within(each, root))
+    sides = (root, "palserver") if root == "fakeserver" else (root,)
+    own = SHARED + tuple(each for each in PURE_PACKAGES if each.startswith(sides))
     parts = [
         module
         for module in modules(root)
@@ -580,7 +583,7 @@ def test_no_pattern_has_a_possessive_group() -> None:
     """
     offences = [
         f"{path.relative_to(ROOT)}:{number}"
-        for package in ("palclient", "fakeserver")
+        for package in ("palclient", "palserver", "fakeserver")
         for path in sorted((ROOT / package).rglob("*.py"))
         for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
         if re.search(r"\)(?:[*+?]|\{[0-9,]+\})\+", line.partition("  #")[0])

@@ -12,9 +12,9 @@ import sys
 from pathlib import Path
 
 import palclient
-from fakeserver.model.problems import PROBLEMS
 from palclient.cli.exit_codes import ExitCode
 from palclient.diagnosis.checks import CHECKS
+from palserver.model.problems import PROBLEMS
 
 SEARCH = Path(__file__).with_name("search_site.js")
 SEARCH_LIMIT_S = 60

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 
 from fakeserver.model.config import Credentials, Settings
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.roles import Role
 from fakeserver.runtime.authentication import issued_file
 from palclient.errors import ConfigError
+from palserver.model.roles import Role
 
 if TYPE_CHECKING:
     import trustme
@@ -186,8 +186,8 @@ def _signing_keys(
     features: Mapping[str, int],
 ) -> tuple[tuple[str, ...], Callable[[str], str], tuple[str, ...]]:
     """Return the private keys of the nodes, ``license_until``, and the publisher's public key."""
-    from fakeserver.licensing.license_file import format_license
     from palclient.formats.license.signing import new_key
+    from palserver.licensing.license_file import format_license
 
     publisher, servers = new_key(), [new_key() for _ in Role]
     lines = [

@@ -24,9 +24,9 @@ from fakeserver.backends.triad_config import TriadConfig
 from fakeserver.http.ports import Port
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.roles import ROLES
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.storage import cluster_of, open_storage
+from palserver.model.roles import ROLES
 
 if TYPE_CHECKING:
     from fakeserver.backends.in_process_node import InProcessNode

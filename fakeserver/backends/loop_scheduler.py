@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any
 
-from fakeserver.model.timing import NEVER
+from palserver.model.timing import NEVER
 
 WaitSelector: type[selectors.BaseSelector] = getattr(
     selectors, "PollSelector", selectors.SelectSelector

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from fakeserver.backends.credentials import VARIABLE
 from fakeserver.backends.triad_config import TriadConfig
 from fakeserver.http.ports import bound, first_free
-from fakeserver.licensing.license_file import WRONG_HOST
-from fakeserver.model.config import is_loopback
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.roles import Role
 from palclient.formats.license.hostid import is_hostid_of
 from palclient.formats.license.machine import machine_ids
+from palserver.licensing.license_file import WRONG_HOST
+from palserver.model.addresses import is_loopback
+from palserver.model.roles import Role
 
 DISCARD_PORT = 9
 

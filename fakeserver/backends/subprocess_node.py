@@ -21,8 +21,9 @@ from fakeserver.backends.fork_server import Forked, ForkServer, ForkServerGone
 from fakeserver.backends.interpreter import interpreter, node_environment
 from fakeserver.backends.parent_death import Reaper, SpawnerThread, has_changed, module_search_path
 from fakeserver.http.ports import Port
-from fakeserver.model.config import Settings, named
+from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
+from palserver.model.addresses import named
 
 if TYPE_CHECKING:
     from fakeserver.faults.behavior import Fault

@@ -12,17 +12,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from fakeserver.backends.memory import describe_shortage
-from fakeserver.model.config import GRANTS, REPLICATED, Settings, check_loopback, is_loopback
+from fakeserver.model.config import Settings, check_loopback
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.roles import Role
-from fakeserver.model.timing import (
-    DEFAULT_HEARTBEAT_S,
-    DEFAULT_INTERVAL_S,
-    check_ttl,
-    default_ttl_s,
-)
 from fakeserver.runtime.license_source import read_options
 from palclient.errors import LicenseFileError
+from palserver.model.addresses import is_loopback
+from palserver.model.node_config import GRANTS, REPLICATED
+from palserver.model.roles import Role
+from palserver.model.timing import DEFAULT_HEARTBEAT_S, DEFAULT_INTERVAL_S, check_ttl, default_ttl_s
 
 if TYPE_CHECKING:
     from palclient.formats.license.model import LicenseFile
@@ -189,7 +186,7 @@ def _by_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfi
 
     The order of the first file's lines is also that of ``hosts``, ``ports`` and ``hostids``.
     """
-    from fakeserver.licensing.license_file import licensed_lines, serving_order
+    from palserver.licensing.license_file import licensed_lines, serving_order
 
     if options.features:
         raise ValueError("Use either features or license_file, not both.")
@@ -239,8 +236,8 @@ def read_triad(path: str) -> LicenseFile:
         FakeTriadError: the SERVER lines do not define a triad (T12).
         LicenseFileError: the file cannot be read.
     """
-    from fakeserver.licensing.license_file import triad_objection
     from palclient.formats.license.reader import read_license_file
+    from palserver.licensing.license_file import triad_objection
 
     read = read_license_file(path)
     reason = triad_objection(read)

@@ -12,9 +12,10 @@ from typing import Any
 from fakeserver.consensus import voting_rules
 from fakeserver.model import events
 from fakeserver.model.lineage import Lineage, extended, position
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import FRESH, Record, Table, Version, first_number
-from fakeserver.model.timing import LONG_AGO, NEVER
+from palserver.model.node_config import NodeConfig
+from palserver.model.roles import Role
+from palserver.model.seats import FRESH, Record, Table, Version, first_number
+from palserver.model.timing import LONG_AGO, NEVER
 
 BARRIER_OP = 1
 """The first operation of each term. It writes no record (E3)."""
@@ -34,7 +35,7 @@ class DurableState:
     """
 
     def __init__(
-        self, config: events.NodeConfig, disk: events.DiskImage, *, failover_s: float, now: float
+        self, config: NodeConfig, disk: events.DiskImage, *, failover_s: float, now: float
     ) -> None:
         self.voter = voting_rules.voter_state_at_start(
             disk, failover=failover_s, ttl_s=config.ttl_s, now=now

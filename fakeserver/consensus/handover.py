@@ -14,11 +14,12 @@ from fakeserver.consensus.failure_detector import FailureDetector, KnownMaster
 from fakeserver.consensus.replication import Replication
 from fakeserver.consensus.states import Transition
 from fakeserver.consensus.voting_rules import CANDIDATES
-from fakeserver.model.events import JournalLine, NodeConfig, PeerSend
+from fakeserver.model.events import JournalLine, PeerSend
 from fakeserver.model.lineage import position
 from fakeserver.model.peer_messages import Transfer
-from fakeserver.model.roles import Role
-from fakeserver.model.timing import LONG_AGO, NEVER
+from palserver.model.node_config import NodeConfig
+from palserver.model.roles import Role
+from palserver.model.timing import LONG_AGO, NEVER
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

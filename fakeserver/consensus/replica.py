@@ -17,9 +17,7 @@ from fakeserver.consensus.states import LEADING, NEEDS_LEASE, TRANSITIONS, Repli
 from fakeserver.consensus.table_transfer import TableFetch, TableSource
 from fakeserver.consensus.vote_exchange import Voting
 from fakeserver.consensus.voting_rules import Verdict
-from fakeserver.model.config import FLEXNET
-from fakeserver.model.digests import digest_configuration
-from fakeserver.model.events import DiskImage, Halt, JournalLine, NodeConfig, PeerSend, SaveBallot
+from fakeserver.model.events import DiskImage, Halt, JournalLine, PeerSend, SaveBallot
 from fakeserver.model.lineage import Lineage, position
 from fakeserver.model.peer_messages import (
     Append,
@@ -36,9 +34,11 @@ from fakeserver.model.peer_messages import (
     VoteAsk,
     VoteReply,
 )
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import Record, Version
-from fakeserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER, failover_s
+from palserver.model.digests import digest_configuration
+from palserver.model.node_config import FLEXNET, NodeConfig
+from palserver.model.roles import Role
+from palserver.model.seats import Record, Version
+from palserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER, failover_s
 
 RESEND_INTERVALS = 2.0
 """An append or a request for records that is unanswered for this many heartbeats is resent."""

@@ -13,9 +13,9 @@ from itertools import chain, islice
 from fakeserver.consensus.durable_state import BARRIER_OP
 from fakeserver.model.lineage import Lineage, extended
 from fakeserver.model.peer_messages import Append, AppendReply, HeartbeatReply
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import Record, SeatRecord, Version
-from fakeserver.model.timing import LONG_AGO
+from palserver.model.roles import Role
+from palserver.model.seats import Record, SeatRecord, Version
+from palserver.model.timing import LONG_AGO
 
 RECENT_LIMIT = 2_000
 """Operations kept to fill a gap: a second of full load."""

@@ -13,8 +13,8 @@ from fakeserver.consensus.durable_state import DurableState
 from fakeserver.model.events import PeerSend
 from fakeserver.model.lineage import Lineage, agreement, position
 from fakeserver.model.peer_messages import TableAsk, TableReply
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import FRESH, Record, Table
+from palserver.model.roles import Role
+from palserver.model.seats import FRESH, Record, Table
 
 NEWER_LIMIT = 1_000
 """The most local records in one request. A node with more to drop fetches the whole table."""

@@ -10,8 +10,8 @@ from fakeserver.consensus.failure_detector import FailureDetector
 from fakeserver.consensus.voting_rules import Candidacy, Verdict
 from fakeserver.model.events import JournalLine, PeerSend
 from fakeserver.model.peer_messages import VoteAsk, VoteReply
-from fakeserver.model.roles import Role
-from fakeserver.model.timing import LONG_AGO, NEVER
+from palserver.model.roles import Role
+from palserver.model.timing import LONG_AGO, NEVER
 
 
 class Voting:

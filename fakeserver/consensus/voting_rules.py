@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 
 from fakeserver.model.events import DiskImage, SaveBallot
 from fakeserver.model.peer_messages import VoteAsk, VoteReply
-from fakeserver.model.roles import Role
-from fakeserver.model.timing import LONG_AGO, held_s
+from palserver.model.roles import Role
+from palserver.model.timing import LONG_AGO, held_s
 
 CANDIDATES = (Role.PRIMARY, Role.SECONDARY)
 """The tertiary is never a candidate (T2)."""

@@ -13,9 +13,10 @@ from enum import Enum
 from typing import Any, ClassVar, Protocol
 
 from fakeserver.faults.failpoints import Finder
-from fakeserver.http.codec import Refused
-from fakeserver.model.events import Answer, Checkout, Request
-from fakeserver.model.roles import Role
+from fakeserver.model.events import Answer
+from palserver.model.requests import Checkout, Request
+from palserver.model.roles import Role
+from palserver.wire.codec import Refused
 
 
 class PortState(Enum):

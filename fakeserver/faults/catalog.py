@@ -40,7 +40,7 @@ from fakeserver.faults.timeout import Timeout
 from fakeserver.faults.untrusted import Untrusted
 from fakeserver.faults.wrong_key import WrongKey
 from fakeserver.faults.wrong_version import WrongVersion
-from fakeserver.model.json_fields import Reader
+from palserver.model.json_fields import Reader
 
 P = ParamSpec("P")
 

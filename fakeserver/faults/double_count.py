@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from fakeserver.faults.behavior import Behavior
-from fakeserver.model.events import Answer, Checkout
+from fakeserver.model.events import Answer
+from palserver.model.requests import Checkout
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

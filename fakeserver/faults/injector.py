@@ -24,10 +24,11 @@ from fakeserver.faults.behavior import (
 from fakeserver.faults.connections import FaultyPort, FaultyTransport
 from fakeserver.faults.failpoints import Finder
 from fakeserver.faults.synthetic_holders import SyntheticHolders
-from fakeserver.http import codec
 from fakeserver.http.server import Cancel, Endpoint, HttpServer, Respond
-from fakeserver.model.events import Answer, Checkout, ClientCall, Event, Expired, Request
+from fakeserver.model.events import Answer, Event, Expired
 from fakeserver.model.peer_messages import Message
+from palserver.model.requests import Checkout, ClientCall, Request
+from palserver.wire import codec
 
 
 class Driver(Protocol):

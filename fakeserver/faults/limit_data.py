@@ -7,7 +7,7 @@ from typing import Annotated
 
 from fakeserver.faults.behavior import Behavior, Delivery, Ending
 from fakeserver.faults.settings import COUNT_LIMIT, Flag, integer
-from fakeserver.model.json_fields import or_none
+from palserver.model.json_fields import or_none
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

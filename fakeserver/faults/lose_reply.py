@@ -8,7 +8,7 @@ from typing import Annotated
 
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import COUNT_LIMIT, Flag, integer
-from fakeserver.model.events import Request, Status, Usage
+from palserver.model.requests import Request, Status, Usage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,9 +8,10 @@ from typing import Annotated
 
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import Flag, Seconds, one_of
-from fakeserver.model.events import Answer, Request, Status
-from fakeserver.model.problems import problem
+from fakeserver.model.events import Answer
 from fakeserver.node.inactive import node_info
+from palserver.model.problems import problem
+from palserver.model.requests import Request, Status
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from typing import Annotated
 
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import Flag, one_of
-from fakeserver.model.roles import ROLES, Role
+from palserver.model.roles import ROLES, Role
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,8 +8,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Annotated
 
-from fakeserver.model import json_fields
-from fakeserver.model.limits import NAME_LIMIT
+from palserver.model import json_fields
+from palserver.model.limits import NAME_LIMIT
 
 SECONDS_LIMIT = 3600.0  # no test waits longer
 COUNT_LIMIT = 1_000_000  # lost replies, bytes before a reset

@@ -12,8 +12,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any
 
-from fakeserver.model.events import Answer, Checkout, Renew, Request, Return, Usage
-from fakeserver.model.limits import IDS_LIMIT
+from fakeserver.model.events import Answer
+from palserver.model.limits import IDS_LIMIT
+from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 
 HOLDER = {"user": "synthetic", "host": "fakeserver"}
 RENEWALS = 4  # in one lease time: two may come late

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import Flag
-from fakeserver.http.codec import unsupported_version
+from palserver.wire.codec import unsupported_version
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,8 +11,8 @@ from urllib.parse import unquote
 
 import h11
 
-from fakeserver.http import codec
-from fakeserver.model.values import fast_dataclass
+from palserver.model.values import fast_dataclass
+from palserver.wire import codec
 
 # A body over its limit is read and dropped up to this size, so that the connection stays open.
 DISCARD_LIMIT_BYTES = 16 * 1024 * 1024

@@ -7,8 +7,8 @@ import socket
 import sys
 from contextlib import suppress
 
-from fakeserver.model.config import DEFAULT_PORTS
 from fakeserver.model.errors import FakeTriadError
+from palserver.model.addresses import DEFAULT_PORTS
 
 BACKLOG = 2048  # connections that may wait to be accepted; the kernel's limit may be lower
 

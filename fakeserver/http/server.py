@@ -16,13 +16,14 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Protocol
 
-from fakeserver.http import codec
-from fakeserver.http.guard import Guard, Signer
 from fakeserver.http.listener import Listener
 from fakeserver.http.messages import H11Exchange, Request, encode_plain
 from fakeserver.model import peer_messages
-from fakeserver.model.events import Answer, ClientCall
-from fakeserver.model.problems import problem
+from fakeserver.model.events import Answer
+from palserver.model.problems import problem
+from palserver.model.requests import ClientCall
+from palserver.wire import codec
+from palserver.wire.guard import Guard, Signer
 
 if TYPE_CHECKING:
     import ssl

@@ -2,25 +2,14 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from fakeserver.model.roles import ROLES
-from fakeserver.model.timing import DEFAULT_INTERVAL_S, failover_s
-
-DEFAULT_PORTS = range(27000, 27010)
-"""Where a server listens whose SERVER line names no port (T13)."""
-
-DEFAULT_VENDOR = "palisade"
-"""The vendor daemon of a triad without a license file."""
-
-REPLICATED, FLEXNET = GRANTS = ("replicated", "flexnet")
-"""What happens to grants when mastership moves.
-
-Replicated: the next master knows them (G2). FLEXnet: it starts empty and grants at once (G5, E9).
-"""
+from palserver.model.addresses import is_loopback
+from palserver.model.node_config import REPLICATED
+from palserver.model.roles import ROLES
+from palserver.model.timing import DEFAULT_INTERVAL_S, failover_s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,20 +92,6 @@ class Settings:
         credentials = Credentials(**fields["credentials"])
         read = {"triad": triad, "hostids": hostids, "names": names, "credentials": credentials}
         return cls(**{**fields, **read})
-
-
-def named(address: tuple[str, int]) -> str:
-    """Return an address as a SERVERNAME entry: ``27000@host``, or ``@host`` for port 0."""
-    host, port = address
-    return f"{port or ''}@[{host}]" if ":" in host else f"{port or ''}@{host}"
-
-
-def is_loopback(host: str) -> bool:
-    """Whether a host is an IP address of the loopback interface."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
 
 
 def check_loopback(host: str) -> None:

@@ -11,93 +11,26 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from fakeserver.model.config import REPLICATED
-from fakeserver.model.license_lines import LicensedLine
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import Message
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import Record, Version
-from fakeserver.model.timing import DEFAULT_INTERVAL_S
-from fakeserver.model.values import fast_dataclass
+from palserver.model.requests import (  # noqa: F401 - faults of users import them from here
+    Checkout,
+    ClientCall,
+    Renew,
+    Request,
+    Return,
+    Status,
+    Usage,
+)
+from palserver.model.roles import Role
+from palserver.model.seats import Record, Version
+from palserver.model.values import fast_dataclass
 
 if TYPE_CHECKING:
     # At run time only a node with an options file loads this.
     from palclient.formats.options_file import OptionsFile
 
-# --- requests of a client -------------------------------------------------------------------------
-
-
-@fast_dataclass
-class Checkout:
-    """``PUT /v1/checkouts/{id}``, or (``for_s``) ``PUT /v1/borrows/{id}``.
-
-    ``holder`` has the members that the client sent. Seats are borrowed for ``for_s`` seconds; 0: a
-    lease.
-    """
-
-    id: str
-    feature: str
-    version: str
-    count: int
-    holder: Mapping[str, object]
-    queue: bool = False
-    ttl_s: float | None = None
-    nonce: str = ""
-    reclaim: Mapping[str, object] | None = None
-    for_s: float = 0.0
-
-
-@fast_dataclass
-class Renew:
-    """``POST /v1/renewals``."""
-
-    ids: tuple[str, ...]
-
-
-@fast_dataclass
-class Return:
-    """``POST /v1/returns``, or (``single``) ``DELETE /v1/checkouts/{id}``, whose reply differs."""
-
-    ids: tuple[str, ...]
-    single: bool = False
-
-
-@fast_dataclass
-class Status:
-    """``GET /v1/status``. Every node answers it, in every state."""
-
-
-@fast_dataclass
-class Usage:
-    """``GET /v1/usage``. ``after`` says which page; None if the client does not paginate.
-
-    Clients see no ids: whoever knows one can return the seat.
-    """
-
-    after: int | None = None
-    shows_ids: bool = True
-
-
-Request = Checkout | Renew | Return | Status | Usage
-
 # --- events ---------------------------------------------------------------------------------------
-
-
-@fast_dataclass
-class ClientCall:
-    """A client's request.
-
-    Attributes:
-        token: The driver's name for it; the `Answer` repeats it.
-        park_s: ``Prefer: wait``: it may wait this many seconds until there is a master in a term
-            above ``after_term``. 0: answer at once.
-        after_term: ``After-Term``.
-    """
-
-    token: int = 0
-    request: Request
-    park_s: float = 0.0
-    after_term: int = 0
 
 
 @fast_dataclass
@@ -328,36 +261,3 @@ class DiskImage:
     may_lack_records: bool = False
     is_reset: bool = False
     logged: int = field(default=0, compare=False)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NodeConfig:
-    """The configuration of a node. Times in seconds.
-
-    Attributes:
-        triad: ``port@host`` of the three nodes in role order.
-        cluster: The id that a fresh triad takes.
-        features: The seats of each pool.
-        wall_epoch_s: The wall clock (seconds since 1970) when the monotonic clock was 0.
-        lines: The license lines behind a pool. A pool without any covers all versions forever.
-        server_lines: What the SERVER lines of its own license file say, to compare with others.
-        options: The options file (G7).
-        grants: ``REPLICATED`` or ``FLEXNET`` (E9).
-        piece_records: The records in one piece of a table that is sent to another node.
-    """
-
-    role: Role
-    triad: tuple[str, ...]
-    cluster: str
-    features: Mapping[str, int]
-    heartbeat_s: float
-    ttl_s: float
-    primary_is_master: bool = True
-    heartbeat_interval_s: float = DEFAULT_INTERVAL_S
-    wall_epoch_s: float = 0.0
-    software: str = "fakeserver"
-    lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)
-    server_lines: str = ""
-    options: OptionsFile | None = None
-    grants: str = REPLICATED
-    piece_records: int = 500

@@ -6,7 +6,7 @@ equal, and what led to a table is described by its last operation of each term: 
 
 from __future__ import annotations
 
-from fakeserver.model.seats import FRESH, Version
+from palserver.model.seats import FRESH, Version
 
 Lineage = tuple[Version, ...]
 """The last operation of each term that a table has, oldest first."""

@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, Literal, get_args, get_type_hints
 
-from fakeserver.model import json_fields
 from fakeserver.model.lineage import Lineage
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import Record, Version, records_from_json, records_to_json
-from fakeserver.model.values import fast_dataclass
+from palserver.model import json_fields
+from palserver.model.record_codec import records_from_json, records_to_json
+from palserver.model.roles import Role
+from palserver.model.seats import Record, Version
+from palserver.model.values import fast_dataclass
 
 Kind = Literal["heartbeat", "vote", "append", "table", "transfer"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fakeserver.model.events import AdoptPieces, AppendPiece, AppendRecords
 from fakeserver.model.lineage import Lineage
-from fakeserver.model.seats import FRESH, DeadId, Record, Version
+from palserver.model.seats import FRESH, DeadId, Record, Version
 
 LogEntry = AppendRecords | AppendPiece | AdoptPieces
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from fakeserver.model import events
-from fakeserver.model.problems import problem
-from fakeserver.model.timing import NEVER
+from palserver.model.problems import problem
+from palserver.model.requests import ClientCall, Status
+from palserver.model.timing import NEVER
 
 
 class InactiveNode:
@@ -26,12 +27,12 @@ class InactiveNode:
     def handle(self, event: events.Event, now: float) -> tuple[events.Effect, ...]:
         """See ``Node.handle``."""
         match event:
-            case events.ClientCall(request=events.Status()):
+            case ClientCall(request=Status()):
                 assert isinstance(self._answers, int)
                 self._answers += 1
                 body = self._status | {"seq": self._answers}
                 return (events.Answer(token=event.token, status=200, body=body),)
-            case events.ClientCall():
+            case ClientCall():
                 body = node_info(self._status) | dict(self._refusal.body)
                 return (events.Answer(token=event.token, status=self._refusal.status, body=body),)
             case events.ClientCalls():

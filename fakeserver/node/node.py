@@ -12,24 +12,22 @@ from typing import TYPE_CHECKING
 
 from fakeserver.consensus.replica import Replica
 from fakeserver.consensus.states import LEADING, ReplicaState
-from fakeserver.licensing.service import LicenseService
-from fakeserver.licensing.usage_log import UsageEvent
-from fakeserver.model import events, timing
-from fakeserver.model.digests import digest_configuration, digests_by_part
+from fakeserver.model import events
 from fakeserver.model.peer_messages import Reply as PeerReplyMessage
-from fakeserver.model.problems import ProblemReply, problem, utc_text
-from fakeserver.model.roles import Role
-from fakeserver.node.pending import (
-    CALLS_LIMIT,
-    MasterHint,
-    ParkedRequest,
-    ParkedRequests,
-    UnackedReplies,
-)
+from fakeserver.node.pending import UnackedReplies
+from palserver.licensing.service import LicenseService
+from palserver.licensing.usage_log import UsageEvent
+from palserver.model import timing
+from palserver.model.digests import digest_configuration, digests_by_part
+from palserver.model.node_config import NodeConfig
+from palserver.model.parking import CALLS_LIMIT, MasterHint, ParkedRequest, ParkedRequests
+from palserver.model.problems import ProblemReply, problem, utc_text
+from palserver.model.requests import ClientCall, Status
+from palserver.model.roles import Role
 
 if TYPE_CHECKING:
-    from fakeserver.licensing.option_rules import OptionRules
     from palclient.formats.options_file import OptionsFile
+    from palserver.licensing.option_rules import OptionRules
 
 SERVED_AT_ONCE = 10
 """Parked requests in one event. Each may renew a thousand leases, which takes a few ms."""
@@ -42,7 +40,7 @@ class Node:
     random number or reads a clock.
     """
 
-    def __init__(self, config: events.NodeConfig, disk: events.DiskImage, now: float) -> None:
+    def __init__(self, config: NodeConfig, disk: events.DiskImage, now: float) -> None:
         self.config = config
         self.wake_at = now
         self._names = dict(zip(Role, config.triad, strict=True))
@@ -82,7 +80,7 @@ class Node:
                 self._expire(self._service, now)
         self._dispatch(event, now)
         # A request changes neither the state of the replica nor what is on two nodes.
-        if is_due or not isinstance(event, events.ClientCall | events.ClientCalls):
+        if is_due or not isinstance(event, ClientCall | events.ClientCalls):
             replica.do_due(now)
             clients_due = self._answer_waiting(now)
             self.wake_at = min(replica.wake_at, clients_due)
@@ -98,7 +96,7 @@ class Node:
 
     def _dispatch(self, event: events.Event, now: float) -> None:
         match event:
-            case events.ClientCall():
+            case ClientCall():
                 self._call(event, now)
             case events.ClientCalls():
                 for call in event.calls:
@@ -126,8 +124,8 @@ class Node:
 
     # --- clients ----------------------------------------------------------------------------------
 
-    def _call(self, call: events.ClientCall, now: float) -> None:
-        if isinstance(call.request, events.Status):
+    def _call(self, call: ClientCall, now: float) -> None:
+        if isinstance(call.request, Status):
             self._status_count += 1
             self._answer(call.token, ProblemReply(status=200, body=self._status(now)))
         elif self._service and self._replica.state is ReplicaState.SERVING:
@@ -140,14 +138,14 @@ class Node:
         else:
             self.wake_at = min(self.wake_at, self._parked.next_end)
 
-    def _queue_behind_parked(self, call: events.ClientCall, now: float) -> None:
+    def _queue_behind_parked(self, call: ClientCall, now: float) -> None:
         """Queue a new request until this new master has served the parked ones."""
         request = ParkedRequest(call=call, received_at=now, until=now + call.park_s)
         if refused := self._parked.join(request, retry_s=self.config.heartbeat_s):
             self._answer(call.token, refused)
 
     def _serve(
-        self, service: LicenseService, call: events.ClientCall, *, received_at: float, now: float
+        self, service: LicenseService, call: ClientCall, *, received_at: float, now: float
     ) -> None:
         """Decide and write now. The reply leaves when a second node has its records (E4)."""
         if len(self._unacked.waiting) >= CALLS_LIMIT:
@@ -157,7 +155,8 @@ class Node:
             return
         decision = service.serve(call.request, waited_s=now - received_at, now=now)
         self.wake_at = min(self.wake_at, service.next_expiry)
-        if decision.needs_op <= service.replication.committed:
+        replication = self._replica.replication
+        if replication is not None and decision.needs_op <= replication.committed:
             self._log(decision.usage)
             self._answer(call.token, decision.reply)
         else:
@@ -349,11 +348,11 @@ def _unconfirmed(refused: ProblemReply) -> ProblemReply:
     return ProblemReply(status=refused.status, body={**refused.body, "may_have_acted": True})
 
 
-def _option_rules(config: events.NodeConfig, options: OptionsFile | None) -> OptionRules | None:
+def _option_rules(config: NodeConfig, options: OptionsFile | None) -> OptionRules | None:
     if options is None:
         return None
     # A node without an options file does not load this.
-    from fakeserver.licensing.option_rules import OptionRules
+    from palserver.licensing.option_rules import OptionRules
 
     versions = {name: {line.version for line in lines} for name, lines in config.lines.items()}
     return OptionRules(options, versions)

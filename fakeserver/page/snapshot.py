@@ -10,10 +10,10 @@ from typing import Any
 from fakeserver.fake_node import FakeNode, newest_master
 from fakeserver.faults.behavior import peer_filter
 from fakeserver.faults.catalog import to_json
-from fakeserver.licensing.usage_report import POSITIONS
-from fakeserver.model.roles import Role
 from fakeserver.runtime.clock import wall_s
 from fakeserver.triad import FakeTriad
+from palserver.licensing.usage_report import POSITIONS
+from palserver.model.roles import Role
 
 LOOK_LIMIT_S = 0.25  # a node may be frozen after it was asked, and the others wait for it
 

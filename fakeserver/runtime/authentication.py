@@ -9,10 +9,10 @@ from hashlib import sha256
 from pathlib import Path
 
 from fakeserver.faults.behavior import Signing, Tls
-from fakeserver.http.guard import Guard, Signer, new_signer
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
 from palclient.formats.lexical import comparable_host
+from palserver.wire.guard import Guard, Signer, new_signer
 
 # Otherwise OpenSSL asks for it on the terminal, and a service waits forever.
 NO_PASSWORD = ""

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any
 from fakeserver.faults.behavior import Signing, Tls
 from fakeserver.faults.catalog import from_json
 from fakeserver.faults.injector import FaultInjector
-from fakeserver.http import codec
 from fakeserver.http.server import HttpServer
-from fakeserver.model.events import Usage
 from fakeserver.runtime.authentication import guard_of, server_context
+from palserver.model.requests import Usage
+from palserver.wire import codec
 
 if TYPE_CHECKING:
     from fakeserver.runtime.node_runtime import NodeRuntime

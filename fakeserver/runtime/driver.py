@@ -21,20 +21,21 @@ from fakeserver.consensus.durable_state import BARRIER_OP
 from fakeserver.faults.behavior import PeerFilter
 from fakeserver.faults.connections import sample_delay_s
 from fakeserver.faults.failpoints import Finder
-from fakeserver.http import codec
 from fakeserver.http.peer_client import Link
 from fakeserver.http.resolver import PeerResolver
 from fakeserver.http.server import Cancel, Respond
 from fakeserver.model import events, peer_messages
-from fakeserver.model.config import named
 from fakeserver.model.errors import EXIT_FAILED, EXIT_REFUSED
-from fakeserver.model.json_fields import to_json
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import FRESH, Version
 from fakeserver.node.inactive import node_info
 from fakeserver.runtime.clock import now_s, wall_s
 from fakeserver.runtime.journal import Recorder
 from fakeserver.runtime.storage import Storage
+from palserver.model.addresses import named
+from palserver.model.json_fields import to_json
+from palserver.model.requests import ClientCall, Request, Status
+from palserver.model.roles import Role
+from palserver.model.seats import FRESH, Version
+from palserver.wire import codec
 
 LONGEST_SLEEP_S = 1.0  # the loop's timers do not count the time the machine sleeps
 WALL_CLOCK_ERROR_S = 0.1  # the largest error of the dates that the node writes
@@ -145,7 +146,7 @@ class NodeDriver:
         self._links: dict[tuple[Role, str], Link] = {}
         self._tokens = count(1)
         self._asked: dict[int, Respond] = {}
-        self._arrived: dict[int, events.ClientCall] = {}
+        self._arrived: dict[int, ClientCall] = {}
         self._peer_answers: dict[int, peer_messages.Message] = {}
         self._sent: tuple[peer_messages.Message | None, bytes] = (None, b"")
         self._acknowledged = FRESH
@@ -262,14 +263,14 @@ class NodeDriver:
         self._last_info = self.node_info()
         self.handle(events.Stop())
 
-    def begin(self, call: events.ClientCall, respond: Respond) -> Cancel:
+    def begin(self, call: ClientCall, respond: Respond) -> Cancel:
         """See ``Endpoint.begin``."""
         self._refuse_when_halted()
         token = next(self._tokens)
         self._asked[token] = respond
         if not self._arrived:
             asyncio.get_running_loop().call_soon(self._handle_arrived)
-        self._arrived[token] = events.ClientCall(
+        self._arrived[token] = ClientCall(
             token=token, request=call.request, park_s=call.park_s, after_term=call.after_term
         )
         return partial(self._give_up, token)
@@ -286,11 +287,11 @@ class NodeDriver:
         elif calls:
             self.handle(events.ClientCalls(calls=calls))
 
-    async def ask(self, request: events.Request) -> events.Answer | None:
+    async def ask(self, request: Request) -> events.Answer | None:
         """Answer a request of this process, or return None if the node halts or is reset."""
         answered = asyncio.get_running_loop().create_future()
         try:
-            give_up = self.begin(events.ClientCall(request=request), answered.set_result)
+            give_up = self.begin(ClientCall(request=request), answered.set_result)
         except codec.Refused:
             return None
         try:
@@ -329,7 +330,7 @@ class NodeDriver:
         token = next(self._tokens)
         answers: list[events.Answer | codec.Refused] = []
         self._asked[token] = answers.append
-        self.handle(events.ClientCall(token=token, request=events.Status()))
+        self.handle(ClientCall(token=token, request=Status()))
         if isinstance(answers[0], codec.Refused):
             raise answers[0]
         return answers[0].body

@@ -12,11 +12,11 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from fakeserver.model.config import DEFAULT_VENDOR
-from fakeserver.model.json_fields import to_json
-from fakeserver.model.problems import utc_second_text
-from fakeserver.model.timing import NEVER
 from fakeserver.runtime.clock import wall_s
+from palserver.model.json_fields import to_json
+from palserver.model.node_config import DEFAULT_VENDOR
+from palserver.model.problems import utc_second_text
+from palserver.model.timing import NEVER
 
 DEBUG_LOG = "debug.log"
 REPORT_LOG = "report.jsonl"

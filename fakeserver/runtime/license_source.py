@@ -9,11 +9,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from fakeserver.model.config import DEFAULT_VENDOR, Settings, named
-from fakeserver.model.events import NodeConfig
-from fakeserver.model.roles import Role
+from fakeserver.model.config import Settings
 from fakeserver.runtime.clock import wall_epoch_s
 from palclient.errors import LicenseFileError
+from palserver.model.addresses import named
+from palserver.model.node_config import DEFAULT_VENDOR, NodeConfig
+from palserver.model.roles import Role
 
 if TYPE_CHECKING:
     from palclient.formats.options_file import OptionsFile
@@ -53,8 +54,8 @@ def read_license(settings: Settings) -> LicenseSource:
     if settings.license_file is None:
         return LicenseSource(config=config)
     # Loaded only by nodes with a license file.
-    from fakeserver.licensing import license_file
     from palclient.formats.license.reader import read_license_file
+    from palserver.licensing import license_file
 
     read = read_license_file(settings.license_file)
     refused = license_file.triad_objection(read) or license_file.objection(read, settings.hostids)

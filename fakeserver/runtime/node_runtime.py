@@ -9,11 +9,9 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from fakeserver.http import codec
 from fakeserver.model import events
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import EXIT_REFUSED
-from fakeserver.model.roles import Role
 from fakeserver.node.inactive import InactiveNode
 from fakeserver.node.node import Node
 from fakeserver.runtime.authentication import peer_context
@@ -23,6 +21,9 @@ from fakeserver.runtime.journal import Recorder
 from fakeserver.runtime.license_source import read_license, read_options
 from fakeserver.runtime.state_lines import StateRefused
 from fakeserver.runtime.storage import Storage
+from palserver.model.requests import ClientCall, Status
+from palserver.model.roles import Role
+from palserver.wire import codec
 
 ROOM_CHECK_S = 0.5  # time between checks whether a full disk has room again
 
@@ -99,7 +100,7 @@ class NodeRuntime:
             self.driver.note("license", self._license.facts)
         self.note_options("options")
         if self.settings.has_order_mismatch:
-            from fakeserver.licensing.license_file import MISMATCH_LINES
+            from palserver.licensing.license_file import MISMATCH_LINES
 
             for text in MISMATCH_LINES:
                 self._recorder.debug(text)
@@ -162,8 +163,6 @@ class NodeRuntime:
 
     def _last_status(self) -> dict[str, object]:
         """Return the status of the node. Drop other effects, which may depend on a failed write."""
-        effects = self.node.handle(
-            events.ClientCall(token=0, request=events.Status()), self.driver.clock.now_s()
-        )
+        effects = self.node.handle(ClientCall(token=0, request=Status()), self.driver.clock.now_s())
         answers = [effect for effect in effects if isinstance(effect, events.Answer)]
         return next(dict(answer.body) for answer in answers if answer.token == 0)

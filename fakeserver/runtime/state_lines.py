@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 from zlib import crc32
 
-from fakeserver.model.json_fields import to_json
+from palserver.model.json_fields import to_json
 
 FORMAT = 3
 

@@ -14,7 +14,6 @@ from typing import BinaryIO
 
 from fakeserver.model.config import Settings
 from fakeserver.model.events import DiskImage, SaveBallot
-from fakeserver.model.roles import Role
 from fakeserver.model.table_log import LogEntry
 from fakeserver.runtime.clock import boot_name, is_same_boot
 from fakeserver.runtime.state_lines import (
@@ -27,6 +26,7 @@ from fakeserver.runtime.state_lines import (
     write_all,
 )
 from fakeserver.runtime.table_file import TableFile
+from palserver.model.roles import Role
 
 if sys.platform == "win32":
     import msvcrt

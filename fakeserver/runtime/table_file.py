@@ -18,9 +18,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from fakeserver.model.events import AdoptPieces, AppendPiece, AppendRecords
-from fakeserver.model.json_fields import to_json
 from fakeserver.model.lineage import Lineage
-from fakeserver.model.seats import Record, Version, has_borrowed, records_from_json, records_to_json
 from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.runtime.state_lines import (
     StateRefused,
@@ -31,6 +29,9 @@ from fakeserver.runtime.state_lines import (
     with_checksum,
     write_all,
 )
+from palserver.model.json_fields import to_json
+from palserver.model.record_codec import records_from_json, records_to_json
+from palserver.model.seats import Record, Version, has_borrowed
 
 READ_AT_ONCE_BYTES = 128 * 1024
 """The size of a batch of lines that are read and parsed together."""

@@ -65,6 +65,7 @@ def decision_table() -> str:
 GENERATED: dict[str, Callable[[], str]] = {
     "palclient layers": lambda: layer_diagram("palclient"),
     "palclient modules": lambda: module_table("palclient"),
+    "palserver modules": lambda: module_table("palserver"),
     "fakeserver layers": lambda: layer_diagram("fakeserver"),
     "fakeserver modules": lambda: module_table("fakeserver"),
     "decisions": decision_table,

@@ -10,10 +10,10 @@ import re
 from pathlib import Path
 
 import palclient
-from fakeserver.model.problems import PROBLEMS
 from palclient import errors
 from palclient.cli.exit_codes import ExitCode, get_exit_code
 from palclient.core.error_messages import ADVICE, CLIENT_ERRORS, SEATS
+from palserver.model.problems import PROBLEMS
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "failures.md"
 FOLDER = PAGE.with_suffix("")

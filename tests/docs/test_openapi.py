@@ -20,17 +20,17 @@ from jsonschema import Draft202012Validator
 from referencing import Registry
 from referencing.jsonschema import DRAFT202012
 
-from fakeserver.http import codec as server_wire
 from fakeserver.model import events as server_events
-from fakeserver.model import problems
 from fakeserver.model.peer_messages import Message
-from fakeserver.model.roles import Role as ServerRole
 from fakeserver.node.node import Node
 from palclient.core import protocol, reports
 from palclient.core.error_messages import ADVICE, CLIENT_ERRORS
 from palclient.core.flow import Answered, HttpRequest, Outcome
 from palclient.core.protocol import NOT_SERVING, ROLE_INDEPENDENT
 from palclient.models import Grant, Holder, Role
+from palserver.model import problems
+from palserver.model.roles import Role as ServerRole
+from palserver.wire import codec as server_wire
 
 REFERENCE = Path(__file__).resolve().parents[2] / "docs" / "reference"
 ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"

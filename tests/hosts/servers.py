@@ -15,11 +15,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Self
 
-from fakeserver.licensing.license_file import written_license
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.roles import ROLES
-from fakeserver.model.timing import default_ttl_s
 from fakeserver.runtime.journal import Journal, merged, read_entries
+from palserver.licensing.license_file import written_license
+from palserver.model.roles import ROLES
+from palserver.model.timing import default_ttl_s
 from tests.children import clean_environment
 from tests.hosts.machines import Machine, Network
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 import pytest
 
 from fakeserver import FakeNode, FakeTriad
-from fakeserver.model.roles import Role
+from palserver.model.roles import Role
 from tests.integration.probing import ASKED, LIMIT_S, ask_node
 from tests.proof.simulation.test_truth_table import (
     PRIMARY_FIRST,

@@ -15,10 +15,10 @@ from fakeserver import FakeTriadError
 from fakeserver.__main__ import main
 from fakeserver.backends.network import Host, find_host, own_hostids
 from fakeserver.backends.triad_config import TriadOptions, plan_triad
-from fakeserver.http.codec import Refused
-from fakeserver.http.guard import Guard
-from fakeserver.model.roles import Role
 from palclient.formats.lexical import comparable_host
+from palserver.model.roles import Role
+from palserver.wire.codec import Refused
+from palserver.wire.guard import Guard
 
 HERE = "127.0.0.1"
 # These are for documentation, and no machine has them (RFC 5737).

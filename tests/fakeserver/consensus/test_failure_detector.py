@@ -9,11 +9,11 @@ from fakeserver.consensus.failure_detector import (
     FailureDetector,
     detector_at_start,
 )
-from fakeserver.licensing.queue import WaitQueue
-from fakeserver.model.events import Checkout, ClientCall
 from fakeserver.model.peer_messages import Heartbeat
-from fakeserver.model.roles import Role
-from fakeserver.node.pending import MasterHint, ParkedRequests
+from palserver.licensing.queue import WaitQueue
+from palserver.model.parking import MasterHint, ParkedRequests
+from palserver.model.requests import Checkout, ClientCall
+from palserver.model.roles import Role
 from tests.proof.simulation.virtual_triad import (
     FAILOVER_S,
     HEARTBEAT_S,

@@ -11,8 +11,8 @@ from fakeserver.consensus.table_transfer import NEWER_LIMIT, TableFetch, TableSo
 from fakeserver.model.events import DiskImage
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import TableAsk, TableReply
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import FRESH, DeadId, Grant, Record, SeatRecord, Version
+from palserver.model.roles import Role
+from palserver.model.seats import FRESH, DeadId, Grant, Record, SeatRecord, Version
 from tests.proof.simulation.virtual_triad import FAILOVER_S, PRIMARY, SECONDARY, VirtualTriad
 
 GRANT = Grant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)

@@ -15,16 +15,7 @@ from fakeserver.consensus.failure_detector import detector_at_start
 from fakeserver.consensus.states import ReplicaState
 from fakeserver.consensus.vote_exchange import Voting
 from fakeserver.consensus.voting_rules import VoterState
-from fakeserver.model.events import (
-    Checkout,
-    DiskImage,
-    PeerCall,
-    PeerReply,
-    Renew,
-    Return,
-    SaveBallot,
-    Usage,
-)
+from fakeserver.model.events import DiskImage, PeerCall, PeerReply, SaveBallot
 from fakeserver.model.peer_messages import (
     Append,
     AppendReply,
@@ -34,8 +25,9 @@ from fakeserver.model.peer_messages import (
     VoteAsk,
     VoteReply,
 )
-from fakeserver.model.roles import Role
-from fakeserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER, failover_s
+from palserver.model.requests import Checkout, Renew, Return, Usage
+from palserver.model.roles import Role
+from palserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER, failover_s
 from tests.proof.simulation.virtual_triad import (
     FAILOVER_S,
     HOLDER,

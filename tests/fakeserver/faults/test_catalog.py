@@ -16,9 +16,9 @@ from fakeserver.faults.behavior import Behavior, Delivery, Tls
 from fakeserver.faults.catalog import FAULTS, added, from_json, read_fault, to_json, without
 from fakeserver.faults.overloaded import Overloaded
 from fakeserver.faults.settings import Text
-from fakeserver.http.codec import Refused
-from fakeserver.model.events import Request
 from palclient import Client, TriadUnavailable
+from palserver.model.requests import Request
+from palserver.wire.codec import Refused
 from tests.fakeserver.faults.outside import answers
 from tests.integration.probing import LIMIT_S, ask_node
 

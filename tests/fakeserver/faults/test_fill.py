@@ -8,7 +8,8 @@ import pytest
 
 from fakeserver import FakeTriad
 from fakeserver.faults.synthetic_holders import SyntheticHolders
-from fakeserver.model.events import Answer, Checkout, Renew, Request
+from fakeserver.model.events import Answer
+from palserver.model.requests import Checkout, Renew, Request
 from tests.fakeserver.faults.outside import in_use, take
 
 pytestmark = pytest.mark.real

@@ -13,10 +13,12 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from fakeserver.http import codec, server
+from fakeserver.http import server
 from fakeserver.http.server import HttpConnection, HttpServer
 from fakeserver.model import peer_messages
-from fakeserver.model.events import Answer, ClientCall
+from fakeserver.model.events import Answer
+from palserver.model.requests import ClientCall
+from palserver.wire import codec
 
 AS_THEY_ARE = 1
 """A seed for which no chunks are joined or split."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from fakeserver.http import codec
 from fakeserver.http.messages import H11Exchange
+from palserver.wire import codec
 
 
 def test_an_escaped_question_mark_does_not_start_the_query() -> None:

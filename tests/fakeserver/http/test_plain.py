@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fakeserver.http import codec
 from fakeserver.http.messages import Request, encode_plain
 from fakeserver.http.server import read_plain
+from palserver.wire import codec
 
 HEAD = b"PUT /v1/checkouts/a HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nPrefer:  wait=3 \r\n\r\n"
 

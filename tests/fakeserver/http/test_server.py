@@ -10,12 +10,14 @@ from typing import Any
 
 import pytest
 
-from fakeserver.http import codec, messages, server
-from fakeserver.http.guard import Guard
+from fakeserver.http import messages, server
 from fakeserver.http.ports import bound
 from fakeserver.http.server import HttpConnection, HttpServer, Respond
 from fakeserver.model import peer_messages
-from fakeserver.model.events import Answer, ClientCall, Request, Status, Usage
+from fakeserver.model.events import Answer
+from palserver.model.requests import ClientCall, Request, Status, Usage
+from palserver.wire import codec
+from palserver.wire.guard import Guard
 
 LIMIT_S = 10.0
 BODY = b'{"ids":[]}'

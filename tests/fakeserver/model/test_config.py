@@ -7,8 +7,9 @@ from dataclasses import asdict
 
 import pytest
 
-from fakeserver.model.config import Settings, check_loopback, named
-from fakeserver.model.timing import check_ttl, default_ttl_s, failover_s
+from fakeserver.model.config import Settings, check_loopback
+from palserver.model.addresses import named
+from palserver.model.timing import check_ttl, default_ttl_s, failover_s
 
 SETTINGS = Settings(
     role="secondary",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fakeserver.model.lineage import TERMS_LIMIT, Lineage, agreement, extended, position
-from fakeserver.model.seats import FRESH, Version
+from palserver.model.seats import FRESH, Version
 
 
 def lineage(*operations: tuple[int, int]) -> Lineage:

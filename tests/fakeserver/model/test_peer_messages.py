@@ -23,9 +23,9 @@ from fakeserver.model.peer_messages import (
     decode,
     encode,
 )
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import DeadId, Version
 from fakeserver.node.node import Node
+from palserver.model.roles import Role
+from palserver.model.seats import DeadId, Version
 from tests.proof.simulation.virtual_triad import (
     FAILOVER_S,
     PRIMARY,

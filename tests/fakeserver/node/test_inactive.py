@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from fakeserver.model.events import Answer, ClientCall, ClientCalls, Renew, Status
+from fakeserver.model.events import Answer, ClientCalls
 from fakeserver.node.inactive import InactiveNode
+from palserver.model.requests import ClientCall, Renew, Status
 
 STATUS = {"node": "1@a", "role": "primary", "cluster": "c", "term": 3, "seq": 7}
 

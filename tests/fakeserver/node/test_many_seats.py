@@ -6,9 +6,9 @@ import json
 
 from fakeserver.consensus.replication import Replication
 from fakeserver.model import peer_messages
-from fakeserver.model.events import Checkout, Return
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import Grant, SeatRecord, Version
+from palserver.model.requests import Checkout, Return
+from palserver.model.roles import Role
+from palserver.model.seats import Grant, SeatRecord, Version
 from tests.proof.simulation.virtual_triad import HOLDER, PRIMARY, SECONDARY, TTL_S, VirtualTriad
 
 IDS = ("a", "b", "c")

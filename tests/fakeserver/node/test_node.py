@@ -14,7 +14,6 @@ from fakeserver.faults.failpoints import PLACES
 from fakeserver.model.events import (
     AppendPiece,
     AppendRecords,
-    Checkout,
     CompactLog,
     DiskImage,
     Effect,
@@ -23,7 +22,6 @@ from fakeserver.model.events import (
     PeerCall,
     PeerReply,
     PeerSend,
-    Return,
     SaveBallot,
     Tick,
 )
@@ -40,9 +38,10 @@ from fakeserver.model.peer_messages import (
     TransferReply,
     VoteReply,
 )
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import FRESH, DeadId, Grant, Record, SeatRecord, Version
 from fakeserver.node.node import Node
+from palserver.model.requests import Checkout, Return
+from palserver.model.roles import Role
+from palserver.model.seats import FRESH, DeadId, Grant, Record, SeatRecord, Version
 from tests.proof.simulation.virtual_triad import (
     HOLDER,
     PRIMARY,

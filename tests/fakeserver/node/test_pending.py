@@ -4,18 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from fakeserver.model.events import (
-    Answer,
-    Checkout,
-    ClientCall,
-    Effect,
-    Event,
-    Renew,
-    Usage,
-)
-from fakeserver.model.limits import PARK_LIMIT_S
+from fakeserver.model.events import Answer, Effect, Event
 from fakeserver.node.node import SERVED_AT_ONCE
-from fakeserver.node.pending import CALLS_LIMIT, MasterHint, ParkedRequests
+from palserver.model.limits import PARK_LIMIT_S
+from palserver.model.parking import CALLS_LIMIT, MasterHint, ParkedRequests
+from palserver.model.requests import Checkout, ClientCall, Renew, Usage
 from tests.proof.simulation.virtual_triad import (
     FAILOVER_S,
     HOLDER,

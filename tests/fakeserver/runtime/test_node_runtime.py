@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from fakeserver.http import codec
 from fakeserver.model.config import Settings
 from fakeserver.model.events import SaveBallot, Tick
 from fakeserver.model.peer_messages import VoteAsk, VoteReply
-from fakeserver.model.roles import Role
 from fakeserver.runtime.driver import NodeDriver
 from fakeserver.runtime.journal import read_entries
 from fakeserver.runtime.node_runtime import NodeRuntime
 from fakeserver.runtime.storage import Storage
+from palserver.model.roles import Role
+from palserver.wire import codec
 
 VOTE = VoteAsk(sender=Role.PRIMARY, cluster="c", term=0, asked_term=1, has_history=False)
 

@@ -20,11 +20,11 @@ from fakeserver.model.events import (
     DiskImage,
     SaveBallot,
 )
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import FRESH, Grant, SeatRecord, Version
 from fakeserver.runtime.clock import is_same_boot
 from fakeserver.runtime.state_lines import StateRefused
 from fakeserver.runtime.storage import Storage, cluster_of
+from palserver.model.roles import Role
+from palserver.model.seats import FRESH, Grant, SeatRecord, Version
 from tests.privileges import room_for
 from tests.proof.simulation.virtual_triad import VirtualTriad
 

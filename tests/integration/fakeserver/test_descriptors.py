@@ -13,8 +13,8 @@ from contextlib import ExitStack
 import pytest
 
 from fakeserver import FakeNode, FakeTriad
-from fakeserver.model.limits import PARK_LIMIT_S
 from palclient import Client
+from palserver.model.limits import PARK_LIMIT_S
 
 pytestmark = [
     pytest.mark.real,

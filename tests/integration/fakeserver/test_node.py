@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from fakeserver.http import codec, server
+from fakeserver.http import server
 from fakeserver.http.messages import Request
 from fakeserver.http.peer_client import Link
 from fakeserver.http.ports import bound
@@ -24,7 +24,6 @@ from fakeserver.http.server import HttpConnection, HttpServer
 from fakeserver.model.events import (
     Answer,
     AppendRecords,
-    ClientCall,
     ClientCalls,
     ClientGone,
     ClockSet,
@@ -39,21 +38,20 @@ from fakeserver.model.events import (
     PeerCall,
     PeerReply,
     PeerSend,
-    Renew,
-    Status,
     Stop,
     Tick,
-    Usage,
 )
 from fakeserver.model.peer_messages import Append, Heartbeat, HeartbeatReply, Message
-from fakeserver.model.roles import Role
-from fakeserver.model.seats import SeatRecord, Version
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.driver import End, NodeDriver
 from fakeserver.runtime.journal import Recorder, read_log_lines
 from fakeserver.runtime.serve import serve
 from fakeserver.runtime.storage import Storage
 from fakeserver.runtime.table_file import COPIED_AT_ONCE
+from palserver.model.requests import ClientCall, Renew, Status, Usage
+from palserver.model.roles import Role
+from palserver.model.seats import SeatRecord, Version
+from palserver.wire import codec
 from tests.hostile import LINGER
 
 LIMIT_S = 45.0

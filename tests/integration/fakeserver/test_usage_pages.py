@@ -9,10 +9,10 @@ from uuid import UUID
 import pytest
 
 from fakeserver import FakeNode, FakeTriad
-from fakeserver.licensing.usage_report import PAGE_LIMIT
 from fakeserver.page.snapshot import holders
 from palclient import Client
 from palclient.cli import main
+from palserver.licensing.usage_report import PAGE_LIMIT
 from tests.integration.fakeserver.test_triad import ASKED, ask
 
 pytestmark = pytest.mark.real

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from fakeserver.licensing import license_file
 from palclient.errors import LicenseFileError
 from palclient.formats import options_file
 from palclient.formats.diagnostics import DIAGNOSTICS_LIMIT, Diagnostic, format_diagnostic
@@ -21,6 +20,7 @@ from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.signing import read_sign, signed_text, written_sign
 from palclient.formats.servername import parse_servername
+from palserver.licensing import license_file
 from tests.docs.pages import check_page, examples
 
 SERVERS = """SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=10

@@ -16,8 +16,8 @@ from typing import Any, Generic, Literal, Self
 
 from fakeserver import FakeTriad
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.timing import failover_s
 from palclient.transport import monotonic
+from palserver.model.timing import failover_s
 from tests.proof.chaos.episodes import DOUBLED, WAIT_S, AnySetup, T
 from tests.proof.chaos.gauges import Gauges
 from tests.proof.chaos.habits import FEATURES, HEARTBEAT_S, WIDE

@@ -17,9 +17,9 @@ from typing import Any, Generic, Protocol, Self, TypeVar
 
 from fakeserver import FakeNode, FakeTriad
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.roles import ROLES
 from fakeserver.runtime.journal import Journal
 from palclient.transport import monotonic
+from palserver.model.roles import ROLES
 from tests.proof.chaos.members import Member, Stuck
 
 WAIT_S = 20.0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from fakeserver.model.timing import failover_s
+from palserver.model.timing import failover_s
 
 HEARTBEAT_S = 0.2  # twice the default: a busy machine delays a process by tens of milliseconds
 ELECTION_S = failover_s(HEARTBEAT_S)

@@ -10,8 +10,8 @@ from functools import partial
 
 from fakeserver.model.events import Effect, Event, JournalLine, PeerReply
 from fakeserver.model.peer_messages import Append, Message, TableReply
-from fakeserver.model.timing import failover_s
 from palclient.errors import PalError, SeatsTaken
+from palserver.model.timing import failover_s
 from tests.proof.simulation.clients import VirtualClient
 from tests.proof.simulation.directed_history import (
     DirectedHistory,

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from fakeserver.model.events import ReloadOptions
-from fakeserver.model.timing import failover_s
 from palclient.core.protocol import encode
 from palclient.errors import PalError
 from palclient.events import Waiting
 from palclient.formats.options_file import read_options_file
 from palclient.values import replace
+from palserver.model.timing import failover_s
 from tests.proof.simulation.clients import VirtualClient
 from tests.proof.simulation.directed_history import DirectedHistory, failed_checks, ignore_result
 from tests.proof.simulation.history import FEATURE, HEARTBEAT_S

@@ -11,12 +11,12 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 
-from fakeserver.model.events import NodeConfig
-from fakeserver.model.roles import Role
-from fakeserver.model.timing import failover_s, smallest_ttl_s
 from palclient import values
 from palclient.errors import PalError
 from palclient.models import Endpoint, ServerName
+from palserver.model.node_config import NodeConfig
+from palserver.model.roles import Role
+from palserver.model.timing import failover_s, smallest_ttl_s
 from tests.proof.simulation.checks import Checks, Violation
 from tests.proof.simulation.clients import WALL_S, VirtualClient
 from tests.proof.simulation.nodes import VirtualNode

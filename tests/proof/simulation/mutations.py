@@ -20,18 +20,10 @@ from fakeserver.consensus.replication import Replication
 from fakeserver.consensus.states import ReplicaState
 from fakeserver.consensus.table_transfer import TableFetch
 from fakeserver.consensus.voting_rules import VoterState
-from fakeserver.http import guard
-from fakeserver.licensing import service
-from fakeserver.licensing.queue import WaitQueue
-from fakeserver.licensing.service import LicenseService
-from fakeserver.model import seats, timing
-from fakeserver.model.config import REPLICATED
 from fakeserver.model.events import AppendRecords, DiskImage
 from fakeserver.model.peer_messages import Append, AppendReply, HeartbeatReply, TableReply
-from fakeserver.model.seats import DeadId, Grant, Record, Table
-from fakeserver.model.timing import LONG_AGO, NEVER
 from fakeserver.node import node
-from fakeserver.node.pending import ParkedRequests, UnackedReplies
+from fakeserver.node.pending import UnackedReplies
 from fakeserver.runtime import driver
 from palclient import values
 from palclient.core import borrowing, checkout, lease_table, protocol, server_selection, signatures
@@ -40,6 +32,15 @@ from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.formats.license.signing import Signature
 from palclient.transport import signed
+from palserver.licensing import service
+from palserver.licensing.queue import WaitQueue
+from palserver.licensing.service import LicenseService
+from palserver.model import seats, timing
+from palserver.model.node_config import REPLICATED
+from palserver.model.parking import ParkedRequests
+from palserver.model.seats import DeadId, Grant, Record, Table
+from palserver.model.timing import LONG_AGO, NEVER
+from palserver.wire import guard
 from tests.proof.simulation.directed import found_by
 from tests.proof.simulation.history import play
 from tests.proof.simulation.nodes import Disk, VirtualNode

@@ -12,16 +12,12 @@ from itertools import filterfalse
 from typing import TYPE_CHECKING, Any
 
 from fakeserver.consensus.states import ReplicaState
-from fakeserver.http import codec
-from fakeserver.licensing.queue import is_place
-from fakeserver.model import peer_messages, seats
+from fakeserver.model import peer_messages
 from fakeserver.model.events import (
     AdoptPieces,
     Answer,
     AppendPiece,
     AppendRecords,
-    Checkout,
-    ClientCall,
     ClientGone,
     CompactLog,
     DebugLine,
@@ -30,7 +26,6 @@ from fakeserver.model.events import (
     Event,
     Halt,
     JournalLine,
-    NodeConfig,
     OpenLog,
     PeerAnswer,
     PeerCall,
@@ -43,6 +38,11 @@ from fakeserver.model.events import (
 from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.node.node import Node
 from fakeserver.runtime import driver
+from palserver.licensing.queue import is_place
+from palserver.model import seats
+from palserver.model.node_config import NodeConfig
+from palserver.model.requests import Checkout, ClientCall
+from palserver.wire import codec
 from tests.proof.simulation.descriptions import answered, happened
 from tests.proof.simulation.shortcuts import Carried
 

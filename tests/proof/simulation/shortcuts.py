@@ -14,12 +14,12 @@ from functools import cache
 from typing import Any
 from unittest.mock import patch
 
-from fakeserver.model.events import Checkout, ClientCall, Renew, Return
 from palclient.core import checkout, protocol, server_selection
 from palclient.core.borrowing import BorrowRequest
 from palclient.core.protocol import CheckoutRequest, Parking, RenewRequest, ReturnRequest
+from palserver.model.requests import Checkout, ClientCall, Renew, Return
 
-PRODUCT = ("fakeserver", "palclient")
+PRODUCT = ("fakeserver", "palserver", "palclient")
 RECLAIMED = ("seq", "term", "cluster", "granted_at")
 
 

@@ -12,8 +12,6 @@ from dataclasses import dataclass, replace
 from functools import cache, partial
 from typing import Any
 
-from fakeserver.http.codec import Reply, write_reply
-from fakeserver.http.guard import Signer, new_signer
 from fakeserver.http.messages import Request
 from fakeserver.http.server import _signed
 from palclient import values
@@ -21,6 +19,8 @@ from palclient.cli.license.new import sign_license
 from palclient.core.flow import Answered, Call, Failed
 from palclient.formats.license.signing import SigningKey, new_key
 from palclient.transport.signed import SignedExchange, SignedTransport, new_verifier
+from palserver.wire.codec import Reply, write_reply
+from palserver.wire.guard import Signer, new_signer
 
 SEATS = 5000  # of the license; no profile has more
 

@@ -12,8 +12,8 @@ from typing import TypeVar
 
 import pytest
 
-from fakeserver.model.events import Checkout
-from fakeserver.model.roles import Role
+from palserver.model.requests import Checkout
+from palserver.model.roles import Role
 from tests.proof.simulation.virtual_triad import (
     FAILOVER_S,
     HOLDER,

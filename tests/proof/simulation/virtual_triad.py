@@ -17,7 +17,6 @@ from fakeserver.model.events import (
     Answer,
     AppendPiece,
     AppendRecords,
-    ClientCall,
     ClientGone,
     DebugLine,
     DiskImage,
@@ -25,23 +24,22 @@ from fakeserver.model.events import (
     Event,
     Halt,
     JournalLine,
-    NodeConfig,
     OpenLog,
     PeerAnswer,
     PeerCall,
     PeerReply,
     PeerSend,
     ReportLine,
-    Request,
     SaveBallot,
-    Status,
     Stop,
     Tick,
 )
 from fakeserver.model.peer_messages import Message
-from fakeserver.model.roles import Role
 from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.node.node import Node
+from palserver.model.node_config import NodeConfig
+from palserver.model.requests import ClientCall, Request, Status
+from palserver.model.roles import Role
 
 PRIMARY, SECONDARY, TERTIARY = Role
 HEARTBEAT_S = 0.1

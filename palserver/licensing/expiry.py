@@ -1,0 +1,75 @@
+"""When each lease and each place in a queue ends. What has ended is found without a scan."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import heapify, heappop, heappush, heapreplace
+
+from palserver.model.timing import NEVER
+
+LINGER_PREFIX = "lingers:"
+"""Prefix of a returned checkout's id while its seats linger (LINGER). No client can use it."""
+
+STEPS_LIMIT = 1_000
+"""Entries looked at in one call: about a millisecond, so that no heartbeat is late."""
+
+
+class EndTimes:
+    """The end of each lease, in seconds on the master's clock, by checkout id.
+
+    Nearly all leases are renewed long before they end. So a renewal changes only a dictionary, and
+    the heap still has the earlier end, which is corrected when it is reached.
+
+    Attributes:
+        next_check_at: When to call `take_ended` again: no lease ends earlier.
+    """
+
+    def __init__(self) -> None:
+        self._ends: dict[str, float] = {}
+        self._heap: list[tuple[float, str]] = []
+        self.next_check_at = NEVER
+
+    def __contains__(self, checkout_id: str) -> bool:
+        return checkout_id in self._ends
+
+    def extend(self, checkout_id: str, end: float) -> None:
+        """Set the end of a lease."""
+        known = self._ends.get(checkout_id)
+        self._ends[checkout_id] = end
+        if known is None or end < known:
+            heappush(self._heap, (end, checkout_id))
+            # The entries of returned leases remain until their time has come.
+            if len(self._heap) > 2 * len(self._ends) + STEPS_LIMIT:
+                self._heap = [(end, checkout_id) for checkout_id, end in self._ends.items()]
+                heapify(self._heap)
+            self.next_check_at = self._heap[0][0]
+
+    def end(self, checkout_id: str, *, default: float) -> float:
+        """Return when a lease ends; ``default`` if it is not known."""
+        return self._ends.get(checkout_id, default)
+
+    def drop(self, checkout_id: str) -> None:
+        """Forget a lease that was returned, if it is known."""
+        self._ends.pop(checkout_id, None)
+
+    def take_ended(self, now: float) -> Iterator[str]:
+        """Remove leases that have ended, earliest first. The next call yields the rest.
+
+        The caller may stop early: `next_check_at` then remains due.
+        """
+        for _ in range(STEPS_LIMIT):
+            if not self._heap:
+                break
+            noted_end, checkout_id = self._heap[0]
+            end = self._ends.get(checkout_id)
+            if end is None:
+                heappop(self._heap)
+            elif end != noted_end:
+                heapreplace(self._heap, (end, checkout_id))
+            elif end <= now:
+                heappop(self._heap)
+                del self._ends[checkout_id]
+                yield checkout_id
+            else:
+                break
+        self.next_check_at = self._heap[0][0] if self._heap else NEVER

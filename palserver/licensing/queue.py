@@ -1,0 +1,144 @@
+"""The wait queues in front of full pools: first come, first served.
+
+A checkout keeps its place while its client polls, and loses it by a return or by silence. Places
+survive a failover because they are records of the seat table, on two nodes before the client hears
+of them (E4): a seat of a pool beside the real one, held by the queued checkout. The next master
+restores the order from their ``seq`` numbers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from itertools import count, islice
+
+from palserver.model.json_fields import to_json
+from palserver.model.requests import Checkout
+from palserver.model.seats import Grant, SeatRecord, Version
+
+QUEUE_LIMIT = 10_000
+"""Places in one queue. Each costs memory, and no client waits behind so many."""
+
+QUEUED_PREFIX = "waits:"
+"""Prefix of a queued checkout's id in the seat table. No client can use such an id."""
+
+QUEUE_POOL_PREFIX = "line of "
+"""Prefix of the feature in a place's record. No feature of a license file contains a blank."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueEntry:
+    """A queued checkout. ``index`` numbers its record in the table and does not give the order."""
+
+    request: Checkout
+    index: int
+
+
+class WaitQueue:
+    """The queues of all features, as a serving master knows them.
+
+    ``held`` are the records of the seat table that are held; the places among them count.
+
+    Attributes:
+        by_feature: The entries of each queue by checkout id, in order. No queue is empty.
+    """
+
+    def __init__(self, held: Iterable[SeatRecord]) -> None:
+        self.by_feature: dict[str, dict[str, QueueEntry]] = {}
+        # The first condition is a fast filter: a new master scans 100,000 records here.
+        places = [seat for seat in held if " " in seat.feature and is_place(seat)]
+        for seat in sorted(places, key=lambda seat: seat.seq):
+            entry = QueueEntry(request=_request_of(seat), index=seat.index)
+            self.by_feature.setdefault(entry.request.feature, {})[entry.request.id] = entry
+
+    def find(self, checkout_id: str) -> Checkout | None:
+        """The request that is queued under this id."""
+        for queue in self.by_feature.values():
+            if checkout_id in queue:
+                return queue[checkout_id].request
+        return None
+
+    def ahead(self, request: Checkout) -> list[Checkout]:
+        """The requests before this one; all of them when it is not queued."""
+        queued = [entry.request for entry in self.by_feature.get(request.feature, {}).values()]
+        ids = [each.id for each in queued]
+        return queued[: ids.index(request.id)] if request.id in ids else queued
+
+    def join(self, request: Checkout) -> QueueEntry | None:
+        """Add a request at the end; None when the queue is full."""
+        queue = self.by_feature.setdefault(request.feature, {})
+        if len(queue) >= QUEUE_LIMIT:
+            return None
+        taken = {entry.index for entry in queue.values()}
+        index = next(index for index in count() if index not in taken)
+        entry = queue[request.id] = QueueEntry(request=request, index=index)
+        return entry
+
+    def position(self, request: Checkout) -> int:
+        """The position of a queued request, from 1."""
+        return list(self.by_feature[request.feature]).index(request.id) + 1
+
+    def leave(self, checkout_id: str) -> Checkout | None:
+        """Remove the request that is queued under this id, and return it."""
+        request = self.find(checkout_id)
+        if request is not None:
+            queue = self.by_feature[request.feature]
+            del queue[checkout_id]
+            if not queue:
+                del self.by_feature[request.feature]
+        return request
+
+    def first(self, feature: str, limit: int) -> list[Checkout]:
+        """The first requests of a queue, in order."""
+        entries = self.by_feature.get(feature, {}).values()
+        return [entry.request for entry in islice(entries, limit)]
+
+    def length(self, feature: str) -> int:
+        """How many requests are queued for this feature."""
+        return len(self.by_feature.get(feature, {}))
+
+
+def is_place(seat: SeatRecord) -> bool:
+    """Whether a record that is held is a place in a queue."""
+    return seat.feature.startswith(QUEUE_POOL_PREFIX)
+
+
+def place_record(
+    entry: QueueEntry, version: Version, *, seq: int, ttl_s: float, joined_at: float
+) -> SeatRecord:
+    """The record of a place, which outlives the client's last poll by ``ttl_s`` seconds."""
+    request = entry.request
+    grant = Grant(
+        id=QUEUED_PREFIX + request.id,
+        version=request.version,
+        # A place is one record, however many seats are requested.
+        count=1,
+        holder_json=to_json({"count": request.count, "holder": request.holder}),
+        ttl_s=ttl_s,
+        granted_at=joined_at,
+        nonce=request.nonce,
+    )
+    return SeatRecord(
+        feature=QUEUE_POOL_PREFIX + request.feature,
+        index=entry.index,
+        version=version,
+        seq=seq,
+        grant=grant,
+    )
+
+
+def _request_of(seat: SeatRecord) -> Checkout:
+    """The checkout behind a place."""
+    grant = seat.grant
+    if grant is None:
+        raise ValueError(f"place {seat.index} of {seat.feature!r} is free")
+    queued = grant.holder
+    return Checkout(
+        id=grant.id.removeprefix(QUEUED_PREFIX),
+        feature=seat.feature.removeprefix(QUEUE_POOL_PREFIX),
+        version=grant.version,
+        count=queued["count"],
+        holder=queued["holder"],
+        queue=True,
+        nonce=grant.nonce,
+    )

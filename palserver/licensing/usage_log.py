@@ -1,0 +1,59 @@
+"""What a master logs about checkouts: a line in the debug log (T14), JSON in the report log."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import field
+from typing import Literal
+
+from palclient.formats.excerpt import as_word
+from palserver.model.requests import Checkout
+from palserver.model.seats import Grant
+from palserver.model.values import fast_dataclass
+
+
+@fast_dataclass
+class UsageEvent:
+    """Something that happened to a checkout.
+
+    Attributes:
+        checkout: What was requested, or granted.
+        holder: Its holder, which a grant would decode for each log again.
+        reason: Empty where the word is enough.
+        details: Further members of the report log.
+    """
+
+    word: Literal["OUT", "IN", "DENIED", "QUEUED", "DEQUEUED"]
+    feature: str
+    checkout: Checkout | Grant
+    holder: Mapping[str, object]
+    reason: str = ""
+    details: Mapping[str, object] = field(default_factory=dict)
+
+    @property
+    def text(self) -> str:
+        """The line of the debug log, in FLEXnet's layout."""
+        holder, count = self.holder, self.checkout.count
+        user, host = as_word(str(holder.get("user", ""))), as_word(str(holder.get("host", "")))
+        text = f'{self.word}: "{as_word(self.feature)}" {user}@{host}'
+        notes = [f"({count} licenses)"] if count > 1 else []
+        if self.reason:
+            # FLEXnet adds a code of its own source; we have none.
+            code = self.details.get("code")
+            notes.append(f"({self.reason})" if code is None else f"({self.reason}. ({code},0))")
+        return f"{text}  {' '.join(notes)}" if notes else text
+
+    @property
+    def members(self) -> Mapping[str, object]:
+        """The members of the report log's line."""
+        reason = {"reason": self.reason} if self.reason else {}
+        return {
+            "event": self.word,
+            "id": self.checkout.id,
+            "feature": self.feature,
+            "version": self.checkout.version,
+            "count": self.checkout.count,
+            "holder": self.holder,
+            **reason,
+            **self.details,
+        }

@@ -1,0 +1,176 @@
+"""The usage report: who holds, keeps and waits for seats, in pages of bounded size.
+
+A page is found without a scan of the table. It continues at a seat, which has the same number at
+each node, so a report can be continued after a failover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Literal
+
+from palserver.licensing.expiry import LINGER_PREFIX, EndTimes
+from palserver.licensing.queue import QUEUE_POOL_PREFIX, QUEUED_PREFIX, WaitQueue
+from palserver.model import license_lines, timing
+from palserver.model.node_config import NodeConfig
+from palserver.model.problems import utc_text
+from palserver.model.requests import Checkout
+from palserver.model.seats import Grant, Table
+
+if TYPE_CHECKING:
+    from palserver.licensing.seat_counts import SeatCounts
+
+PAGE_LIMIT = 500
+"""Entries on one page: 10 ms of a master's time, so that no heartbeat is late."""
+
+POSITIONS = 10**10
+"""The range of ``after`` values for each pool: more seats than fit in any memory."""
+
+SKIPPED_AS_ONE = 20
+"""Skipping this many additional seats of a checkout takes as long as listing one entry."""
+
+Part = Literal["", "holders", "lingering", "queue"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UsageReport:
+    """The report of a serving master.
+
+    Attributes:
+        counts: The held seats, if the options file needs them.
+        shows_ids: Whether to include the ids of checkouts.
+    """
+
+    config: NodeConfig
+    table: Table
+    queue: WaitQueue
+    ends: EndTimes
+    counts: SeatCounts | None
+    shows_ids: bool = True
+
+    def page(self, after: int | None, now: float) -> dict[str, object]:
+        """Return the body of a reply.
+
+        Args:
+            after: The ``next`` of the page before; 0 for the first one. None: all pools, but only
+                the holders that fit on one page.
+            now: The master's clock.
+        """
+        pools: dict[str, dict[str, Any]] = {}
+        if after is None:
+            pools = {feature: self._pool(feature, now) for feature in self.config.features}
+        body: dict[str, object] = {}
+        room: float = PAGE_LIMIT
+        for position, feature, part, entry in self._entries(after or 0, now):
+            if room <= 0 and part != "queue":
+                body["next"] = position
+                break
+            if entry is None:
+                room -= 1 / SKIPPED_AS_ONE
+                continue
+            pool = pools.get(feature)
+            if pool is None:
+                pool = pools[feature] = self._pool(feature, now)
+            if part:
+                shown = {name: entry[name] for name in entry if self.shows_ids or name != "id"}
+                pool[part].append(shown)
+            # Pools without holders count as well, but the clients without pages get all of them.
+            room -= 1 if part or after is not None else 0
+        return {"features": list(pools.values()), **body}
+
+    def _entries(
+        self, after: int, now: float
+    ) -> Iterator[tuple[int, str, Part, Mapping[str, object] | None]]:
+        """Return the entries of all pools, each with its position, feature and part of the pool.
+
+        A pool begins with an entry without a part. None stands for a further seat of a checkout.
+        """
+        first = 0
+        # Another node may have granted seats that this node's license file lacks.
+        others = [
+            feature
+            for feature in self.table.other_pools()
+            if not feature.startswith(QUEUE_POOL_PREFIX) and self.table.taken(feature)
+        ]
+        for feature in (*self.config.features, *others):
+            begin = max(after - first, 0)
+            if begin == 0:
+                yield first, feature, "", {}
+            if begin < POSITIONS:
+                seats = f"{self.table.taken(feature):b}"[::-1]
+                index = seats.find("1", begin)
+                while index >= 0:
+                    yield first + index, feature, *self._holder(feature, index, now)
+                    index = seats.find("1", index + 1)
+                for request in self.queue.first(feature, PAGE_LIMIT):
+                    place = self.table.holding(QUEUED_PREFIX + request.id)
+                    if place is not None and place.grant is not None:
+                        entry = _entry(request.id, request, place.grant.granted_at)
+                        yield first + POSITIONS, feature, "queue", entry
+            first += POSITIONS
+
+    def _holder(
+        self, feature: str, index: int, now: float
+    ) -> tuple[Part, Mapping[str, object] | None]:
+        seat = self.table.seat(feature, index)
+        # A checkout is listed once, under its first seat.
+        if seat is None or seat.grant is None or self.table.holding(seat.grant.id) is not seat:
+            return "holders", None
+        grant = seat.grant
+        if grant.borrowed_until:
+            # As lmstat reports it: the seat lingers at the server.
+            left_s = grant.borrowed_until - self.config.wall_epoch_s - now
+            entry = _entry(grant.id, grant, grant.granted_at)
+            return "lingering", entry | _linger(left_s, grant.borrowed_until - grant.granted_at)
+        if not grant.id.startswith(LINGER_PREFIX):
+            return "holders", _entry(grant.id, grant, grant.granted_at)
+        entry = _entry(grant.id.removeprefix(LINGER_PREFIX), grant, grant.granted_at)
+        total_s = timing.held_s(grant.ttl_s)
+        end = self.ends.end(grant.id, default=now + total_s)
+        return "lingering", entry | _linger(end - now, total_s)
+
+    # --- pools ------------------------------------------------------------------------------------
+
+    def _pool(self, feature: str, now: float) -> dict[str, Any]:
+        reservations = self._reservations(feature)
+        pool: dict[str, Any] = {
+            "feature": feature,
+            "total": self.config.features.get(feature, 0),
+            "in_use": self.table.taken(feature).bit_count(),
+            "reserved": sum(int(str(each["count"])) for each in reservations),
+            "queued": self.queue.length(feature),
+            "holders": [],
+            "lingering": [],
+            "queue": [],
+            "reservations": reservations,
+        }
+        lines = self.config.lines.get(feature)
+        if lines:
+            pool |= license_lines.summary(lines, self.config.wall_epoch_s + now)
+        return pool
+
+    def _reservations(self, feature: str) -> list[dict[str, object]]:
+        """Return the free seats that RESERVE keeps for somebody."""
+        if self.counts is None:
+            return []
+        held = self.counts.held(feature)
+        return [
+            {"type": rule.type, "name": rule.name, "count": count}
+            for rule, count in self.counts.rules.reservations(feature, held)
+            if count
+        ]
+
+
+def _entry(checkout_id: str, asked: Checkout | Grant, since_s: float) -> dict[str, object]:
+    return {
+        "id": checkout_id,
+        "holder": dict(asked.holder),
+        "count": asked.count,
+        "since": utc_text(since_s),
+        "version": asked.version,
+    }
+
+
+def _linger(left_s: float, total_s: float) -> dict[str, object]:
+    return {"linger_s": round(max(left_s, 0.0), 3), "linger_total_s": round(total_s, 3)}

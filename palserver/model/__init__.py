@@ -1,0 +1,1 @@
+"""The values of a license server: requests, seats, problems, limits, times. Pure."""

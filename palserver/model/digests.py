@@ -1,0 +1,76 @@
+"""What the three nodes of a triad must have in common, as short digests that they can compare."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import astuple, replace
+from hashlib import sha256
+from typing import TYPE_CHECKING
+
+from palserver.model.node_config import NodeConfig
+
+if TYPE_CHECKING:
+    from palclient.formats.options_file import OptionsFile
+
+DIGEST_DIGITS = 12
+
+PARTS = {
+    "servers": "other SERVER lines",
+    "licenses": "other licenses",
+    "options": "another options file",
+}
+"""The parts that are compared, and how the log describes a difference in each."""
+
+
+def digest_configuration(config: NodeConfig, options: OptionsFile | None) -> str:
+    """Return a digest for each of ``PARTS``, separated by blanks.
+
+    Comments, blank lines and the paths of the files do not count.
+    """
+    servers = (
+        config.triad,
+        config.server_lines,
+        config.primary_is_master,
+        config.heartbeat_interval_s,
+        config.heartbeat_s,
+        config.ttl_s,
+        config.grants,
+    )
+    licenses = (
+        sorted(config.features.items()),
+        sorted(
+            (name, line.version, line.seats, line.from_s, line.until_s)
+            for name, lines in config.lines.items()
+            for line in lines
+        ),
+    )
+    parts = (servers, licenses, tuple(_effective(options)) if options else ())
+    return " ".join(
+        [sha256(repr(part).encode("utf-8")).hexdigest()[:DIGEST_DIGITS] for part in parts]
+    )
+
+
+def _effective(options: OptionsFile) -> Iterator[object]:
+    """The lines of an options file, without their numbers."""
+    yield options.ignores_group_case
+    for group in options.groups:
+        yield group.kind, group.name, group.members
+    for rule in options.rules:
+        yield astuple(replace(rule, line=0))
+    for other in options.others:
+        yield other.keyword, other.arguments
+
+
+def differing_parts(digests: str, others: str) -> tuple[str, ...]:
+    """Return the parts that differ between two nodes; none while one of them is unknown.
+
+    >>> differing_parts("1 2 3", "1 9 8"), differing_parts("1 2 3", "")
+    (('licenses', 'options'), ())
+    """
+    pairs = zip(PARTS, digests.split(), others.split(), strict=False)
+    return tuple([part for part, here, there in pairs if here != there])
+
+
+def digests_by_part(digests: str) -> dict[str, str]:
+    """Return the digests for the protocol's status reply."""
+    return dict(zip(PARTS, digests.split(), strict=True))

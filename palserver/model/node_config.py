@@ -1,0 +1,56 @@
+"""What a node serves, and with which timing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from palserver.model.license_lines import LicensedLine
+from palserver.model.roles import Role
+from palserver.model.timing import DEFAULT_INTERVAL_S
+
+if TYPE_CHECKING:
+    from palclient.formats.options_file import OptionsFile
+
+DEFAULT_VENDOR = "palisade"
+"""The vendor daemon of a triad without a license file."""
+
+REPLICATED, FLEXNET = GRANTS = ("replicated", "flexnet")
+"""What happens to grants when mastership moves.
+
+Replicated: the next master knows them (G2). FLEXnet: it starts empty and grants at once (G5, E9).
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeConfig:
+    """The configuration of a node. Times in seconds.
+
+    Attributes:
+        triad: ``port@host`` of the three nodes in role order.
+        cluster: The id that a fresh triad takes.
+        features: The seats of each pool.
+        wall_epoch_s: The wall clock (seconds since 1970) when the monotonic clock was 0.
+        lines: The license lines behind a pool. A pool without any covers all versions forever.
+        server_lines: What the SERVER lines of its own license file say, to compare with others.
+        options: The options file (G7).
+        grants: ``REPLICATED`` or ``FLEXNET`` (E9).
+        piece_records: The records in one piece of a table that is sent to another node.
+    """
+
+    role: Role
+    triad: tuple[str, ...]
+    cluster: str
+    features: Mapping[str, int]
+    heartbeat_s: float
+    ttl_s: float
+    primary_is_master: bool = True
+    heartbeat_interval_s: float = DEFAULT_INTERVAL_S
+    wall_epoch_s: float = 0.0
+    software: str = "fakeserver"
+    lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)
+    server_lines: str = ""
+    options: OptionsFile | None = None
+    grants: str = REPLICATED
+    piece_records: int = 500

@@ -1,0 +1,126 @@
+"""Requests that are parked at a node until there is a master.
+
+`ParkedRequests` wait for a master, never for a seat. A new master serves them in order of arrival,
+and newcomers after them; then it parks nothing, for any ``After-Term``. Another node's mastership
+ends the wait only in a term above ``After-Term``.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import islice
+
+from palserver.model.limits import PARK_LIMIT_S
+from palserver.model.problems import ProblemReply, problem
+from palserver.model.requests import ClientCall
+from palserver.model.roles import Role
+from palserver.model.timing import NEVER
+
+CALLS_LIMIT = 10_000
+"""Parked requests, and unacknowledged replies. One master is built for 1,000 clients."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MasterHint:
+    """What a node that does not serve reports to clients: the master if known, and the quorum."""
+
+    master: Role | None
+    master_term: int
+    quorum: bool
+    retry_s: float
+
+    def refuse(self) -> ProblemReply:
+        """The reply to a request that does not wait (T9)."""
+        if self.master is None:
+            return self.refuse_without_master()
+        master = self.master.value
+        return problem("not-master", f"The {master} is the master.", master=master)
+
+    def refuse_without_master(self) -> ProblemReply:
+        """The reply when no master was found in time.
+
+        It names the master that the client has seen fail, if this node knows no newer one.
+        """
+        if not self.quorum:
+            detail = "This node can talk to neither of the others."
+            return problem("no-quorum", detail, master=None, retry_after_s=self.retry_s)
+        known = self.master.value if self.master else None
+        detail = f"No master follows the {known} yet." if known else "No master is elected yet."
+        return problem("electing", detail, master=known, retry_after_s=self.retry_s)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ParkedRequest:
+    """A request that waits for a master from ``received_at`` to ``until``, in seconds."""
+
+    call: ClientCall
+    received_at: float
+    until: float
+
+    def is_ended_by(self, hint: MasterHint) -> bool:
+        """Whether a master is known that the client has not seen fail."""
+        return hint.master is not None and hint.master_term > self.call.after_term
+
+
+class ParkedRequests:
+    """The parked requests of one node, oldest first.
+
+    Attributes:
+        requests: By token.
+        next_end: When the first wait ends, or earlier.
+    """
+
+    def __init__(self) -> None:
+        self.requests: dict[int, ParkedRequest] = {}
+        self.next_end = NEVER
+        self._last_master: tuple[Role | None, int] = (None, 0)
+
+    def admit(self, call: ClientCall, hint: MasterHint, now: float) -> ProblemReply | None:
+        """Park a request, or return the refusal."""
+        until = now + min(call.park_s, PARK_LIMIT_S)
+        request = ParkedRequest(call=call, received_at=now, until=until)
+        if call.park_s <= 0 or request.is_ended_by(hint):
+            return hint.refuse()
+        if not self.requests:
+            self._last_master = hint.master, hint.master_term
+        return self.join(request, retry_s=hint.retry_s)
+
+    def join(self, request: ParkedRequest, *, retry_s: float) -> ProblemReply | None:
+        """Add a request after all others, or return the refusal."""
+        if len(self.requests) >= CALLS_LIMIT:
+            detail = f"{CALLS_LIMIT} requests are parked here already."
+            return problem("overloaded", detail, retry_after_s=retry_s)
+        self.requests[request.call.token] = request
+        self.next_end = min(self.next_end, request.until)
+        return None
+
+    def drop(self, token: int) -> None:
+        """Forget a request whose client disconnected. It must never be served."""
+        self.requests.pop(token, None)
+        if not self.requests:
+            self.next_end = NEVER
+
+    def take_oldest(self, limit: int = CALLS_LIMIT) -> tuple[ParkedRequest, ...]:
+        """Remove the oldest requests, because this node serves now or stops."""
+        requests = tuple(islice(self.requests.values(), limit))
+        for request in requests:
+            self.drop(request.call.token)
+        return requests
+
+    def take_ended(self, hint: MasterHint, now: float) -> list[tuple[int, ProblemReply]]:
+        """Remove the requests whose wait is over: another node is master, or the time is up."""
+        master = hint.master, hint.master_term
+        if master == self._last_master and now < self.next_end:
+            return []
+        self._last_master = master
+        requests = self.requests.values()
+        ended = [(each, hint.refuse()) for each in requests if each.is_ended_by(hint)]
+        ended += [
+            (each, hint.refuse_without_master())
+            for each in requests
+            if now >= each.until and not each.is_ended_by(hint)
+        ]
+        for request, _ in ended:
+            del self.requests[request.call.token]
+        self.next_end = min((each.until for each in self.requests.values()), default=NEVER)
+        return [(request.call.token, reply) for request, reply in ended]

@@ -1,0 +1,85 @@
+"""The problems of the protocol by name, and how their bodies and dates are written."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import lru_cache
+
+from palserver.model.values import fast_dataclass
+
+
+@fast_dataclass
+class ProblemReply:
+    """An HTTP status and a body, still without the members that every reply has."""
+
+    status: int
+    body: Mapping[str, object] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Problem:
+    """A problem type: HTTP status, FLEXnet error number, and title."""
+
+    status: int
+    code: int
+    title: str
+
+
+PROBLEMS: Mapping[str, Problem] = {
+    name: Problem(status=status, code=code, title=title)
+    for name, status, code, title in (
+        ("not-master", 421, -23, "Another node is the master"),
+        ("no-quorum", 503, -97, "This node has no quorum"),
+        ("electing", 503, -23, "The triad has no master at this moment"),
+        ("overloaded", 503, -106, "Too many requests are waiting here"),
+        ("seats-taken", 409, -4, "All seats are taken"),
+        ("too-many-asked", 409, -26, "The pool has fewer seats than were requested"),
+        ("feature-unknown", 404, -5, "There is no such feature"),
+        ("over-max", 409, -87, "The options file allows no more seats"),
+        ("reserved", 409, -101, "The free seats are reserved for others"),
+        ("version-not-covered", 403, -21, "The license is for older versions"),
+        ("not-started", 403, -31, "The license has not started yet"),
+        ("excluded", 403, -38, "The options file excludes this user"),
+        ("not-included", 403, -39, "The options file includes only others"),
+        ("expired", 403, -10, "The license has expired"),
+        ("not-borrowable", 403, -117, "Seats of this feature cannot be borrowed"),
+        ("borrow-lowwater", 409, -117, "The remaining seats may not be borrowed"),
+        ("lease-unknown", 404, -41, "No lease is held under this id"),
+        ("id-returned", 410, -41, "The checkout of this id was returned"),
+        ("other-request", 422, -42, "This id was used for another request"),
+        ("bad-request", 400, -42, "The request cannot be read"),
+        ("too-large", 413, -42, "The request is too large"),
+        ("unsupported-version", 400, -83, "This version of the protocol is not supported"),
+    )
+}
+
+
+def problem(name: str, detail: str = "", **members: object) -> ProblemReply:
+    """Return the reply for a key of ``PROBLEMS``, with a sentence about this occurrence.
+
+    ``members`` are what helps the client: ``master``, ``retry_after_s``, ``in_use`` and so on.
+    """
+    row = PROBLEMS[name]
+    body: dict[str, object] = {
+        "type": f"urn:palclient:problem:{name}",
+        "title": row.title,
+        "status": row.status,
+        "code": row.code,
+    }
+    if detail:
+        body["detail"] = detail
+    return ProblemReply(status=row.status, body=body | members)
+
+
+def utc_text(wall_s: float) -> str:
+    """Format seconds since 1970 as RFC 3339 in UTC, to the millisecond."""
+    second, rest_us = divmod(round(wall_s * 1e6), 1_000_000)
+    return f"{utc_second_text(second)}.{rest_us // 1000:03}Z"
+
+
+@lru_cache(maxsize=100)
+def utc_second_text(epoch_s: int) -> str:
+    """Format whole seconds since 1970 as date and time in UTC, without the zone."""
+    return datetime.fromtimestamp(epoch_s, tz=UTC).strftime("%Y-%m-%dT%H:%M:%S")

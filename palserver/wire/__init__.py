@@ -1,0 +1,1 @@
+"""The protocol as bytes: decode and check requests, encode and sign replies. Pure."""

@@ -1,0 +1,135 @@
+"""Type and range checks of JSON members. The message contains the expected and the actual value."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from palserver.model import json_fields
+from palserver.model.json_fields import (
+    FieldError,
+    printable,
+    read_bool,
+    read_int,
+    read_list,
+    read_number,
+    read_object,
+    read_text,
+)
+from palserver.model.limits import NUMBER_LIMIT
+
+COUNT = partial(read_int, minimum=1, maximum=9)
+NAME = printable(minimum=1, maximum=3)
+
+
+@pytest.mark.parametrize(
+    "read, value, result",
+    [
+        (read_int, 0, 0),
+        (read_int, 2.0, 2),
+        (read_int, NUMBER_LIMIT, NUMBER_LIMIT),
+        (COUNT, 9, 9),
+        (read_number, 1, 1.0),
+        (read_number, -0.5, -0.5),
+        (read_text, "", ""),
+        (NAME, "añ ", "añ "),
+        (read_bool, False, False),
+        (read_list, [1], [1]),
+        (read_object, {"a": 1}, {"a": 1}),
+    ],
+)
+def test_a_member_of_the_right_type_is_returned(
+    read: Callable[[object, str], Any], value: object, result: object
+) -> None:
+    """1.0 is an integer, because JSON does not distinguish it from 1."""
+    found = read(value, "member")
+    assert (found, type(found)) == (result, type(result))
+
+
+@pytest.mark.parametrize(
+    "read, value, message",
+    [
+        (COUNT, 0, "must be an integer from 1 to 9, got 0."),
+        (COUNT, 10, "must be an integer from 1 to 9, got 10."),
+        (COUNT, 1.5, "must be an integer from 1 to 9, got 1.5."),
+        (COUNT, True, "must be an integer from 1 to 9, got true."),
+        (COUNT, float("inf"), "must be an integer from 1 to 9, got Infinity."),
+        (partial(read_number, minimum=0, maximum=5), -1, "must be a number from 0 to 5, got -1."),
+        (partial(read_number, maximum=5), float("nan"), "to 5, got NaN."),
+        (read_number, False, "got false."),
+        (read_text, None, "must be a text, got null."),
+        (NAME, "", 'must be a text of 1 to 3 characters, got "".'),
+        (NAME, "abcd", 'must be a text of 1 to 3 characters, got "abcd".'),
+        (NAME, "a\n", 'must be printable, got "a\\n".'),
+        (NAME, "\ud800", 'must be printable, got "\\ud800".'),
+        (read_bool, 1, "must be true or false, got 1."),
+        (read_list, {}, "must be a list, got an object."),
+        (read_object, [[[]]], "must be an object, got a list."),
+        (read_bool, "x" * 99, f'must be true or false, got "{"x" * 56}....'),
+    ],
+)
+def test_any_other_member_is_refused_with_what_was_expected_and_what_came(
+    read: Callable[[object, str], Any], value: object, message: str
+) -> None:
+    """Style: "must be X, got Y". Long values are shortened."""
+    with pytest.raises(FieldError) as caught:
+        read(value, "member")
+    assert str(caught.value).startswith("member must be ")
+    assert str(caught.value).endswith(message)
+
+
+# --- with and without msgspec ---------------------------------------------------------------------
+
+TEXTS = st.text(st.characters(), max_size=5) | st.sampled_from(["null", "a: b, c", "\ud800"])
+VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats() | TEXTS,
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3),
+    max_leaves=6,
+)
+
+
+def both_ways(function: Callable[[], object]) -> set[str]:
+    """Return the results or errors with msgspec and without it."""
+    results = set()
+    for is_fast in (True, False):
+        with patch.object(json_fields, "IS_FAST", is_fast):
+            try:
+                results.add(repr(function()))
+            except (ValueError, RecursionError) as error:
+                results.add(repr(error))
+    return results
+
+
+@given(VALUES)
+@example([float("nan")])
+@example({"user": "J\u00fcrgen"})
+@example(["\ud800", 2**70])
+def test_msgspec_changes_no_encoded_value(value: object) -> None:
+    """Decision 19: the text is ASCII, and NaN is refused."""
+    assert len(both_ways(lambda: json.loads(json_fields.to_json(value).encode("ascii")))) == 1
+
+
+@given(VALUES.map(lambda value: json.dumps(value).encode()) | st.binary(max_size=8))
+@example(b"[1e999]")
+@example(b'{"a": 1, "a": -0.0, "b": 18446744073709551617, "c": -9223372036854775809}')
+@example(b'"\\ud800"')
+@example(b'"\xff"')
+@example(b"\xef\xbb\xbf{}")
+@example(b"9" * 5000)
+@example(b"[" * 60_000)
+def test_msgspec_changes_no_decoded_value_and_no_error(content: bytes) -> None:
+    """Decision 19."""
+    assert len(both_ways(lambda: json_fields.from_json(content))) == 1
+
+
+def test_the_report_log_has_spaces_either_way() -> None:
+    """People search it for ``"event": "OUT"``."""
+    line = partial(json_fields.to_json, {"event": "OUT", "a": [1, 2]}, is_spaced=True)
+    assert both_ways(line) == {repr('{"event": "OUT", "a": [1, 2]}')}

@@ -1,0 +1,16 @@
+"""The values of a node compare, hash and print like dataclasses."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from palserver.model.seats import DeadId, Version
+
+
+def test_a_value_is_determined_by_all_its_members() -> None:
+    """Style, rule 3."""
+    value = DeadId(id="a", version=Version(1, 2))
+    assert {value, replace(value)} == {value}
+    others: list[object] = [replace(value, id="b"), replace(value, version=Version(1, 3)), None]
+    assert value not in others
+    assert repr(value) == "DeadId(id='a', version=Version(term=1, op=2))"
