@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from palclient.client.async_client import AsyncClient as AsyncClient
     from palclient.client.async_client import AsyncLease as AsyncLease
     from palclient.client.client import Client as Client
-    from palclient.client.client import Lease as Lease
+    from palclient.client.lease import Lease as Lease
     from palclient.config import Config as Config
     from palclient.config import find_servername as find_servername
     from palclient.core.retry import RetryPolicy as RetryPolicy
@@ -252,7 +252,7 @@ def acheckout(
     ConfigError is raised at once, all other exceptions when the result is awaited.
     """
     from palclient.client.async_client import AsyncClient
-    from palclient.client.client import get_default
+    from palclient.client.default_clients import get_default
 
     client = get_default(AsyncClient, servers=servers, ini=ini, publisher_keys=publisher_keys)
     return client.checkout(

@@ -1,12 +1,14 @@
-"""Find SERVERNAME (I4), and the FLEXnet settings that compete with it on a machine (I5)."""
+"""Find SERVERNAME (I4), and the settings that come with it."""
 
 from __future__ import annotations
 
 import os
-import re
-import sys
 
+from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, IniError, ServerNameError
+from palclient.flexnet_settings import Outranking as Outranking
+from palclient.flexnet_settings import find_outranking as find_outranking
+from palclient.folders import is_frozen as is_frozen
 from palclient.formats.excerpt import clip, printable
 from palclient.formats.ini import IniDocument, IniWarning, explain_missing, read_ini
 from palclient.formats.servername import parse_servername
@@ -15,7 +17,7 @@ from palclient.values import Value, replace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator
 
 APP = "palclient"
 INI_NAMES = ("Palisade_NetworkClient.ini", "palclient.ini")
@@ -27,7 +29,6 @@ _CA_VARIABLE = "PALCLIENT_CAFILE"
 VARIABLES = (_SERVERNAME_VARIABLE, _INI_VARIABLE, _TLS_VARIABLE, _CA_VARIABLE)
 _YES = frozenset({"yes", "true", "on", "1"})
 _NO = frozenset({"no", "false", "off", "0"})
-_FLEXLM_KEY = r"SOFTWARE\FLEXlm License Manager"
 
 
 class SearchStep(Value):
@@ -93,22 +94,6 @@ class Config(Value):
         except OSError:
             return True
         return (now.st_mtime_ns, now.st_size) != (self.mtime_ns, self.size_bytes)
-
-
-class Environment(Value):
-    """What the search reads from the system; tests replace it. Functions are called when needed.
-
-    Attributes:
-        environ: The environment variables.
-        application_directory: Returns the directory of the running program, or None.
-        config_directories: Returns (description, directory) pairs for an application's name.
-        registry: Returns the FLEXlm values of the Windows registry as (name, value).
-    """
-
-    environ: Mapping[str, str]
-    application_directory: Callable[[], str | None]
-    config_directories: Callable[[str], tuple[tuple[str, str], ...]]
-    registry: Callable[[], tuple[tuple[str, str], ...]]
 
 
 def find_servername(
@@ -360,122 +345,3 @@ def _add_trail(error: ConfigError, place: str, trail: list[SearchStep]) -> None:
 
 def _format_trail(trail: list[SearchStep]) -> str:
     return "\n".join(["Searched, in this order:", *(f"    {step}" for step in trail)])
-
-
-# ------------------------------------------------------------------------- settings of FLEXnet
-
-
-class Outranking(Value):
-    """A setting that FLEXnet programs obey before any INI file (I5).
-
-    ``place`` is ``environment`` or ``registry``.
-    """
-
-    name: str
-    value: str
-    place: str
-
-
-def find_outranking(*, environment: Environment | None = None) -> tuple[Outranking, ...]:
-    """Return the settings that make FLEXnet programs ignore an edited INI file (I5).
-
-    These are ``LM_LICENSE_FILE``, variables that end in ``_LICENSE_FILE``, and the registry.
-    palclient never reads them as SERVERNAME.
-    """
-    environment = environment or get_environment()
-    variables = [
-        Outranking(name=name, value=value, place="environment")
-        for name, value in sorted(environment.environ.items())
-        if re.fullmatch(r"(?i)\w+_LICENSE_FILE", name)
-    ]
-    values = [
-        Outranking(name=name, value=value, place="registry")
-        for name, value in sorted(environment.registry())
-    ]
-    return (*variables, *values)
-
-
-# ----------------------------------------------------------------------------- the real environment
-
-
-def get_environment() -> Environment:
-    """Return the environment of this process."""
-    return Environment(
-        environ=os.environ,
-        application_directory=_find_application_directory,
-        config_directories=_list_config_directories,
-        registry=_read_registry,
-    )
-
-
-def is_frozen() -> bool:
-    """Return whether this program is an executable that contains its Python."""
-    # PyInstaller and cx_Freeze set sys.frozen. Nuitka sets only __compiled__.
-    compiled = getattr(sys.modules.get("__main__"), "__compiled__", None)
-    return bool(getattr(sys, "frozen", False) or getattr(compiled, "standalone", False))
-
-
-def _find_application_directory() -> str | None:
-    main = sys.modules.get("__main__")
-    compiled = getattr(main, "__compiled__", None)
-    if compiled is not None and (compiled.onefile or not compiled.standalone):
-        # sys.executable is where the single file is unpacked, or it is the Python of the machine.
-        return os.path.realpath(str(compiled.containing_dir))
-    if is_frozen():
-        return os.path.dirname(os.path.realpath(sys.executable))
-    file = getattr(main, "__file__", None)
-    if file is None:
-        return None
-    folder: str = os.path.dirname(os.path.realpath(file))
-    # The script may be in a zip file, as that of the one-file tool is.
-    return os.path.dirname(folder) if os.path.isfile(folder) else folder
-
-
-def _list_config_directories(app: str) -> tuple[tuple[str, str], ...]:
-    try:
-        # Imported late: an INI file beside the application does not need it.
-        from platformdirs import PlatformDirs
-
-        directories = PlatformDirs(app, appauthor=False, multipath=True)
-        user, sites = directories.user_config_dir, directories.site_config_dir.split(os.pathsep)
-    except ImportError:
-        user, *sites = (os.path.join(parent, app) for parent in _list_config_parents())
-    except ValueError as error:
-        raise ConfigError(
-            f"app must be valid as a directory name, got {app!r}: {error}."
-        ) from error
-    # The XDG specification ignores relative paths. An empty entry would be the working directory.
-    return (
-        ("config directory of the user", user),
-        *(("config directory of the site", site) for site in sites if os.path.isabs(site)),
-    )
-
-
-def _list_config_parents() -> list[str]:
-    """Return the directories that `platformdirs` would, which the one-file tool lacks (R9)."""
-    if sys.platform == "win32":
-        user = os.environ.get("LOCALAPPDATA") or r"~\AppData\Local"
-        sites = os.environ.get("PROGRAMDATA") or r"C:\ProgramData"
-    else:
-        mac = ("~/Library/Application Support", "/Library/Application Support")
-        user, sites = mac if sys.platform == "darwin" else ("~/.config", "/etc/xdg")
-        user = os.environ.get("XDG_CONFIG_HOME") or user
-        sites = os.environ.get("XDG_CONFIG_DIRS") or sites
-    return [os.path.expanduser(user), *sites.split(os.pathsep)]
-
-
-def _read_registry() -> tuple[tuple[str, str], ...]:
-    """Return the FLEXlm values of the user and of the machine, each with its full path."""
-    found: list[tuple[str, str]] = []
-    if sys.platform == "win32":
-        import winreg
-
-        for hive, name in ((winreg.HKEY_CURRENT_USER, "HKCU"), (winreg.HKEY_LOCAL_MACHINE, "HKLM")):
-            try:
-                with winreg.OpenKey(hive, _FLEXLM_KEY) as key:
-                    count = winreg.QueryInfoKey(key)[1]
-                    values = [winreg.EnumValue(key, index) for index in range(count)]
-            except OSError:  # no FLEXnet program has written there
-                continue
-            found += [(f"{name}\\{_FLEXLM_KEY}\\{value}", str(data)) for value, data, _ in values]
-    return tuple(found)

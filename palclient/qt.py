@@ -9,7 +9,8 @@ import sys
 import weakref
 from typing import TYPE_CHECKING, Any
 
-from palclient.client.client import BaseLease, Lease
+from palclient.client.lease import Lease
+from palclient.client.lease_view import BaseLease
 from palclient.errors import ConfigError
 from palclient.models import LeaseState
 from palclient.runtime.threads import run

@@ -109,8 +109,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
             " get_errno get_last_error".split()
         ),
     },
-    "palclient.redirect.undo_journal": {
-        # Locks a journal while its run lasts.
+    "palclient.file_lock": {
         "fcntl": frozenset({"LOCK_EX", "LOCK_NB", "flock"}),
     },
     # Parses an address without network access.
@@ -124,6 +123,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
 
 STDLIB_ONLY = (
     "palclient.errors",
+    "palclient.file_lock",
     "palclient.formats",
     "palclient.models",
     "palclient.redirect",

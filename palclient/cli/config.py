@@ -13,7 +13,9 @@ from palclient.errors import ConfigError
 from palclient.values import replace
 
 if TYPE_CHECKING:
-    from palclient.config import Config, Environment, Outranking
+    from palclient.config import Config
+    from palclient.environment import Environment
+    from palclient.flexnet_settings import Outranking
 
 
 def add_to(commands: Any) -> None:
@@ -54,12 +56,9 @@ def run(options: argparse.Namespace, *, environment: Environment | None = None) 
 
     What outranks it is reported in both cases: other programs may find their servers there.
     """
-    from palclient.config import (
-        find_outranking,
-        find_overridden,
-        find_servername,
-        get_environment,
-    )
+    from palclient.config import find_overridden, find_servername
+    from palclient.environment import get_environment
+    from palclient.flexnet_settings import find_outranking
 
     environment = environment or get_environment()
     if options.program_dir is not None:

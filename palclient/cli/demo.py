@@ -25,7 +25,8 @@ from palclient.events import Lost, Reacquired
 
 if TYPE_CHECKING:
     from fakeserver import Control, FakeTriad
-    from palclient.client.client import Client, Lease
+    from palclient.client.client import Client
+    from palclient.client.lease import Lease
     from palclient.events import Event
 
 FEATURE, SEATS = "RISK_IND80", 5

@@ -19,8 +19,8 @@ from palclient.formats.excerpt import printable
 
 if TYPE_CHECKING:
     from palclient.client.client import Client
-    from palclient.config import Outranking
     from palclient.core.identity import IdentityFinding
+    from palclient.flexnet_settings import Outranking
     from palclient.models import FeatureUsage, NodeStatus, SeatHolder, TriadStatus
 
 WATCH_S = 2.0
@@ -140,8 +140,8 @@ def _show(report: Report, options: argparse.Namespace) -> int:
 
 def _ask(client: Client, options: argparse.Namespace) -> Report:
     from palclient.client.client import stream_usage
-    from palclient.config import find_outranking
     from palclient.core.identity import compare_configuration, compare_identity, compare_links
+    from palclient.flexnet_settings import find_outranking
 
     triad = client.status(timeout=options.timeout)
     has_usage = (options.usage or options.lmstat) and triad.master is not None

@@ -9,7 +9,8 @@ import sys
 from collections.abc import Collection
 
 from palclient.core.checkout import WaitLimits
-from palclient.core.protocol import MAX_INTEGER, CheckoutRequest
+from palclient.core.json_fields import MAX_INTEGER
+from palclient.core.protocol import CheckoutRequest
 from palclient.core.retry import RetryPolicy
 from palclient.errors import ClientClosed, ConfigError
 from palclient.events import Listener

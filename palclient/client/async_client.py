@@ -16,8 +16,8 @@ from palclient.client.arguments import (
     check_listener,
     check_timeout,
 )
-from palclient.client.client import BaseLease
 from palclient.client.client_base import STATUS_S, BaseClient
+from palclient.client.lease_view import BaseLease
 from palclient.client.session import CHECKIN_S
 from palclient.core.flow import Flow, Step
 from palclient.errors import PalError

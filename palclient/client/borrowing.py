@@ -14,11 +14,11 @@ from palclient.client.arguments import CheckoutArguments
 from palclient.client.borrowed_files import StoredSeat, get_owner, new_file, read_seats
 from palclient.core import error_messages
 from palclient.core.borrowing import Borrowed, BorrowRequest, SeatFile
-from palclient.core.checkout import ask_within
 from palclient.core.flow import Flow
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import CheckoutRequest
 from palclient.core.retry import RetryPolicy
+from palclient.core.routing import ask_within
 from palclient.core.server_selection import RequestContext, Served, Unanswered
 from palclient.errors import ConfigError, PalError
 from palclient.models import BorrowedSeat

@@ -14,7 +14,8 @@ from palclient.client.arguments import (
     check_timeout,
     make_closed_error,
 )
-from palclient.client.session import Session, SharedSession
+from palclient.client.session import Session
+from palclient.client.shared_session import SharedSession
 from palclient.core.retry import RetryPolicy
 from palclient.errors import ConfigError
 from palclient.events import Listener

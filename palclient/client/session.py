@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from palclient.core.reports import UsagePage
     from palclient.core.signatures import Verifier
     from palclient.models import BorrowedSeat
-    from palclient.runtime.threads import Stoppable
+    from palclient.runtime.flow_run import Stoppable
 
 # Shorter leases do not shorten the attempts of a caller. T, a twelfth of this ttl, is 1 s.
 MIN_TTL_S = 12.0
@@ -527,35 +527,3 @@ class Session:
 def _random() -> float:
     """Return a random number in [0, 1) from the system, so that forked children differ."""
     return int.from_bytes(os.urandom(6)) / 2**48
-
-
-class SharedSession:
-    """The session that a client shares with the clients that ``with_options`` returns.
-
-    ``new_session`` reads the configuration and creates it on first use, and another one in a forked
-    child.
-    """
-
-    __slots__ = ("_mutex", "_new_session", "_session", "is_closed")
-
-    def __init__(self, new_session: Callable[[], Session]) -> None:
-        self._new_session = new_session
-        self._mutex = process_exit.Mutex()
-        self._session: Session | None = None
-        self.is_closed = False
-
-    def open(self) -> Session:
-        """Return the session. Raises ConfigError and ClientClosed."""
-        with self._mutex.lock:
-            if self.is_closed:
-                raise make_closed_error()
-            if self._session is None or self._session.is_foreign:
-                self._session = self._new_session()
-            return self._session
-
-    def close(self) -> Session | None:
-        """Open no more sessions. Returns the session to close, or None."""
-        with self._mutex.lock:
-            self.is_closed = True
-            session, self._session = self._session, None
-            return session

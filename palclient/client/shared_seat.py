@@ -10,7 +10,8 @@ from collections.abc import Callable, Collection
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from palclient.client.client import Lease, default_client
+from palclient.client.client import default_client
+from palclient.client.lease import Lease
 from palclient.core.flow import Flow, Step
 from palclient.core.lease_states import LeaseEvent
 from palclient.core.lease_table import LeaseRecord

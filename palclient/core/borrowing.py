@@ -12,13 +12,8 @@ from datetime import UTC, datetime
 from hashlib import sha256
 
 from palclient.core.flow import NO_FEATURES, Answered
-from palclient.core.protocol import (
-    CheckoutRequest,
-    Granted,
+from palclient.core.json_fields import (
     InvalidReplyError,
-    NodeInfo,
-    ReturnReply,
-    ReturnRequest,
     as_object,
     read_int,
     read_printable,
@@ -26,6 +21,7 @@ from palclient.core.protocol import (
     read_text,
     reject_member,
 )
+from palclient.core.protocol import CheckoutRequest, Granted, NodeInfo, ReturnReply, ReturnRequest
 from palclient.core.server_selection import Served, Unanswered
 from palclient.models import Grant
 from palclient.values import Value, replace

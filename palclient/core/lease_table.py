@@ -9,10 +9,14 @@ from math import inf
 from typing import Protocol
 
 from palclient.core.lease_states import TRANSITIONS, LeaseEvent, Phase
+from palclient.core.lease_timing import (
+    renewal_due_at,
+    usual_attempt_s,
+    valid_until,
+)
 from palclient.core.protocol import LEAST_TTL_S, MAX_IDS, CheckoutRequest, Granted, Renewed
 from palclient.core.retry import JITTER, RandomSource
 from palclient.core.server_selection import Served
-from palclient.core.topology import LONGEST_ATTEMPT_S
 from palclient.events import Event, Lost, Reacquired, Recovered, Returned, Suspect
 from palclient.models import Grant, LeaseState
 from palclient.values import replace
@@ -24,13 +28,6 @@ MAX_PENDING_RETURNS = 10_000
 # The longest pause between two claims of a seat that was lost.
 CLAIM_PAUSE_S = 5.0
 
-# Clocks may differ by 2 % in speed, so a lease is trusted for this share of its ttl.
-CLOCK_MARGIN = 0.98
-MAX_GUARD_S = 0.25
-
-# A renewal is due between this share of ttl/3 and all of it.
-EARLY = 0.9
-
 # What most grants of a client have in common.
 COMMON_MEMBERS = ("version", "ttl_s", "renew_s", "granted_at", "node", "cluster", "waited_s")
 
@@ -38,27 +35,6 @@ UNCONFIRMED = "no master confirmed it in time"
 RENEWABLE = (Phase.HELD, Phase.SUSPECT)
 # Only these problems (-41) end a lease; any other one proves nothing.
 ENDED = frozenset({"lease-unknown", "id-returned"})
-
-
-def valid_until(sent_at: float, ttl_s: float, waited_s: float) -> float:
-    """Return until when a seat counts as held, by a clock that may be slow.
-
-    Args:
-        sent_at: When the request was *sent* that the master confirmed.
-        ttl_s: How long the master keeps the seat unrenewed.
-        waited_s: How long the request was parked at the master before that.
-    """
-    return sent_at + CLOCK_MARGIN * (waited_s + ttl_s) - min(MAX_GUARD_S, ttl_s / 20)
-
-
-def renewal_due_at(confirmed_at: float, ttl_s: float, spread: float) -> float:
-    """Return when to renew; ``spread`` is 0 for as early as possible, 1 for as late."""
-    return confirmed_at + ttl_s / 3 * (EARLY + (1 - EARLY) * spread)
-
-
-def usual_attempt_s(ttl_s: float) -> float:
-    """Return T: how long a master that is not far away may take for an answer."""
-    return min(LONGEST_ATTEMPT_S, ttl_s / 12)
 
 
 class LeaseRecord:

@@ -13,13 +13,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import inf
 
-from palclient.core.checkout import ask_master, give_back, sleep
+from palclient.core.checkout import give_back, sleep
 from palclient.core.flow import Flow, Step
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
+from palclient.core.lease_timing import MOST_TWELFTHS, attempt_s
 from palclient.core.protocol import Granted, Problem, Renewed, RenewRequest
+from palclient.core.routing import ask_master
 from palclient.core.server_selection import RequestContext, Served, Unanswered
-from palclient.core.topology import MOST_TWELFTHS, attempt_s
 from palclient.values import replace
 
 # One attempt to return what is left.

@@ -10,7 +10,6 @@ from contextlib import suppress
 from math import inf
 
 from palclient.core import error_messages
-from palclient.core.checkout import ask_master
 from palclient.core.flow import (
     NO_FEATURES,
     Answered,
@@ -23,14 +22,10 @@ from palclient.core.flow import (
     Woke,
 )
 from palclient.core.identity import IdentityFinding, compare_answers, find_main_triad
-from palclient.core.protocol import (
+from palclient.core.json_fields import (
     MAX_TEXT,
     InvalidReplyError,
-    NodeInfo,
-    Problem,
     as_object,
-    decode,
-    encode,
     read_array,
     read_int,
     read_object,
@@ -39,8 +34,11 @@ from palclient.core.protocol import (
     read_seconds,
     read_text,
 )
+from palclient.core.lease_timing import ROUND_TRIPS
+from palclient.core.protocol import NodeInfo, Problem, decode, encode
+from palclient.core.routing import ask_master
 from palclient.core.server_selection import LAST_EVENTS_S, RequestContext, Unanswered
-from palclient.core.topology import ROUND_TRIPS, NodeFailed, observe
+from palclient.core.topology import NodeFailed, observe
 from palclient.errors import TriadUnavailable
 from palclient.formats.excerpt import printable
 from palclient.models import (

@@ -20,11 +20,12 @@ from math import inf
 
 from palclient.core.attempt_log import Attempt, AttemptLog
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, Outcome, Step, Woke
+from palclient.core.json_fields import InvalidReplyError
+from palclient.core.lease_timing import attempt_s
 from palclient.core.parking import choose_parking, may_hold_again
 from palclient.core.protocol import (
     INVALID_REQUEST,
     NOT_SERVING,
-    InvalidReplyError,
     Parking,
     Problem,
     Reply,
@@ -34,14 +35,7 @@ from palclient.core.protocol import (
 )
 from palclient.core.retry import JITTER, RandomSource, RetryPolicy
 from palclient.core.schedule import Schedule
-from palclient.core.topology import (
-    Knowledge,
-    NodeFailed,
-    Topology,
-    attempt_s,
-    is_current,
-    observe,
-)
+from palclient.core.topology import Knowledge, NodeFailed, Topology, is_current, observe
 from palclient.models import Probe
 from palclient.values import Value
 

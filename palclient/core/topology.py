@@ -11,6 +11,9 @@ from contextlib import AbstractContextManager
 
 from palclient.core.batch_size import UNLIMITED, BatchSize
 from palclient.core.flow import Call, HttpRequest
+from palclient.core.lease_timing import (
+    CONNECT_S,
+)
 from palclient.core.protocol import NodeInfo, Reply
 from palclient.events import MasterChanged
 from palclient.models import DEFAULT_PORTS, ROLES, Endpoint, Role, ServerName
@@ -19,43 +22,6 @@ from palclient.values import Value, replace
 # A shorter round trip changes no time limit; what takes longer is a slow server, not a slow path.
 SHORT_ROUND_TRIP_S = 0.01
 LONG_ROUND_TRIP_S = 1.0
-
-# Systems repeat a lost SYN after 1 s (RFC 6298). These limits leave time for the reply to the
-# second SYN.
-CONNECT_S = 1.2
-SURVIVES_LOST_SYN_S = 1.3
-
-LONGEST_ATTEMPT_S = 5.0
-# The first, the second and any later attempt in a row at one node, while no ttl is known.
-ATTEMPTS_WITHOUT_TTL_S = (SURVIVES_LOST_SYN_S, 3.0, LONGEST_ATTEMPT_S)
-# The longest attempt, in twelfths of the ttl, that fits between a renewal and the lease's expiry.
-MOST_TWELFTHS = 4
-# The limit after a single short attempt; a new connection over a slow path needs this long.
-LAST_TWELFTHS = 5
-# One round trip to connect and one for the request, plus 25 %.
-ROUND_TRIPS = 2.5
-
-
-def attempt_s(ttl_s: float | None, failures: int = 0, round_trip_s: float = 0.0) -> float:
-    """Return how long to wait for an answer of a node that is thought to be master.
-
-    A first attempt is short: the connection may be dead. Later ones are longer, or a node behind a
-    slow path would never answer in time. That delays no failover: the other nodes are asked
-    meanwhile.
-
-    Args:
-        ttl_s: The ttl of the leases that depend on the answer; None when none is known.
-        failures: How many attempts in a row the node left unanswered before this one.
-        round_trip_s: The measured round-trip time to the triad.
-    """
-    if ttl_s is None:
-        usual_s = ATTEMPTS_WITHOUT_TTL_S[min(failures, len(ATTEMPTS_WITHOUT_TTL_S) - 1)]
-        return usual_s + ROUND_TRIPS * round_trip_s
-    usual_s = ttl_s / 12 * min(failures + 1, MOST_TWELFTHS)
-    needed_s = ROUND_TRIPS * round_trip_s
-    if failures or usual_s >= 1:
-        needed_s = max(needed_s, SURVIVES_LOST_SYN_S)
-    return min(LONGEST_ATTEMPT_S, max(usual_s, min(needed_s, ttl_s / 12 * LAST_TWELFTHS)))
 
 
 class NodeView(Value):

@@ -18,8 +18,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from palclient import __version__
-from palclient.config import is_frozen
 from palclient.errors import ConfigError
+from palclient.folders import is_frozen
 
 if TYPE_CHECKING:
     from palclient.diagnosis.facts import Facts

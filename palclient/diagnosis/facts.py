@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from palclient.config import Config, Outranking
+from palclient.config import Config
 from palclient.core.identity import IdentityFinding, compare_identity
 from palclient.errors import PalError
+from palclient.flexnet_settings import Outranking
 from palclient.formats.license.model import LicenseFile
 from palclient.models import Endpoint, FeatureUsage, Grant, NodeStatus, TriadStatus
 from palclient.values import Value

@@ -19,10 +19,11 @@ from threading import Thread
 from typing import IO
 
 from palclient.client.client import Client
-from palclient.config import TlsSettings, find_outranking, find_overridden
+from palclient.config import TlsSettings, find_overridden
 from palclient.diagnosis.checks import choose_feature
 from palclient.diagnosis.facts import Facts
 from palclient.errors import ConfigError, PalError
+from palclient.flexnet_settings import find_outranking
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.lmstat import read_lmstat
 from palclient.models import Endpoint, FeatureUsage, ServerName, TriadStatus

@@ -7,7 +7,8 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from palclient import logs
-from palclient.client.client import Client, Lease
+from palclient.client.client import Client
+from palclient.client.lease import Lease
 from palclient.errors import ClientClosed, ConfigError, LeaseLost, PalError, SeatsTaken
 from palclient.transport import monotonic
 

@@ -9,7 +9,6 @@ continue the journal: its changes get the next numbers.
 from __future__ import annotations
 
 import base64
-import errno
 import json
 import os
 import sys
@@ -26,6 +25,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from palclient.errors import ConfigError, explain
+from palclient.file_lock import try_lock
 from palclient.redirect.results import FileChange, FileOutcome, Splice, Status, intern
 from palclient.redirect.spool import Items, Spool, View
 
@@ -284,33 +284,6 @@ def seek_end(file: BinaryIO) -> None:
     file.seek(max(0, size - _LINE_LIMIT_BYTES))
     file.truncate(size - sum(len(line) for line in file if not line.endswith(b"\n")))
     file.seek(0, os.SEEK_END)
-
-
-def try_lock(file: BinaryIO) -> bool | None:
-    """Lock a journal until it is closed; the system unlocks it when the process ends.
-
-    Returns:
-        Whether it is locked now; False if another process has locked it, None if the file system
-        has no locks.
-    """
-    try:
-        if sys.platform == "win32":
-            import msvcrt
-
-            at = file.tell()
-            # Others may read the journal: the locked byte is far behind its end.
-            file.seek(1 << 40)
-            try:
-                msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
-            finally:
-                file.seek(at)
-        else:
-            import fcntl
-
-            fcntl.flock(file.fileno(), fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        return False if error.errno in {errno.EACCES, errno.EAGAIN, errno.EDEADLK} else None
-    return True
 
 
 def choose_path(run: str) -> str:

@@ -13,8 +13,8 @@ from typing import Any, Generic
 
 from palclient.core.flow import Flow, Result
 from palclient.errors import PalError
+from palclient.runtime.flow_run import NOTHING, NUDGED, CanCall, FlowRun, Stoppable
 from palclient.runtime.thread_loop import LONG_SLICE_S
-from palclient.runtime.threads import NOTHING, NUDGED, CanCall, FlowRun, Stoppable
 from palclient.transport.system import monotonic
 
 # The shortest wait: a timer of the loop may be early by the resolution of its clock.

@@ -14,7 +14,7 @@ from palclient.transport.remote_exchange import RemoteExchange
 from palclient.transport.system import monotonic, new_lock
 
 if TYPE_CHECKING:
-    from palclient.runtime.threads import FlowRun
+    from palclient.runtime.flow_run import FlowRun
     from palclient.transport import AnyExchange
     from palclient.transport.remote_exchange import Cancel, OnEnd
     from palclient.transport.system import Nudged

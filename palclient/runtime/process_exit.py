@@ -21,7 +21,7 @@ from palclient.transport.system import new_lock, socket_creation
 
 if TYPE_CHECKING:
     from palclient.core.flow import Flow
-    from palclient.runtime.threads import CanCall
+    from palclient.runtime.flow_run import CanCall
 
 # The time to return the seats of one session at the exit, and of all sessions.
 EXIT_S = 1.0

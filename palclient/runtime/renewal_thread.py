@@ -23,8 +23,8 @@ from palclient.core.ttl_check import check_fit, least_ttl_s
 from palclient.errors import ClientClosed, PalError
 from palclient.events import Event, Resumed
 from palclient.runtime.event_dispatch import EventDispatcher
+from palclient.runtime.flow_run import FlowRun
 from palclient.runtime.thread_loop import Loop
-from palclient.runtime.threads import FlowRun
 from palclient.transport import AnyTransport, monotonic
 from palclient.transport.system import new_lock
 

@@ -9,7 +9,8 @@ from typing import Any
 from palclient import logs
 from palclient.core.flow import Flow, Result
 from palclient.errors import ClientClosed
-from palclient.runtime.threads import NEVER, NOTHING, SLICE_S, CanCall, FlowRun, Wakeup, wait
+from palclient.runtime.flow_run import NEVER, NOTHING, CanCall, FlowRun
+from palclient.runtime.threads import SLICE_S, Wakeup, wait
 from palclient.transport.system import monotonic, new_lock
 
 # The longest wait: timers do not count the time that the machine sleeps.

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from palclient import Client
-from palclient.client.session import Session, SharedSession
+from palclient.client.session import Session
+from palclient.client.shared_session import SharedSession
 from palclient.config import find_servername
 from palclient.core.flow import Call
 from palclient.core.retry import RetryPolicy

@@ -26,7 +26,7 @@ from fakeserver import FakeTriad
 from palclient import Client, cli, read_lmstat
 from palclient.cli import output
 from palclient.cli.config import run as run_config
-from palclient.config import Environment
+from palclient.environment import Environment
 from tests import hostile
 from tests.children import LIMIT_S, ROOT, Child, clean_environment, wait_until
 

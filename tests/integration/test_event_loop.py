@@ -35,8 +35,9 @@ from palclient.errors import ClientClosed, PalError
 from palclient.models import Endpoint
 from palclient.runtime import threads
 from palclient.runtime.event_loop import LoopRun, run
+from palclient.runtime.flow_run import Stoppable
 from palclient.runtime.loop_event_dispatch import Relay
-from palclient.runtime.threads import Stoppable, Wakeup
+from palclient.runtime.threads import Wakeup
 from palclient.transport import Transport, monotonic
 from palclient.transport.httpx_adapter import AsyncHttpxTransport
 from palclient.transport.pool import IDLE_LIMIT_S, IDLE_PER_NODE

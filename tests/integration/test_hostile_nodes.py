@@ -28,7 +28,8 @@ from palclient import (
     ProtocolError,
     TriadUnavailable,
 )
-from palclient.client.session import Session, SharedSession
+from palclient.client.session import Session
+from palclient.client.shared_session import SharedSession
 from palclient.config import find_servername
 from palclient.core.retry import RetryPolicy
 from palclient.events import Event

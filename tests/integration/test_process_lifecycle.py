@@ -98,7 +98,8 @@ def test_a_forked_child_owns_no_lease_and_can_check_out(triad: FakeTriad) -> Non
 FORK_IN_THE_MIDDLE = """
 import os, signal, sys, threading, traceback
 from palclient import checkout
-from palclient.client.client import _default_mutex, default_client
+from palclient.client.client import default_client
+from palclient.client.default_clients import _default_mutex
 lease = checkout("X", servers=sys.argv[1])
 session = lease._session
 is_held, is_over = threading.Event(), threading.Event()

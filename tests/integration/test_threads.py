@@ -18,8 +18,9 @@ from palclient.core.flow import Answered, Call, Event, Failed, Flow, HttpRequest
 from palclient.errors import ClientClosed, PalError
 from palclient.models import Endpoint
 from palclient.runtime import threads
+from palclient.runtime.flow_run import FlowRun
 from palclient.runtime.thread_loop import Loop
-from palclient.runtime.threads import CallerRun, FlowRun, Wakeup, drive, run
+from palclient.runtime.threads import CallerRun, Wakeup, drive, run
 from palclient.transport import Transport, monotonic
 from tests import hostile
 

@@ -15,16 +15,11 @@ from typing import Any
 
 import pytest
 
-from palclient import config
-from palclient.config import (
-    Config,
-    Environment,
-    find_outranking,
-    find_servername,
-    get_environment,
-    is_frozen,
-)
+from palclient.config import Config, find_servername
+from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, IniError, ServerNameError
+from palclient.flexnet_settings import find_outranking
+from palclient.folders import is_frozen, list_config_directories
 from palclient.formats.servername import parse_servername
 
 
@@ -435,5 +430,5 @@ def test_the_working_directory_is_no_config_directory(monkeypatch: pytest.Monkey
     site = str(Path("/etc/xdg/palclient").absolute())
     entries = os.pathsep.join(["", "relative", site])
     monkeypatch.setattr("platformdirs.PlatformDirs.site_config_dir", property(lambda _: entries))
-    _user, *sites = [path for _, path in config._list_config_directories("palclient")]
+    _user, *sites = [path for _, path in list_config_directories("palclient")]
     assert sites == [site]

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from palclient import Client, ClientClosed, LeaseState
-from palclient.client.client import Lease
+from palclient.client.lease import Lease
 from palclient.client.session import Session
 from palclient.core.checkout import CheckoutResult
 from palclient.core.flow import Call

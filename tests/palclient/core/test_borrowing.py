@@ -8,7 +8,8 @@ import pytest
 
 from palclient.core.borrowing import Borrowed, BorrowRequest, Owner, SeatFile, read_seat_file
 from palclient.core.flow import Answered
-from palclient.core.protocol import CheckoutRequest, InvalidReplyError, decode
+from palclient.core.json_fields import InvalidReplyError
+from palclient.core.protocol import CheckoutRequest, decode
 from palclient.models import Holder
 from palclient.values import replace
 

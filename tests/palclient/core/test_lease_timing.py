@@ -6,9 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from palclient.core.lease_table import usual_attempt_s, valid_until
+from palclient.core.lease_timing import attempt_s, usual_attempt_s, valid_until
 from palclient.core.retry import RetryPolicy
-from palclient.core.topology import attempt_s
 from tests.palclient.core.test_lease_states import record
 
 

@@ -11,13 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from palclient.core.flow import HttpRequest
+from palclient.core.json_fields import MAX_TEXT, InvalidReplyError
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import (
     LEAST_TTL_S,
-    MAX_TEXT,
     CheckoutRequest,
     Granted,
-    InvalidReplyError,
     Parking,
     Problem,
     Queued,

@@ -11,10 +11,10 @@ from itertools import pairwise
 
 import pytest
 
-from palclient.core.checkout import ask_master
 from palclient.core.flow import Call, Failed, Outcome
 from palclient.core.protocol import Renewed, RenewRequest
 from palclient.core.retry import RetryPolicy
+from palclient.core.routing import ask_master
 from palclient.core.server_selection import Served, Unanswered
 from palclient.core.topology import NodeFailed
 from palclient.errors import (

@@ -20,6 +20,7 @@ import pytest
 from palclient import cli
 from palclient.cli.exit_codes import ExitCode
 from palclient.errors import ConfigError, ServerNameError
+from palclient.file_lock import try_lock
 from palclient.formats.servername import parse_servername
 from palclient.redirect import run_history, spooled_plan
 from palclient.redirect.apply import apply_change, name_scratch
@@ -34,13 +35,7 @@ from palclient.redirect.results import (
     Why,
 )
 from palclient.redirect.run_history import clean_up_killed_runs, list_runs, remember_run
-from palclient.redirect.undo_journal import (
-    UndoJournal,
-    choose_path,
-    get_directory,
-    read_journal,
-    try_lock,
-)
+from palclient.redirect.undo_journal import UndoJournal, choose_path, get_directory, read_journal
 from palclient.redirect.worker_pool import TIMEOUTS_LIMIT, TimedOut, WorkerPool
 from tests.privileges import NOBODY, as_nobody, give_away, named_pipe, open_folder, room_for
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from palclient.core.flow import Answered, Call, Event, Flow, HttpRequest, Step
 from palclient.models import Endpoint
-from palclient.runtime.threads import NOTHING, NUDGED, FlowRun
+from palclient.runtime.flow_run import NOTHING, NUDGED, FlowRun
 from palclient.transport.remote_exchange import Cancel, OnEnd, RemoteExchange
 from palclient.transport.system import Nudged
 

@@ -19,6 +19,7 @@ from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import CheckoutRequest
 from palclient.core.renewal import keep_claiming, keep_renewing, keep_returning, keep_watching
 from palclient.core.retry import RetryPolicy
+from palclient.core.routing import ask_master
 from palclient.core.server_selection import RequestContext, Served, Unanswered
 from palclient.core.topology import Knowledge, new_topology
 from palclient.errors import PalError
@@ -222,9 +223,7 @@ class VirtualClient:
 
         now = self.local_now
         request = BorrowRequest(checkout=asked, for_s=for_s)
-        self._begin(
-            flows.ask_master(request, self.context, now=now, deadline=now + timeout_s), done
-        )
+        self._begin(ask_master(request, self.context, now=now, deadline=now + timeout_s), done)
         return seat_id
 
     def return_borrowed(self, seat_id: str, timeout_s: float = 2.0) -> None:
@@ -240,9 +239,7 @@ class VirtualClient:
             self.after_turn(self)
 
         request, now = seat.return_request(), self.local_now
-        self._begin(
-            flows.ask_master(request, self.context, now=now, deadline=now + timeout_s), done
-        )
+        self._begin(ask_master(request, self.context, now=now, deadline=now + timeout_s), done)
 
     def borrowed_seats(self) -> int:
         """Return how many borrowed seats this client could use now."""

@@ -26,7 +26,7 @@ from fakeserver.node import node
 from fakeserver.node.pending import UnackedReplies
 from fakeserver.runtime import driver
 from palclient import values
-from palclient.core import borrowing, checkout, lease_table, protocol, server_selection, signatures
+from palclient.core import borrowing, lease_table, protocol, routing, server_selection, signatures
 from palclient.core.borrowing import SeatFile, _read_time
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
@@ -269,7 +269,7 @@ def _deadline_from_receipt() -> Iterator[None]:
             super().__init__(**members | {"sent_at": members["now"]})
 
     with (
-        patch.object(checkout, "Served", SentWhenAnswered),
+        patch.object(routing, "Served", SentWhenAnswered),
         patch.object(server_selection, "Served", SentWhenAnswered),
     ):
         yield
@@ -278,7 +278,7 @@ def _deadline_from_receipt() -> Iterator[None]:
 @contextmanager
 def _believes_every_master() -> Iterator[None]:
     with (
-        patch.object(checkout, "is_current", lambda *_: True),
+        patch.object(routing, "is_current", lambda *_: True),
         patch.object(server_selection, "is_current", lambda *_: True),
     ):
         yield
@@ -306,8 +306,8 @@ def _new_id_each_time() -> Iterator[None]:
         return decode(request, replace(answer, body=json.dumps(body).encode()))
 
     with (
-        patch.object(checkout, "encode", encode_replacement),
-        patch.object(checkout, "decode", decode_replacement),
+        patch.object(routing, "encode", encode_replacement),
+        patch.object(routing, "decode", decode_replacement),
         patch.object(server_selection, "encode", encode_replacement),
         patch.object(server_selection, "decode", decode_replacement),
     ):

@@ -14,7 +14,7 @@ from functools import cache
 from typing import Any
 from unittest.mock import patch
 
-from palclient.core import checkout, protocol, server_selection
+from palclient.core import protocol, routing, server_selection
 from palclient.core.borrowing import BorrowRequest
 from palclient.core.protocol import CheckoutRequest, Parking, RenewRequest, ReturnRequest
 from palserver.model.requests import Checkout, ClientCall, Renew, Return
@@ -42,7 +42,7 @@ def values_for_bytes() -> Iterator[None]:
     Clients send ``Carried`` and receive the mapping that the node created as the body.
     """
     with (
-        patch.object(checkout, "encode", carried),
+        patch.object(routing, "encode", carried),
         patch.object(server_selection, "encode", carried),
         patch.object(protocol, "_parse_object", lambda body: body),
     ):

@@ -1,0 +1,51 @@
+"""``Lease``, the blocking interface to checked-out seats."""
+
+from __future__ import annotations
+
+from typing import Self
+
+from palclient.client.arguments import (
+    check_timeout,
+)
+from palclient.client.lease_view import BaseLease
+from palclient.runtime.thread_loop import LONG_SLICE_S
+from palclient.runtime.threads import run
+from palclient.transport import monotonic
+
+
+class Lease(BaseLease):
+    """Checked-out seats. A context manager that returns them; created by ``checkout``."""
+
+    __slots__ = ()
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Block until the seats are no longer held, and return whether that is so.
+
+        Blocks for at most ``timeout`` seconds; None means no limit.
+        """
+        until = monotonic() + (float("inf") if timeout is None else check_timeout(timeout))
+        with self._session.changing:
+            while self.valid and (now := monotonic()) < until:
+                left_s = min(until, self._record.valid_until) - now
+                self._session.changed.wait(min(max(0.001, left_s), LONG_SLICE_S))
+        return not self.valid
+
+    def checkin(self, *, wait: bool = True) -> None:
+        """Return the seats. Calling this twice is harmless.
+
+        Blocks for 2 s at most. The renewal thread retries a return that is still unconfirmed. With
+        ``wait=False`` that thread sends the return, and this call does not block.
+        """
+        session = self._session
+        if session.is_foreign:
+            return
+        if not wait:
+            session.return_later(self.id)
+        else:
+            run(session.return_flow(self.id), session.transport)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.checkin()

@@ -1,0 +1,142 @@
+"""The common part of ``Lease`` and ``AsyncLease``: state that needs no request."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from palclient.client.session import Session
+from palclient.core.lease_states import Phase
+from palclient.core.lease_table import UNCONFIRMED, LeaseRecord
+from palclient.errors import LeaseForked, LeaseLost
+from palclient.models import Endpoint, Grant, LeaseState
+from palclient.transport import monotonic
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+
+class BaseLease:
+    """Checked-out seats. No method of this class sends a request or blocks."""
+
+    __slots__ = ("__weakref__", "_record", "_session")
+
+    def __init__(self, session: Session, record: LeaseRecord) -> None:
+        self._session = session
+        self._record = record
+
+    @property
+    def id(self) -> str:
+        """The id of the checkout, a UUID that no failover changes."""
+        return self._record.grant.id
+
+    @property
+    def grant(self) -> Grant:
+        """The latest grant of the master; ``grant.seq`` is the fencing token."""
+        return self._record.grant
+
+    @property
+    def feature(self) -> str:
+        """The name of the feature."""
+        return self._record.grant.feature
+
+    @property
+    def version(self) -> str:
+        """The version that was granted."""
+        return self._record.grant.version
+
+    @property
+    def count(self) -> int:
+        """The number of seats."""
+        return self._record.grant.count
+
+    @property
+    def valid(self) -> bool:
+        """Whether the seats are held now; never True after the time that a master confirmed."""
+        return not self._session.is_foreign and self._record.is_valid(monotonic())
+
+    @property
+    def state(self) -> LeaseState:
+        """HELD, SUSPECT (valid but unconfirmed), LOST, RETURNED, or FOREIGN in a forked child."""
+        return LeaseState.FOREIGN if self._session.is_foreign else self._record.state(monotonic())
+
+    @property
+    def master(self) -> Endpoint | None:
+        """The last known master, as written in SERVERNAME, or None."""
+        topology = self._session.knowledge.topology
+        return None if topology.master is None else topology.nodes[topology.master].endpoint
+
+    @property
+    def term(self) -> int:
+        """The highest term that this client has seen; every change of master increases it."""
+        return self._session.knowledge.topology.term
+
+    @property
+    def is_borrowed(self) -> bool:
+        """Whether the seats are borrowed, so that no server needs to be reachable."""
+        return bool(self._record.grant.borrowed_until)
+
+    @property
+    def borrowed_until(self) -> datetime | None:
+        """When borrowed seats end; None for others."""
+        from datetime import datetime
+
+        until = self._record.grant.borrowed_until
+        return datetime.fromisoformat(until) if until else None
+
+    def expires_in(self) -> float:
+        """Return the seconds until the lease expires without a renewal; 0 if it is not valid."""
+        now = monotonic()
+        return self._record.valid_until - now if self.valid else 0.0
+
+    def ensure_held(self) -> None:
+        """Raise LeaseLost, or LeaseForked, unless the seats are held. Sends no request."""
+        if self.valid:
+            return
+        feature, ago_s = self.feature, monotonic() - self._record.confirmed_at
+        if self._session.is_foreign:
+            raise LeaseForked(
+                f"{feature}: this lease belongs to the parent process.",
+                reason="forked",
+                last_confirmed_s_ago=ago_s,
+                advice="A forked process owns none of its parent's seats: check out in the child.",
+            )
+        is_returned = self._record.phase is Phase.RETURNED
+        reason = self._record.lost_reason or ("it was returned" if is_returned else UNCONFIRMED)
+        message = f"{feature}: the seat is not held: {reason} (last confirmed {ago_s:.1f} s ago)."
+        raise LeaseLost(message, reason=reason, last_confirmed_s_ago=ago_s)
+
+    def __repr__(self) -> str:
+        name = type(self).__name__
+        return f"<{name} {self.feature} x{self.count} {self.state.value} {self.id}>"
+
+    def __reduce__(self) -> str:
+        raise TypeError(
+            "A lease belongs to one process and cannot be pickled: check out in the other process."
+        )
+
+    # Defaults, since the globals of a module may be gone when the interpreter ends.
+    def __del__(
+        self,
+        returned: Phase = Phase.RETURNED,
+        is_finalizing: Callable[[], bool] = sys.is_finalizing,
+    ) -> None:
+        """Return the seats of a lease that was garbage-collected, and warn. Takes no lock."""
+        # KeyboardInterrupt in __init__ may leave the attribute unset.
+        record = getattr(self, "_record", None)
+        if record is None or record.phase is returned or is_finalizing():
+            return
+        if not self._session.is_foreign:
+            self._drop()
+
+    def _drop(self) -> None:
+        self._session.drop(self.id)
+        import warnings
+
+        warnings.warn(
+            f"{self!r} was dropped without checkin(); it is returned now",
+            ResourceWarning,
+            stacklevel=3,
+            source=self,
+        )

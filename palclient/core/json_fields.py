@@ -1,0 +1,109 @@
+"""Read the members of a reply's JSON body; a malformed one raises InvalidReplyError."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+from palclient.formats.excerpt import printable
+from palclient.models import Role
+
+MAX_SECONDS = 1e9  # the protocol's limit, thirty years
+MAX_INTEGER = 2**53  # beyond it JSON readers differ
+MAX_TEXT = 500  # characters of a text that goes into messages and logs
+MAX_EXCERPT = 40  # characters of a wrong value in an error
+
+
+Member = TypeVar("Member")
+
+
+class InvalidReplyError(Exception):
+    """An HTTP answer that is not in the protocol; the text names the member, its value, and why."""
+
+
+def reject_member(name: str, wanted: str, value: object) -> InvalidReplyError:
+    """Return the error for a member ``name`` that has this value."""
+    if value is None:
+        got = "nothing"
+    elif isinstance(value, list | dict):
+        # Its text could be too deep for the encoder.
+        got = "an array" if isinstance(value, list) else "an object"
+    else:
+        got = json.dumps(value[:MAX_EXCERPT] if isinstance(value, str) else value)[:MAX_EXCERPT]
+    return InvalidReplyError(f"{printable(name, limit=MAX_EXCERPT)} must be {wanted}, got {got}")
+
+
+def read_text(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
+    """Return a string, unchanged."""
+    value = body.get(name, default)
+    if not isinstance(value, str):
+        raise reject_member(name, "a string", value)
+    return value
+
+
+def read_printable(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
+    """Return a string that is safe to print: bounded, and without control characters."""
+    value = read_text(body, name, default)[:MAX_TEXT]
+    return value if value.isprintable() else printable(value)[:MAX_TEXT]
+
+
+def read_int(
+    body: Mapping[str, Any], name: str, default: int | None = None, *, least: int = -MAX_INTEGER
+) -> int:
+    """Return an integer of at least ``least``."""
+    value = body.get(name, default)
+    # Not isinstance: to Python a bool is an int.
+    if type(value) is not int or not least <= value < MAX_INTEGER:
+        wanted = "an integer" if least == -MAX_INTEGER else f"an integer from {least}"
+        raise reject_member(name, wanted, value)
+    return value
+
+
+def read_seconds(
+    body: Mapping[str, Any], name: str, default: float | None = None, *, least: float = 0.0
+) -> float:
+    """Return a duration of at least ``least`` seconds."""
+    value = body.get(name, default)
+    # The comparison refuses NaN, too.
+    if type(value) not in (int, float) or not least <= value <= MAX_SECONDS:
+        raise reject_member(name, f"a number of seconds from {least:g}", value)
+    return float(value)
+
+
+def read_optional(
+    body: Mapping[str, Any], name: str, read: Callable[[Mapping[str, Any], str], Member]
+) -> Member | None:
+    """Return what ``read`` returns, or None for a member that is missing or null."""
+    return None if body.get(name) is None else read(body, name)
+
+
+def read_role(body: Mapping[str, Any], name: str) -> Role | None:
+    """Return a role, or None for anything else."""
+    value = body.get(name)
+    return _ROLES.get(value) if isinstance(value, str) else None
+
+
+_ROLES = {one.value: one for one in Role}
+
+
+def read_object(body: Mapping[str, Any], name: str) -> Mapping[str, Any]:
+    """Return an object."""
+    return as_object(body.get(name), name)
+
+
+def as_object(value: object, name: str) -> Mapping[str, Any]:
+    """Return ``value`` if it is an object."""
+    if not isinstance(value, dict):
+        raise reject_member(name, "an object", value)
+    return value
+
+
+def read_array(
+    body: Mapping[str, Any], name: str, read: Callable[[Any], Member], *, required: bool = False
+) -> tuple[Member, ...]:
+    """Return an array, each item read by ``read``; a missing one is empty unless ``required``."""
+    value = body.get(name, None if required else [])
+    if not isinstance(value, list):
+        raise reject_member(name, "an array", value)
+    return tuple(read(item) for item in value)

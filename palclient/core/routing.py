@@ -1,0 +1,91 @@
+"""Send a request to the serving master.
+
+Usually the master is known and answers the first call. Every other case is left to the search in
+``server_selection.py``.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from palclient.core.attempt_log import Attempt
+from palclient.core.flow import Answered, Event, Flow, Step
+from palclient.core.json_fields import InvalidReplyError
+from palclient.core.lease_timing import attempt_s
+from palclient.core.protocol import (
+    Request,
+    decode,
+    encode,
+)
+from palclient.core.server_selection import RequestContext, Served, Unanswered, search_master
+from palclient.core.topology import is_current, observe
+
+
+def ask_master(
+    request: Request, context: RequestContext, *, now: float, deadline: float, once: bool = False
+) -> Flow[Served | Unanswered]:
+    """Ask the master; search for it when none is known, or the known one does not serve at once.
+
+    Args:
+        request: What to ask.
+        context: What is known of the triad, and the retry policy.
+        now: The current instant.
+        deadline: When to give up.
+        once: Ask each node once, whatever the deadline.
+    """
+    if once:
+        deadline = inf
+    asked = context.knowledge.topology.batch.next_batch(request)
+    attempt = _plan_attempt(asked, context, now, deadline)
+    begun = None
+    if attempt is not None:
+        late_s = context.policy.stagger_s + context.knowledge.topology.round_trip_s
+        event = yield Step(start=(attempt.call,), wake_at=min(now + late_s, deadline))
+        served = _accept_answer(attempt, context, event)
+        if served is not None:
+            return served
+        begun = attempt, event
+    search = search_master(request, context, now=now, deadline=deadline, once=once, begun=begun)
+    return (yield from search)
+
+
+def ask_within(
+    request: Request, context: RequestContext, *, now: float, timeout_s: float
+) -> Flow[Served | Unanswered]:
+    """Ask the master for at most ``timeout_s`` seconds; 0 asks each node once."""
+    return ask_master(request, context, now=now, deadline=now + timeout_s, once=timeout_s <= 0)
+
+
+def _plan_attempt(
+    request: Request, context: RequestContext, now: float, deadline: float
+) -> Attempt | None:
+    """Return the attempt to start; None if the master or its port is unknown."""
+    topology = context.knowledge.topology
+    if topology.master is None or now >= deadline:
+        return None
+    answer_by = min(now + attempt_s(context.ttl_s, round_trip_s=topology.round_trip_s), deadline)
+    http = encode(request)
+    calls = topology.calls(topology.master, http, now=now, answer_by=answer_by, first_id=1)
+    if len(calls) > 1:
+        return None
+    return Attempt(
+        call=calls[0], request=request, began=now, parking=None, master_term=topology.term
+    )
+
+
+def _accept_answer(attempt: Attempt, context: RequestContext, event: Event) -> Served | None:
+    """Return the answer if it is a current master's."""
+    if not isinstance(event, Answered):
+        return None
+    try:
+        reply = decode(attempt.request, event)
+    except InvalidReplyError:
+        return None
+    if not reply.serves:
+        return None
+    ids, call = attempt.request.ids, attempt.call
+    took_s = event.now - event.sent_at
+    topology = context.knowledge.learn(observe(call, reply, took_s=took_s, ids=len(ids)))
+    if not is_current(topology, reply):
+        return None
+    return Served(reply=reply, node=call.node, sent_at=event.sent_at, now=event.now, ids=ids)

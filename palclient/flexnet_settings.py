@@ -1,0 +1,38 @@
+"""The settings of FLEXnet that compete with SERVERNAME on a machine (I5)."""
+
+from __future__ import annotations
+
+import re
+
+from palclient.environment import Environment, get_environment
+from palclient.values import Value
+
+
+class Outranking(Value):
+    """A setting that FLEXnet programs obey before any INI file (I5).
+
+    ``place`` is ``environment`` or ``registry``.
+    """
+
+    name: str
+    value: str
+    place: str
+
+
+def find_outranking(*, environment: Environment | None = None) -> tuple[Outranking, ...]:
+    """Return the settings that make FLEXnet programs ignore an edited INI file (I5).
+
+    These are ``LM_LICENSE_FILE``, variables that end in ``_LICENSE_FILE``, and the registry.
+    palclient never reads them as SERVERNAME.
+    """
+    environment = environment or get_environment()
+    variables = [
+        Outranking(name=name, value=value, place="environment")
+        for name, value in sorted(environment.environ.items())
+        if re.fullmatch(r"(?i)\w+_LICENSE_FILE", name)
+    ]
+    values = [
+        Outranking(name=name, value=value, place="registry")
+        for name, value in sorted(environment.registry())
+    ]
+    return (*variables, *values)

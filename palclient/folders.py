@@ -1,0 +1,66 @@
+"""The folders of the running program and of its configuration."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from palclient.errors import ConfigError
+
+
+def is_frozen() -> bool:
+    """Return whether this program is an executable that contains its Python."""
+    # PyInstaller and cx_Freeze set sys.frozen. Nuitka sets only __compiled__.
+    compiled = getattr(sys.modules.get("__main__"), "__compiled__", None)
+    return bool(getattr(sys, "frozen", False) or getattr(compiled, "standalone", False))
+
+
+def find_application_directory() -> str | None:
+    """Return the folder of the running program; None if Python was started without one."""
+    main = sys.modules.get("__main__")
+    compiled = getattr(main, "__compiled__", None)
+    if compiled is not None and (compiled.onefile or not compiled.standalone):
+        # sys.executable is where the single file is unpacked, or it is the Python of the machine.
+        return os.path.realpath(str(compiled.containing_dir))
+    if is_frozen():
+        return os.path.dirname(os.path.realpath(sys.executable))
+    file = getattr(main, "__file__", None)
+    if file is None:
+        return None
+    folder: str = os.path.dirname(os.path.realpath(file))
+    # The script may be in a zip file, as that of the one-file tool is.
+    return os.path.dirname(folder) if os.path.isfile(folder) else folder
+
+
+def list_config_directories(app: str) -> tuple[tuple[str, str], ...]:
+    """Return the config folders of the user and the site, each after its description."""
+    try:
+        # Imported late: an INI file beside the application does not need it.
+        from platformdirs import PlatformDirs
+
+        directories = PlatformDirs(app, appauthor=False, multipath=True)
+        user, sites = directories.user_config_dir, directories.site_config_dir.split(os.pathsep)
+    except ImportError:
+        user, *sites = (os.path.join(parent, app) for parent in _list_config_parents())
+    except ValueError as error:
+        raise ConfigError(
+            f"app must be valid as a directory name, got {app!r}: {error}."
+        ) from error
+    # The XDG specification ignores relative paths. An empty entry would be the working directory.
+    return (
+        ("config directory of the user", user),
+        *(("config directory of the site", site) for site in sites if os.path.isabs(site)),
+    )
+
+
+def _list_config_parents() -> list[str]:
+    """Return the directories that `platformdirs` would, which the one-file tool lacks (R9)."""
+    if sys.platform == "win32":
+        user = os.environ.get("LOCALAPPDATA") or r"~\AppData\Local"
+        sites = os.environ.get("PROGRAMDATA") or r"C:\ProgramData"
+    else:
+        mac = ("~/Library/Application Support", "/Library/Application Support")
+        user, sites = mac if sys.platform == "darwin" else ("~/.config", "/etc/xdg")
+        user = os.environ.get("XDG_CONFIG_HOME") or user
+        sites = os.environ.get("XDG_CONFIG_DIRS") or sites
+    return [os.path.expanduser(user), *sites.split(os.pathsep)]
