@@ -25,7 +25,9 @@ from palclient.formats.excerpt import clip
 from palclient.formats.lexical import IPV4, is_number, list_spellings, parse_ipv6
 from palclient.formats.license.lexer import Record, read_records, read_text, split_lines
 from palclient.formats.license.model import LicenseFile
+from palclient.formats.license.packages import entitlements
 from palclient.formats.source import Source
+from palclient.formats.versions import version_key
 
 _GROUPS = ("GROUP", "HOST_GROUP")
 _TYPES = ("USER", "HOST", "DISPLAY", "INTERNET", "PROJECT", *_GROUPS)
@@ -104,10 +106,16 @@ class OptionRule:
     linger_s: int | None = None
     line: int = 0
 
+    @property
+    def limits_each(self) -> bool:
+        """Whether this is a MAX for each user (ALL_USERS), or for each group (ALL_GROUPS)."""
+        each = {("USER", "ALL_USERS"), ("GROUP", "ALL_GROUPS")}
+        return self.keyword == "MAX" and (self.type, self.name) in each
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OtherOption:
-    """An option that is parsed but not simulated: its keyword and arguments."""
+    """The keyword and arguments of an option. Of these, only MAX_OVERDRAFT is enforced."""
 
     keyword: str
     arguments: tuple[str, ...]
@@ -133,6 +141,12 @@ class OptionsFile:
     def errors(self) -> tuple[Diagnostic, ...]:
         """The problems that keep a line from taking effect."""
         return tuple(problem for problem in self.problems if problem.severity == "error")
+
+    @property
+    def enforced_rules(self) -> tuple[OptionRule, ...]:
+        """``rules``, and the MAX_OVERDRAFT lines of ``others`` in the same form."""
+        more = [_as_rule(other) for other in self.others if other.keyword == "MAX_OVERDRAFT"]
+        return (*self.rules, *more)
 
     def members(self, kind: str, name: str) -> tuple[str, ...]:
         """Return the members of a GROUP or HOST_GROUP (``kind``), none if it does not exist."""
@@ -213,14 +227,17 @@ def read_options_file(source: Source) -> OptionsFile:
         fields = _read_fields(record, log)
         if fields is None:
             continue
-        lines.append(fields)
-        if keyword in _RULES:
-            rules.append((record, _read_rule(record, fields)))
+        rule = _read_rule(record, fields) if keyword in _RULES else None
+        if not (rule and rule.limits_each):
+            lines.append(fields)
+        if rule:
+            rules.append((record, rule))
         elif keyword == "GROUPCASEINSENSITIVE":
             ignores_group_case = record.tokens[1].upper == "ON"
         else:
-            advice = "The fake triad ignores this line."
-            log.warning(record.tokens[0], f"{keyword} is parsed but not simulated.", advice)
+            if keyword != "MAX_OVERDRAFT":
+                advice = "It is not enforced: palserver and the fake triad ignore this line."
+                log.warning(record.tokens[0], f"{keyword} is parsed but not simulated.", advice)
             arguments = tuple(token.text for token in record.rest)
             line = record.tokens[0].line
             others.append(OtherOption(keyword=keyword, arguments=arguments, line=line))
@@ -384,10 +401,16 @@ def _report_length(
 
 
 def _as_rule(other: OtherOption) -> OptionRule:
-    """Return the feature of an option that is not simulated, in the form of a rule."""
+    """Return the feature of an option, and the seats of MAX_OVERDRAFT, in the form of a rule."""
     name = other.arguments[0] if _FORMS[other.keyword].startswith("FEATURE") else None
     match = _match_qualified(name or "")
-    return OptionRule(keyword=other.keyword, feature=match[1] if match else name, line=other.line)
+    return OptionRule(
+        keyword=other.keyword,
+        feature=match[1] if match else name,
+        qualifier=(match[2].upper(), match[3]) if match else None,
+        count=int(other.arguments[1]) if other.keyword == "MAX_OVERDRAFT" else None,
+        line=other.line,
+    )
 
 
 def _check_groups(
@@ -432,11 +455,11 @@ def check_options(
     """
     log = DiagnosticLog()
     seats: Counter[str] = Counter()
-    for feature in license_file.features:
-        is_expired = today is not None and feature.is_expired(today)
-        seats[feature.name] += 0 if feature.superseded_by or is_expired else feature.count or 0
-    known = {*seats}
-    versions = {(line.name, line.version) for line in license_file.features}
+    versions = set()
+    for each in entitlements(license_file):
+        seats[each.name] += 0 if today is not None and each.line.is_expired(today) else each.count
+        versions.add((each.name, version_key(each.version)))
+    known = {line.name for line in license_file.features}
     for package in license_file.packages:
         known |= {package.name, *(component.name for component in package.components)}
     reserved: Counter[str] = Counter()
@@ -450,7 +473,7 @@ def check_options(
             and name in seats
             and rule.qualifier is not None
             and rule.qualifier[0] == "VERSION"
-            and (name, rule.qualifier[1]) not in versions
+            and (name, version_key(rule.qualifier[1])) not in versions
         ):
             what = f"No line of {clip(name)} has the version {clip(rule.qualifier[1])}."
             log.warning(at, what, "The option has no effect.")

@@ -14,6 +14,7 @@ from palclient.cli.license.arguments import parse_day, parse_public_key
 from palclient.cli.output import pluralize, print_json, print_message, print_result
 from palclient.errors import ConfigError
 from palclient.formats.diagnostics import Diagnostic, format_diagnostic
+from palclient.formats.enforcement import check_license_enforced, check_options_enforced
 from palclient.formats.license.checks import check_expiry, check_servername
 from palclient.formats.license.lexer import split_lines
 from palclient.formats.license.reader import read_license_file
@@ -120,6 +121,7 @@ def _check_files(options: argparse.Namespace) -> list[tuple[str, list[str], Diag
     if options.options:
         rules = read_options_file(options.options)
         more = check_options(rules, license_file, _get_today(options)) if license_file else ()
+        more += check_options_enforced(rules, license_file)
         lines = split_lines(rules.text)
         problems = sorted([*rules.problems, *more], key=_get_position)
         found += [(options.options, lines, problem) for problem in problems]
@@ -135,6 +137,7 @@ def _is_options_file(license_file: LicenseFile, options: argparse.Namespace) -> 
 
 def _check_license(license_file: LicenseFile, options: argparse.Namespace) -> list[Diagnostic]:
     problems = [*license_file.problems, *check_expiry(license_file, _get_today(options))]
+    problems += check_license_enforced(license_file)
     problems += _check_signatures(license_file, options)
     if options.ini:
         from palclient.formats.ini import read_ini

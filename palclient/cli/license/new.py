@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -49,7 +50,7 @@ def _add_server_lines(group: Any) -> None:
         "--hostids",
         metavar="ID,ID,ID",
         required=True,
-        help="the host ID of each server, in the same order",
+        help="the host ID of each server, in the same order; blanks separate those of one server",
     )
     group.add_argument(
         "--server-keys",
@@ -93,6 +94,31 @@ def _add_feature_lines(group: Any) -> None:
     group.add_argument(
         "--vendor", metavar="NAME", default="palisade", help="the vendor daemon (default palisade)"
     )
+    group.add_argument(
+        "--vendor-string",
+        metavar="TEXT",
+        type=_parse_vendor_string,
+        help="a signed text that applications read as lease.vendor_string",
+    )
+    group.add_argument(
+        "--dup-group",
+        metavar="UHD",
+        type=_parse_dup_group,
+        help="checkouts with the same user (U), host (H) and display (D) share their seats:"
+        " some of these letters, SITE or NONE (default)",
+    )
+
+
+def _parse_vendor_string(text: str) -> str:
+    if '"' in text or not text.isprintable():
+        raise argparse.ArgumentTypeError("must be one line of printable text without double quotes")
+    return text
+
+
+def _parse_dup_group(text: str) -> str:
+    if not re.fullmatch("NONE|SITE|[UHD]{1,3}", text.upper()):
+        raise argparse.ArgumentTypeError(f"must be NONE, SITE or some of U, H and D, got {text!r}")
+    return text.upper()
 
 
 def run(options: argparse.Namespace) -> int:
@@ -120,12 +146,13 @@ def run(options: argparse.Namespace) -> int:
 
 
 def sign_license(text: str, key: SigningKey) -> str:
-    """Return the license ``text`` with a signature on each FEATURE line.
+    """Return the license ``text`` with a signature on each FEATURE and PACKAGE line.
 
     These lines must be unsigned and not continued.
     """
     unsigned = read_license_file(text.encode())
     signatures = {feature.line: key.sign_for(unsigned, feature) for feature in unsigned.features}
+    signatures |= {package.line: key.sign_for(unsigned, package) for package in unsigned.packages}
     lines = [
         f"{line} \\\n    SIGN={signatures[number]}" if number in signatures else line
         for number, line in enumerate(text.splitlines(), start=1)
@@ -153,6 +180,16 @@ def _format_license(options: argparse.Namespace) -> str:
         lines.append(f"FEATURE {name} {options.vendor} {options.version} {expires} {seats}")
         if options.borrow:
             lines[-1] += f" BORROW={options.borrow}"
+        if options.dup_group:
+            lines[-1] += f" DUP_GROUP={options.dup_group}"
+        if options.vendor_string:
+            lines[-1] += f' VENDOR_STRING="{options.vendor_string}"'
+    for line in lines:
+        if len(line.rstrip().splitlines()) > 1:
+            raise ConfigError(
+                f"An argument has a line break, so no file was written: {line!r}",
+                advice="Give each value on one line.",
+            )
     return "".join(f"{line}\n" for line in lines)
 
 
@@ -167,7 +204,7 @@ def _format_server_lines(options: argparse.Namespace) -> list[str]:
             advice="Give one host ID for each server, in the same order.",
         )
     lines = [
-        f"SERVER {endpoint.host} {hostid} {endpoint.port or ''}".rstrip()
+        f"SERVER {endpoint.host} {_as_one_word(hostid)} {endpoint.port or ''}".rstrip()
         for endpoint, hostid in zip(endpoints, hostids, strict=True)
     ]
     keys = _split_list(options.server_keys or "")
@@ -183,6 +220,12 @@ def _format_server_lines(options: argparse.Namespace) -> list[str]:
     if options.heartbeat_interval is not None:
         lines[0] += f" HEARTBEAT_INTERVAL={options.heartbeat_interval}"
     return lines
+
+
+def _as_one_word(hostids: str) -> str:
+    """Quote several host IDs, as ``license hostid`` prints them for several adapters."""
+    words = hostids.replace('"', " ").split()
+    return words[0] if len(words) == 1 else '"' + " ".join(words) + '"'
 
 
 def _split_list(text: str) -> list[str]:

@@ -43,6 +43,11 @@ _ATTRIBUTES: dict[str, tuple[Callable[[str], object], str, str]] = {
 }
 # Without a value these say nothing; an empty text is valid.
 _NEED_VALUE = frozenset({*_ATTRIBUTES, "AUTH", "HOSTID", "ISSUED", "SIGN", "SIGN2", "START"})
+# The keywords that change what a line licenses.
+TERMS = frozenset(
+    "BORROW COMPONENTS DUP_GROUP HOSTID ISSUED OPTIONS OVERDRAFT START SUITE_DUP_GROUP SUPERSEDE"
+    " VENDOR_STRING".split()
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,6 +75,11 @@ class FeatureLine:
     def sign(self) -> str | None:
         """The value of ``SIGN=``, or None."""
         return self.attribute("SIGN")
+
+    @property
+    def has_own_signature(self) -> bool:
+        """Whether ``SIGN=`` has the form of ``palclient license new``."""
+        return _has_own_signature(self.attributes)
 
     @property
     def hostid(self) -> str | None:
@@ -119,7 +129,16 @@ class PackageLine:
     @property
     def sign(self) -> str | None:
         """The value of ``SIGN=``, or None."""
-        return _look_up(self.attributes, "SIGN")
+        return self.attribute("SIGN")
+
+    @property
+    def has_own_signature(self) -> bool:
+        """Whether ``SIGN=`` has the form of ``palclient license new``."""
+        return _has_own_signature(self.attributes)
+
+    def attribute(self, keyword: str) -> str | None:
+        """Return the first value of an attribute, ``""`` if it has none, None if it is absent."""
+        return _look_up(self.attributes, keyword)
 
 
 def is_served(line: FeatureLine | PackageLine, vendors: Collection[str]) -> bool:
@@ -132,8 +151,17 @@ def is_served(line: FeatureLine | PackageLine, vendors: Collection[str]) -> bool
     )
 
 
-def _look_up(attributes: Iterable[tuple[str, str]], keyword: str) -> str | None:
-    return next((value for key, value in attributes if key.upper() == keyword.upper()), None)
+def _look_up(attributes: Collection[tuple[str, str]], keyword: str) -> str | None:
+    keyword = keyword.upper()
+    found = [(key, value) for key, value in attributes if key.upper() == keyword]
+    if found and keyword in TERMS and _has_own_signature(attributes):
+        # The signature leaves out keywords in lower case: anybody could add overdraft=100.
+        found = [(key, value) for key, value in found if not key.islower()]
+    return found[0][1] if found else None
+
+
+def _has_own_signature(attributes: Collection[tuple[str, str]]) -> bool:
+    return (_look_up(attributes, "SIGN") or "").startswith("ed25519:")
 
 
 def read_feature(record: Record, log: DiagnosticLog) -> FeatureLine | None:
@@ -306,7 +334,8 @@ def read_package(record: Record, log: DiagnosticLog) -> PackageLine | None:
     has_version = bool(_match_version(version)) and not _match_key(version)
     attributes = _read_attributes(tokens[3 if has_version else 2 :], log)
     listed = next((token for token in tokens if token.key.upper() == "COMPONENTS"), None)
-    if listed is None or not listed.value.split():
+    items = (_look_up(attributes, "COMPONENTS") or "").split()
+    if listed is None or not items:
         advice = 'Write: COMPONENTS="FEATURE1 FEATURE2"'
         log.error(listed or plain[0], f"Package {clip(name)} has no components.", advice)
         return None
@@ -314,7 +343,7 @@ def read_package(record: Record, log: DiagnosticLog) -> PackageLine | None:
         name=name,
         vendor=plain[1].text,
         version=version if has_version else None,
-        components=tuple(_read_component(listed, item, log) for item in listed.value.split()),
+        components=tuple(_read_component(listed, item, log) for item in items),
         attributes=attributes,
         line=record.tokens[0].line,
     )

@@ -1,0 +1,126 @@
+"""Name what a license or options file says and our servers do not enforce.
+
+``palclient license lint`` and the start of both servers report these.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from palclient.formats.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
+from palclient.formats.excerpt import clip
+from palclient.formats.license.feature_lines import TERMS, FeatureLine, PackageLine
+from palclient.formats.license.model import LicenseFile
+from palclient.formats.license.packages import COMPONENTS_LIMIT, enabled_packages, entitlements
+from palclient.formats.options_file import OptionRule, OptionsFile
+from palclient.formats.versions import version_key
+
+# Keywords that describe a license or permit something. An unknown one may restrict it.
+_HARMLESS = frozenset(
+    "ASSET_INFO AUTH CK DIST_INFO ISSUER KEY NOTICE SIGN SIGN2 SN SORT TS_OK USER_INFO"
+    " VENDOR_INFO".split()
+)
+_PACKAGE_TERMS = frozenset({"COMPONENTS", "ISSUED", "SUPERSEDE"})
+_FEATURE_TERMS = TERMS - {"COMPONENTS", "HOSTID", "OPTIONS"}
+_RESTRICTIONS = frozenset(
+    "HOSTID HOST_BASED LINGER MINIMUM OPTIONS PLATFORMS TZ USER_BASED VM_PLATFORMS".split()
+)
+
+
+def unenforced_restrictions(line: FeatureLine | PackageLine) -> tuple[str, ...]:
+    """Return the keywords of a line that may limit its use, and that no server here enforces."""
+    enforced = _FEATURE_TERMS if isinstance(line, FeatureLine) else _PACKAGE_TERMS
+    found: dict[str, None] = {}
+    for written, value in line.attributes:
+        key, words = written.upper(), value.upper().split()
+        is_note = written.islower() and key not in _RESTRICTIONS
+        is_anywhere = key == "HOSTID" and not {"ANY", "DEMO"}.isdisjoint(words)
+        is_suite = key == "OPTIONS" and words == ["SUITE"] and isinstance(line, PackageLine)
+        if not (key in enforced or key in _HARMLESS or is_note or is_anywhere or is_suite):
+            found[clip(f"{key}={value}" if key == "OPTIONS" else key)] = None
+    return tuple(found)
+
+
+def check_license_enforced(license_file: LicenseFile) -> tuple[Diagnostic, ...]:
+    """Warn of everything in a server's license that is not enforced as it is written."""
+    log = DiagnosticLog()
+    lines: list[FeatureLine | PackageLine] = [*license_file.packages]
+    lines += [line for line in license_file.features if not line.superseded_by]
+    for line in lines if license_file.servers else ():
+        for what, advice in _check_line(line):
+            log.warning(Token(line=line.line), what, advice)
+    for number, reason in unused_packages(license_file):
+        log.warning(Token(line=number), f"The components are not served: {reason}.", _ASK)
+    return sorted_diagnostics(log)
+
+
+_ASK = "Ask the vendor if you need them."
+
+
+def _check_line(line: FeatureLine | PackageLine) -> Iterator[tuple[str, str]]:
+    name = clip(line.name)
+    if isinstance(line, FeatureLine) and line.count is None:
+        yield f"{name} is uncounted, so it is not served.", "palclient needs a line with a count."
+        return
+    if isinstance(line, FeatureLine) and line.kind == "UPGRADE":
+        yield f"UPGRADE of {name} is not enforced.", "Its seats keep their old version."
+        return
+    for key in unenforced_restrictions(line):
+        advice = "palserver does not serve this line. In the fake triad it is not simulated."
+        yield f"{key} of {name} is not enforced.", advice
+    for key in ("DUP_GROUP", "SUITE_DUP_GROUP"):
+        if "V" in (line.attribute(key) or "").upper():
+            advice = "Clients send no vendor data (V), so each checkout takes its own seats."
+            yield f"{key} of {name} is not enforced.", advice
+    if line.attribute("OVERDRAFT") == "":
+        yield f"OVERDRAFT of {name} is not enforced.", "It needs a number of seats."
+    if line.has_own_signature:
+        for key, _ in line.attributes:
+            if key.islower() and key.upper() in TERMS:
+                advice = "The signature does not cover keywords in lower case."
+                yield f"{key} of {name} is ignored.", advice
+
+
+def unused_packages(license_file: LicenseFile) -> Iterator[tuple[int, str]]:
+    """Yield line number and reason where a licensed package gives its components no seats."""
+    enabled: set[int] = set()
+    for line, package, fits in enabled_packages(license_file):
+        enabled.add(package.line)
+        if not fits:
+            yield line.line, f"the file has more than {COMPONENTS_LIMIT} components"
+    names = {line.name for line in license_file.features}
+    for package in license_file.packages:
+        if package.line not in enabled and package.name in names:
+            reason = "has its vendor and version, or another PACKAGE line takes its place"
+            yield package.line, f"no line of {clip(package.name)} {reason}"
+
+
+def check_options_enforced(
+    options: OptionsFile, license_file: LicenseFile | None
+) -> tuple[Diagnostic, ...]:
+    """Warn of rules that are not enforced as they are written."""
+    log = DiagnosticLog()
+    versions: defaultdict[str | None, set[object]] = defaultdict(set)
+    for each in entitlements(license_file) if license_file else ():
+        versions[each.name].add(version_key(each.version))
+    for_all: dict[object, OptionRule] = {}
+    for rule in options.enforced_rules:
+        at, key = Token(line=rule.line), rule.qualifier[0] if rule.qualifier else ""
+        if rule.type == "PROJECT":
+            advice = "Clients name no project, so the line matches nobody."
+            log.warning(at, "PROJECT is not enforced.", advice)
+        if key and key != "VERSION":
+            advice = "The line has no effect. Name the feature alone."
+            log.warning(at, f"The qualifier {clip(key)}= is not enforced.", advice)
+        elif key and len(versions[rule.feature]) > 1:
+            advice = "The line applies to all seats of the feature."
+            log.warning(at, "The qualifier VERSION= is not enforced.", advice)
+        if rule.limits_each:
+            for_all.setdefault((rule.feature, rule.type), rule)
+        elif rule.keyword == "MAX":
+            before = for_all.get((rule.feature, rule.type))
+            if before and (rule.count or 0) > (before.count or 0):
+                what = f"This MAX cannot raise the limit for {before.name}."
+                log.warning(at, what, f"Move it above line {before.line}.")
+    return sorted_diagnostics(log)
