@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+VALUE_LIMIT = 4 << 20  # characters of a value that is read as a whole
+
 _BLANKS = re.compile(r"[ \t\r\n]*")
 _IN_STRING = re.compile(r'[^"\\]*(?:\\.[^"\\]*)*')
 _DECODER = json.JSONDecoder()
@@ -34,11 +36,13 @@ class JsonReader:
     def __init__(self, chunks: Iterable[str]) -> None:
         self._chunks = iter(chunks)
         self._text = ""
+        self._at = 0
+        self.line = 1
 
     def peek(self) -> str:
         """Return the next character that is not whitespace; at the end, an empty string."""
         self._skip_all(_BLANKS)
-        return self._text[:1]
+        return self._text[self._at : self._at + 1]
 
     def members(self, brackets: str) -> Iterator[object]:
         """Stop at each value between ``{}`` or ``[]``, and yield its name or None."""
@@ -60,15 +64,18 @@ class JsonReader:
         chunks = 1
         while True:
             try:
-                value, end = _DECODER.raw_decode(self._text)
-            except ValueError:
+                value, end = _DECODER.raw_decode(self._text, self._at)
+            except ValueError as error:
+                if len(self._text) - self._at > VALUE_LIMIT:
+                    message = f"a value is invalid or has more than {VALUE_LIMIT:,} characters"
+                    raise ValueError(message) from error
                 if not self._fill(chunks):
                     raise
                 chunks *= 2
                 continue
             # A number may go on in the next chunk, also after "1e+".
             if end + 2 < len(self._text) or not self._fill(1):
-                self._text = self._text[end:]
+                self._move_to(end)
                 return value
 
     def skip(self) -> None:
@@ -86,16 +93,21 @@ class JsonReader:
     def _take(self, mark: str) -> None:
         if self.peek() != mark:
             raise ValueError(f"expected {mark}")
-        self._text = self._text[1:]
+        self._at += 1
 
     def _skip_all(self, pattern: re.Pattern[str]) -> None:
-        while match := pattern.match(self._text):
-            self._text = self._text[match.end() :]
+        while match := pattern.match(self._text, self._at):
+            self._move_to(match.end())
             # A chunk may end with the first half of an escape.
-            if len(self._text) > 1 or not self._fill(1):
+            if len(self._text) - self._at > 1 or not self._fill(1):
                 return
+
+    def _move_to(self, at: int) -> None:
+        self.line += self._text.count("\n", self._at, at)
+        self._at = at
 
     def _fill(self, chunks: int) -> bool:
         more = list(islice(self._chunks, chunks))
-        self._text += "".join(more)
+        if more:
+            self._text, self._at = self._text[self._at :] + "".join(more), 0
         return bool(more)

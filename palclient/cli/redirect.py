@@ -328,9 +328,10 @@ def _exclude(option: str, others: dict[str, object]) -> None:
 
 
 def _read_paths(options: argparse.Namespace) -> Iterable[str]:
-    lists = [read_path_list(name) for name in options.lists]
+    creates = options.add is not None
+    lists = [read_path_list(name, creates=creates) for name in options.lists]
     if options.only_failed is not None:
-        lists.append(read_path_list(options.only_failed, only_failed=True))
+        lists.append(read_path_list(options.only_failed, only_failed=True, creates=creates))
     return chain(options.paths, *lists)
 
 

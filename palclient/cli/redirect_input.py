@@ -1,129 +1,152 @@
-"""The lists of paths that ``palclient redirect`` reads, and earlier reports used as lists (R6)."""
+"""The lists of paths that ``palclient redirect`` reads (R6).
+
+A misread line may name a folder, or become a new file. So a list is checked to its end before any
+path is used, and a name that looks misread is accepted only if it exists.
+"""
 
 from __future__ import annotations
 
-import codecs
-import csv
+import os
 import re
 import sys
-from contextlib import nullcontext, suppress
-from itertools import chain
 from typing import TYPE_CHECKING
 
-from palclient.cli.json_stream import JsonReader
-from palclient.cli.redirect_output import unescape_cell
-from palclient.errors import ConfigError, explain
-from palclient.redirect.results import Status, Why
+from palclient.cli.redirect_reports import LINE_LIMIT, find_rows, not_a_report
+from palclient.formats.excerpt import clip
+from palclient.formats.source import STDIN, read_chunks
+from palclient.formats.text import (
+    SAVE_AS_UTF8,
+    WIDE_OR_BINARY,
+    decode,
+    error_at,
+    split_lines,
+)
 from palclient.redirect.spool import Spool
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator
 
-_LIST_LIMIT_BYTES = 256 << 20  # the JSON of a dry run of 100,000 files has 150 MB in UTF-16
+LIST_LIMIT_BYTES = 256 << 20  # the JSON of a dry run of 100,000 files has 150 MB in UTF-16
+PATH_LIMIT = 32_767  # characters, as on Windows
 _CHUNK_BYTES = 1024
-# The head of a report. Spreadsheets in some languages save it with semicolons or tabs.
-_REPORT_HEAD = re.compile(r'"?path"?([,;\t])"?status"?[,;\t]')
+
+_ONE_A_LINE = "Write one path a line; in PowerShell, with Select-Object -ExpandProperty FullName."
+_INVISIBLE = r"\x00-\x1f\u200b\u200e\u200f\u202a-\u202e\ufeff"
+# What shows that a line is not a path.
+_MISREAD = {
+    re.compile(r"^(?:[-=]{2}[-=+| ]*|\|.*)$|^\w+ +: "): "is part of a table",
+    re.compile(r"(?:\.\.\.|\u2026)$"): "is cut off",
+    re.compile(r'(?i)\.ini(?:[,;|:]|\s+[#;]|\s\s)|\t|"[,; ]'): "has more than a path",
+    re.compile(r'^["\u201c\u201e]|"$|^\'.*\'$'): "has a quote that does not belong to a path",
+    re.compile(f"[{_INVISIBLE}]"): "has an invisible character",
+}
+# What no new file is called: undecoded bytes, cells of a table, two names in one.
+_GARBLED = re.compile(rf'(?i)[{_INVISIBLE}\udc80-\udcff\ufffd"|<>:;,]|\.ini[^.a-z]|\s\s|^\s|\s$')
+# Lines of a list, rather than a name with a line feed in it.
+_LINES = re.compile(r"(?i)\r|^\n|\n$|\.ini\n")
+_EXTENSION = re.compile(r"\.[A-Za-z][A-Za-z0-9]*$")
 
 
-def read_path_list(name: str, *, only_failed: bool = False) -> Spool[str]:
-    r"""Read the paths in the file ``name``, or in stdin for ``-``.
+def read_path_list(name: str, *, only_failed: bool = False, creates: bool = False) -> Spool[str]:
+    """Read the paths in the file ``name``, or in stdin for ``-``.
 
-    There is one path a line, in UTF-8 or, as PowerShell writes it, UTF-16. Blanks around a path and
-    a pair of double quotes are removed. Empty lines, and lines that start with ``#`` or ``;``, are
-    skipped. Paths between NUL bytes, as from ``find -print0``, are exact. A report of an earlier
-    run, as CSV or JSON, stands for the files in it.
+    There is one path a line. Blanks around a path and a pair of double quotes are removed. Empty
+    lines, and lines that start with ``#`` or ``;``, are skipped. Paths between NUL bytes, as from
+    ``find -print0``, are exact. A report of an earlier run, as CSV or JSON, stands for the files
+    in it, and so does a table with a column of paths.
 
     Args:
         name: the list.
         only_failed: ``name`` must be a report; return the files that failed, or that somebody else
             changed meanwhile.
+        creates: files that are missing will be created.
 
     Raises:
-        ConfigError: the list cannot be read, is too long, or is not a report.
+        ConfigError: the list cannot be read, is too long, has a line whose meaning is not certain,
+            or is not a report.
     """
-    text = Spool(_decode(name, _read(name)))
-    if not only_failed and any("\0" in chunk for chunk in text):
-        return Spool(path for path in _split(text, "\0") if path)
-    with suppress(KeyError, TypeError, ValueError, RecursionError):
-        rows = _read_rows(text)
-        return Spool(str(row["path"]) for row in rows if not only_failed or _has_failed(row))
+    raw = Spool(read_chunks(None if name == "-" else name, "list", LIST_LIMIT_BYTES, _CHUNK_BYTES))
+    name = STDIN if name == "-" else name
+    # Except on Windows, any bytes may be the name of a file.
+    narrow = sys.getfilesystemencoding(), sys.getfilesystemencodeerrors()
+    text = Spool(decode(raw, name, narrow=narrow, allow_nul=True))
+    del raw
+    entries = _find_entries(text, name, only_failed=only_failed)
+    return Spool(_check(path, name, line, creates=creates) for line, path in entries)
+
+
+def _find_entries(text: Spool[str], name: str, *, only_failed: bool) -> Iterator[tuple[int, str]]:
+    """Return each path with the number of its line."""
+    if (rows := find_rows(text, name, only_failed=only_failed)) is not None:
+        return rows
     if only_failed:
-        message = f"{name}: this is not a report of palclient redirect."
-        raise ConfigError(message, path=name, advice="Name a file of --report, or saved --json.")
-    lines = (line.strip() for line in _split(text, "[\r\n]+"))
-    return Spool(_unquote(line) for line in lines if line and line[0] not in "#;")
+        raise not_a_report(name, 1, "it has no columns path and status")
+    if any("\0" in chunk for chunk in text):
+        return _read_exact(text, name)
+    return _read_lines(text, name)
 
 
-def _split(text: Iterable[str], separator: str) -> Iterator[str]:
-    """Split a text that comes in chunks at the pattern ``separator``."""
-    begun: list[str] = []
+def _read_lines(text: Iterable[str], name: str) -> Iterator[tuple[int, str]]:
+    for number, line in enumerate(split_lines(text, name, limit=LINE_LIMIT), start=1):
+        path = line.strip()
+        if path[1:] and path[0] == path[-1] == '"':
+            path = path[1:-1]
+        elif path.startswith(("#", ";")):
+            continue
+        for pattern, why in _MISREAD.items():
+            if pattern.search(path) and not os.path.lexists(path):
+                raise error_at(name, number, f"'{clip(path)}' {why}", _ONE_A_LINE)
+        if path:
+            yield number, path
+
+
+def _read_exact(text: Iterable[str], name: str) -> Iterator[tuple[int, str]]:
+    """Yield the paths between NUL bytes, unless they are the characters of a wide encoding."""
+    line, before = _find_nul_line(text), ""
+    for path in filter(None, _split_at_nul(text)):
+        pair = [before, path] if before else [path]
+        is_doubtful = min(map(len, pair)) == 1 or _LINES.search(path)
+        # These exist anywhere.
+        is_spelled = len(before) == len(path) == 1 and not set(pair).isdisjoint("./\\")
+        if is_spelled or (is_doubtful and not all(map(os.path.lexists, pair))):
+            raise error_at(name, line, WIDE_OR_BINARY, SAVE_AS_UTF8)
+        yield line, path
+        before = path
+
+
+def _find_nul_line(text: Iterable[str]) -> int:
+    line = 1
     for chunk in text:
-        *ends, rest = re.split(separator, chunk)
-        for end in ends:
-            yield "".join((*begun, end))
-            begun.clear()
-        begun.append(rest)
-    yield "".join(begun)
+        before, nul, _ = chunk.partition("\0")
+        line += before.count("\n")
+        if nul:
+            break
+    return line
 
 
-def _decode(name: str, chunks: Iterator[bytes]) -> Iterator[str]:
-    first = next(chunks, b"")
-    encoding, errors = sys.getfilesystemencoding(), sys.getfilesystemencodeerrors()
-    if first.startswith((b"\xff\xfe", b"\xfe\xff")):
-        encoding, errors = "utf-16", "replace"
-    try:
-        raw = chain([first.removeprefix(codecs.BOM_UTF8)], chunks)
-        yield from codecs.iterdecode(raw, encoding, errors)
-    # Only on Windows: elsewhere any bytes may be the name of a file.
-    except UnicodeDecodeError as error:
-        message = f"{name}: the list is neither UTF-8 nor UTF-16."
-        raise ConfigError(message, path=name, advice="Save it as UTF-8.") from error
+def _split_at_nul(text: Iterable[str]) -> Iterator[str]:
+    rest = ""
+    for chunk in text:
+        *paths, rest = (rest + chunk).split("\0")
+        yield from paths
+        if len(rest) > PATH_LIMIT:  # `_check` refuses it
+            break
+    yield rest
 
 
-def _read(name: str) -> Iterator[bytes]:
-    size = 0
-    try:
-        with nullcontext(sys.stdin.buffer) if name == "-" else open(name, "rb") as file:
-            while size <= _LIST_LIMIT_BYTES:
-                chunk = file.read(_CHUNK_BYTES)
-                size += len(chunk)
-                yield chunk
-                # A terminal would wait for a second Ctrl-D.
-                if len(chunk) < _CHUNK_BYTES:
-                    break
-    except (OSError, ValueError) as error:
-        raise ConfigError(f"{name}: cannot read the list: {explain(error)}.", path=name) from error
-    if size > _LIST_LIMIT_BYTES:
-        raise ConfigError(
-            f"{name}: the list must have at most {_LIST_LIMIT_BYTES} bytes.", path=name
-        )
+def _check(path: str, name: str, line: int, *, creates: bool) -> str:
+    if len(path) > PATH_LIMIT:
+        raise error_at(name, line, f"a path has at most {PATH_LIMIT:,} characters", _ONE_A_LINE)
+    if creates and not _may_create(path) and not os.path.lexists(path):
+        what = f"'{clip(path)}' does not exist, and looks like a heading or a garbled name"
+        advice = "Write one path a line, in UTF-8. To create this file, name it as an argument."
+        raise error_at(name, line, what, advice)
+    return path
 
 
-def _read_rows(text: Spool[str]) -> Iterator[Mapping[str, object]]:
-    """Yield the files of a report; raise what `read_path_list` expects if ``text`` is none."""
-    if head := _REPORT_HEAD.match(next(iter(text), "")):
-        for row in csv.DictReader(_split(text, "(?<=[\r\n])"), delimiter=head[1]):
-            yield {name: unescape_cell(row.get(name) or "") for name in _COLUMNS}
-        return
-    reader, has_files = JsonReader(text), False
-    for member in reader.members("{}"):
-        if member == "files":
-            has_files = True
-            for _ in reader.members("[]"):
-                row = reader.read()
-                yield {name: row[name] for name in _COLUMNS}
-        else:
-            reader.skip()
-    if not has_files or reader.peek():
-        raise ValueError("no report")
-
-
-_COLUMNS = ("path", "status", "why")
-
-
-def _has_failed(row: Mapping[str, object]) -> bool:
-    return row["status"] == Status.FAILED.value or row["why"] == Why.CHANGED_SINCE.value
-
-
-def _unquote(path: str) -> str:
-    return path[1:-1] if len(path) > 1 and path[0] == path[-1] == '"' else path
+def _may_create(path: str) -> bool:
+    folder, file = os.path.split(path)
+    if _GARBLED.search(file) or file.lower().count(".ini") > 1:
+        return False
+    # A pattern creates nothing.
+    return bool(folder or _EXTENSION.search(file) or set(file) & set("*?["))

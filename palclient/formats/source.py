@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 
-from palclient.errors import explain
+from palclient.errors import ConfigError, explain
 from palclient.formats.lexical import LINE_END
 from palclient.values import Value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Generator, Iterator
     from typing import BinaryIO
 
-    from palclient.errors import ConfigError
+STDIN = "standard input"
 
 # What is read: a path (``str`` or ``PathLike``), or the content itself (``bytes``).
 Source = str | os.PathLike[str] | bytes
@@ -77,6 +79,45 @@ def read_limited(file: BinaryIO, limit_bytes: int) -> tuple[bytes, os.stat_resul
     if len(raw) > status.st_size:  # it is growing, or the system does not know its size
         raw += file.read(limit_bytes + 1 - len(raw))
     return raw, status
+
+
+def read_chunks(
+    path: str | None, what: str, limit_bytes: int, chunk_bytes: int = 1 << 16
+) -> Iterator[bytes]:
+    """Yield the bytes of a file or a pipe, or for None those of standard input. Blocks.
+
+    Raises:
+        ConfigError: The file, called ``what``, cannot be read or is too large.
+    """
+    name = STDIN if path is None else path
+    if path is None and not hasattr(sys.stdin, "buffer"):
+        raise ConfigError(f"{name}: cannot read the {what}: it is closed.", path=name)
+    try:
+        if path is not None:
+            with open(path, "rb") as file:
+                size = os.fstat(file.fileno()).st_size
+                if size <= limit_bytes:
+                    size = yield from _read_up_to(file, limit_bytes, chunk_bytes)
+        else:
+            size = yield from _read_up_to(sys.stdin.buffer, limit_bytes, chunk_bytes)
+    except (OSError, ValueError) as error:  # ValueError: a NUL in the path
+        message = f"{name}: cannot read the {what}: {explain(error)}."
+        raise ConfigError(message, path=name) from error
+    if size > limit_bytes:
+        message = f"{name}: the {what} is larger than {limit_bytes >> 20} MiB."
+        raise ConfigError(message, path=name, advice="Check that this is the right file.")
+
+
+def _read_up_to(file: BinaryIO, limit_bytes: int, chunk_bytes: int) -> Generator[bytes, None, int]:
+    size = 0
+    while size <= limit_bytes:
+        chunk = file.read(chunk_bytes)
+        size += len(chunk)
+        yield chunk
+        # A terminal would wait for a second Ctrl-D.
+        if len(chunk) < chunk_bytes:
+            break
+    return size
 
 
 def refuse_nul(raw: bytes, path: str | None, kind: FileKind) -> None:

@@ -1,0 +1,228 @@
+"""Read reports of ``palclient redirect``, also after Excel or PowerShell saved them again (R6)."""
+
+from __future__ import annotations
+
+import csv
+import os
+import re
+from itertools import chain, islice, product
+from typing import TYPE_CHECKING, NamedTuple
+
+from palclient.cli.json_stream import JsonReader
+from palclient.cli.output import print_message
+from palclient.cli.redirect_output import name_statuses, unescape_cell
+from palclient.errors import ConfigError
+from palclient.formats.excerpt import clip
+from palclient.formats.text import SAVE_AS_UTF8, WIDE_OR_BINARY, error_at, split_lines
+from palclient.redirect.results import Status, Why
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+LINE_LIMIT = 4 << 20  # characters, also of a cell, which may quote most of an INI file
+_HEAD_CHUNKS = 16  # in which the heading is searched
+
+_STATUSES = dict.fromkeys(
+    word
+    for is_undo, is_trial in product((False, True), repeat=2)
+    for word in name_statuses(is_undo=is_undo, is_trial=is_trial).values()
+)
+_COLUMNS = ("path", "status", "why")
+_JSON = re.compile(r'\s*(?:\{\s*(?:["}]|$)|\[\s*["{])')
+# What programs write above a heading.
+_PREAMBLE = re.compile(r'(?i)"?(?:#TYPE |sep=)')
+# A single NUL may be part of a value that the report quotes.
+_WIDE = re.compile(r"\0[^\0]\0")
+_ESCAPED_BYTE = re.compile(r"\\u(dc[89a-f][0-9a-f])")
+
+
+class _Row(NamedTuple):
+    line: int
+    path: str
+    status: str | None
+    why: str
+
+
+def not_a_report(name: str, line: int, why: str) -> ConfigError:
+    """Return the error for a file that should be a report."""
+    what = f"this is not a report of palclient redirect: {why}"
+    return error_at(name, line, what, "Name a file of --report, or saved --json.")
+
+
+def find_rows(
+    text: Iterable[str], name: str, *, only_failed: bool
+) -> Iterator[tuple[int, str]] | None:
+    """Return the line and the path of each row, or None if ``text`` is neither CSV nor JSON.
+
+    ``text`` is read twice. A row that is not understood raises ``ConfigError`` when it is reached.
+    """
+    head = "".join(islice(text, _HEAD_CHUNKS))
+    if _JSON.match(head):
+        return _select(_read_json(text, name), name, only_failed=only_failed)
+    for above, line in enumerate(split_lines([head], name, limit=LINE_LIMIT)):
+        if delimiter := _find_delimiter(line):
+            return _select(_read_csv(text, name, above, delimiter), name, only_failed=only_failed)
+    if head.startswith("#TYPE "):
+        raise not_a_report(name, 2, "it has no column Path or FullName")
+    return None
+
+
+def _select(rows: Iterable[_Row], name: str, *, only_failed: bool) -> Iterator[tuple[int, str]]:
+    for row in rows:
+        status = None if row.status is None else _fold(row.status)
+        if status is None and only_failed:
+            raise not_a_report(name, row.line, "it has no column status")
+        if status is not None and status not in _STATUSES:
+            advice = f"A status is one of: {', '.join(_STATUSES)}."
+            raise error_at(name, row.line, f"unknown status '{clip(row.status or '')}'", advice)
+        has_failed = status == Status.FAILED.value or _fold(row.why) == Why.CHANGED_SINCE.value
+        if has_failed or not only_failed:
+            yield row.line, row.path
+
+
+def _fold(text: str) -> str:
+    return " ".join(text.lower().split())
+
+
+# ---------------------------------------------------------------------------------------------- CSV
+
+
+def _find_delimiter(line: str) -> str:
+    """Return the delimiter if ``line`` is a heading. That of a single column is the tab."""
+    if line.startswith(("#", "; ")) and not re.match("#[,;\t]", line):
+        return ""
+    return next((each for each in "\t,;|" if _read_heading(line.split(each))), "")
+
+
+def _read_heading(cells: list[str]) -> list[str]:
+    """Return the names of the columns; nothing if ``cells`` is not a heading."""
+    names = [cell.strip().strip('"').lower() for cell in cells]
+    if "path" not in names:
+        names = ["path" if each == "fullname" else each for each in names]
+    return names if "path" in names else []
+
+
+def _read_csv(text: Iterable[str], name: str, above: int, delimiter: str) -> Iterator[_Row]:
+    lines = _refuse_wide(split_lines(text, name, limit=LINE_LIMIT), name)
+    for number, title in enumerate(islice(lines, above), start=1):
+        _skip_title(title, name, number)
+    first = next(lines)
+    is_padded = f"{delimiter} " in first or f" {delimiter}" in first
+    columns: list[str] = []
+    places: dict[str, int] = {}
+    for line, cells in _split_cells(chain([first], lines), name, above, delimiter):
+        heading = _read_heading(cells)
+        # Reports that were joined have a heading each.
+        if not columns or heading == columns or "status" in heading:
+            columns = _check_heading(heading, cells, name, line)
+            places = {column: at for at, column in enumerate(columns) if column in _COLUMNS}
+            continue
+        row = {column: cells[at] if at < len(cells) else "" for column, at in places.items()}
+        path = row["path"].strip() if is_padded or len(columns) == 1 else row["path"]
+        # A known status behind the path shows that no delimiter has split it.
+        if places.get("status", -1) < places["path"] and any(cells[len(columns) :]):
+            raise error_at(name, line, "more cells than the heading has", "Quote the path.")
+        _check_path(path, name, line, is_exported=first.startswith('"'))
+        yield _Row(line, _unescape(path), row.get("status"), row.get("why", ""))
+
+
+def _refuse_wide(lines: Iterable[str], name: str) -> Iterator[str]:
+    for number, line in enumerate(lines, start=1):
+        if _WIDE.search(line):
+            raise error_at(name, number, WIDE_OR_BINARY, SAVE_AS_UTF8)
+        yield line
+
+
+def _skip_title(line: str, name: str, number: int) -> None:
+    title = line.strip().strip(',;\t"')
+    if not title or title.startswith("#") or _PREAMBLE.match(title):
+        return
+    if re.search(r"(?i)\.ini\b|\\|^\.*/", title) or os.path.lexists(title):
+        what = f"'{clip(title)}' is above the heading of a table"
+        raise error_at(name, number, what, "Move it below the heading, or delete it.")
+    print_message(f"note: {name}, line {number}: '{clip(title)}' is taken for a title.")
+
+
+def _split_cells(
+    lines: Iterable[str], name: str, above: int, delimiter: str
+) -> Iterator[tuple[int, list[str]]]:
+    """Yield each row that is not empty, with its first line."""
+    csv.field_size_limit(max(LINE_LIMIT, csv.field_size_limit()))
+    start, size = above + 1, 0
+
+    def bound(line: str) -> str:
+        nonlocal size
+        size += len(line)
+        if size > LINE_LIMIT:
+            raise csv.Error(f"the row has more than {LINE_LIMIT:,} characters")
+        return line
+
+    reader = csv.reader(map(bound, lines), delimiter=delimiter, strict=True)
+    try:
+        for cells in reader:
+            if any(map(str.strip, cells)) and (any(cells[1:]) or not _PREAMBLE.match(cells[0])):
+                yield start, cells
+            start, size = above + reader.line_num + 1, 0
+    except csv.Error as error:
+        what = f"a quote is not closed at the end of its cell ({clip(str(error))})"
+        raise error_at(name, start, what, 'Close the ", or delete it.') from error
+
+
+def _check_heading(columns: list[str], cells: list[str], name: str, line: int) -> list[str]:
+    if not columns:
+        what = "the whole heading is in one cell"
+        raise error_at(name, line, what, "Split the text into columns, and save it again.")
+    for column in _COLUMNS:
+        if columns.count(column) > 1:
+            raise error_at(name, line, f"two columns are called {column}", "Delete one.")
+    if len(cells) == 1 and os.path.lexists(word := cells[0].strip()):
+        what = f"'{word}' may be a heading or a path"
+        raise error_at(name, line, what, f"Delete the line, or write .{os.sep}{word}")
+    return columns
+
+
+def _check_path(path: str, name: str, line: int, *, is_exported: bool) -> None:
+    if re.fullmatch(r"-{4,}", path):
+        what = "this is a table for the screen, in which long paths are cut or wrapped"
+        raise error_at(name, line, what, "Use Select-Object -ExpandProperty FullName.")
+    # As a wildcard it would match the files of others, too.
+    if is_exported and "?" in path.removeprefix("\\\\?\\") and not os.path.lexists(path):
+        what = f"the '?' in '{clip(path)}' may be a letter that the encoding ASCII has lost"
+        raise error_at(name, line, what, "Use Export-Csv -Encoding UTF8.")
+
+
+def _unescape(cell: str) -> str:
+    """Undo what a report does to formulas, and to bytes of a name that are not UTF-8."""
+    path = unescape_cell(cell)
+    return path if os.sep == "\\" else _ESCAPED_BYTE.sub(lambda byte: chr(int(byte[1], 16)), path)
+
+
+# --------------------------------------------------------------------------------------------- JSON
+
+
+def _read_json(text: Iterable[str], name: str) -> Iterator[_Row]:
+    reader, has_files = JsonReader(text), False
+    try:
+        for member in reader.members("{}"):
+            if str(member).lower() != "files":
+                reader.skip()
+                continue
+            has_files = True
+            for _ in reader.members("[]"):
+                reader.peek()
+                yield _read_member(reader.line, reader.read())
+    except (ValueError, TypeError, RecursionError) as error:
+        why = getattr(error, "msg", str(error))
+        raise not_a_report(name, reader.line, f"in its JSON, {clip(why)}") from error
+    if rest := reader.peek():
+        raise not_a_report(name, reader.line, f"'{clip(rest)}' follows the end of its JSON")
+    if not has_files:
+        raise not_a_report(name, 1, "its JSON has no member files")
+
+
+def _read_member(line: int, value: object) -> _Row:
+    row = {key.lower(): each for key, each in value.items()} if isinstance(value, dict) else {}
+    path, status, why = map(row.get, _COLUMNS)
+    if not (isinstance(path, str) and isinstance(status, str)):
+        raise TypeError("a file has no path or no status")
+    return _Row(line, path, status, str(why))

@@ -1,0 +1,72 @@
+"""Files of keys and certificates: PEM as editors and shells save it, or DER."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, TypeVar
+
+from palclient.errors import ConfigError, explain
+from palclient.formats.source import read_chunks
+from palclient.formats.text import decode, split_lines
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+Loaded = TypeVar("Loaded")
+
+SIZE_LIMIT_BYTES = 4 << 20  # all public authorities together have 300 kB
+
+# An ASN.1 sequence: a long one, or a short one that starts with a number, as a key does.
+_DER = re.compile(rb"\x30(?:[\x80-\x83]|.\x02\x01)", re.DOTALL)
+_OTHER_FORMS = {
+    rb"\A\x30.{1,4}\x02\x01\x03": "it is PKCS #12 (.pfx)",
+    rb"\A\x30.{1,4}\x06\x09|BEGIN PKCS7": "it is PKCS #7 (.p7b)",
+    rb"BEGIN CERTIFICATE-": "one of them is damaged",
+    rb"CERTIFICATE REQUEST-": "it has no certificate, only a request for one",
+    rb"PRIVATE KEY-": "it has no certificate, only a private key",
+}
+
+
+def is_der(content: bytes) -> bool:
+    """Return whether a key or a certificate is in the binary form."""
+    return _DER.match(content) is not None
+
+
+def read_pem(path: str, what: str) -> bytes:
+    """Return a file as PEM in plain ASCII, or unchanged if it is DER. Blocks.
+
+    Raises:
+        ConfigError: The file, called ``what``, cannot be read or decoded, or is larger than 4 MiB.
+    """
+    raw = b"".join(read_chunks(path, what, SIZE_LIMIT_BYTES))
+    if is_der(raw):
+        return raw
+    lines = split_lines(decode([raw], path), path, limit=SIZE_LIMIT_BYTES)
+    text = "".join(f"{' '.join(words)}\n" for words in map(str.split, lines) if words)
+    # Files that were joined without a line end between them.
+    return re.sub("-----\ufeff?-----BEGIN", "-----\n-----BEGIN", text).encode("ascii", "replace")
+
+
+def load_ca_file(path: str, load: Callable[..., Loaded]) -> Loaded:
+    """Give a file of trusted certificates to ``load``, and return its result. Blocks.
+
+    ``load`` is `ssl.create_default_context`, or ``load_verify_locations`` of a context.
+
+    Raises:
+        ConfigError: As `read_pem`; or the file has no certificate, or a damaged one.
+    """
+    content = read_pem(path, "file of trusted certificates")
+    try:
+        # OpenSSL reads its own form, which has trust settings, only from a file.
+        if b"BEGIN TRUSTED CERTIFICATE" in content:
+            return load(cafile=path)
+        # Never empty: that would stand for all certificates of the system.
+        return load(cadata=content if is_der(content) else content.decode("ascii") or "\n")
+    except OSError as error:
+        forms = (why for form, why in _OTHER_FORMS.items() if re.search(form, content, re.DOTALL))
+        why = next(forms, explain(error) if is_der(content) else "it has no certificate")
+        raise ConfigError(
+            f"{path}: the file of trusted certificates cannot be used: {why}.",
+            path=path,
+            advice="Export the certificate of the authority as X.509, in Base64 (PEM) or DER.",
+        ) from error

@@ -1,0 +1,130 @@
+"""The decoder of the text files that users bring: lists, reports, lmstat, keys, certificates.
+
+A file has one encoding. Shells append in their own, whatever the file has. Such a mix is refused:
+where one part ends cannot be known for certain.
+"""
+
+from __future__ import annotations
+
+import codecs
+import re
+from collections.abc import Iterable, Iterator
+from itertools import chain
+
+from palclient.errors import ConfigError
+
+SAVE_AS_UTF8 = "Save it as UTF-8. '>>' appends UTF-16 in Windows PowerShell, and 8-bit text in cmd."
+WIDE_OR_BINARY = "NUL byte; this is UTF-16 or UTF-32 without a BOM, or is not text"
+
+# Each encoding with the start of a file that has no BOM. That of UTF-32 begins as that of UTF-16.
+_WIDE = {
+    "UTF-32-LE": rb"[^\0]\0\0\0",
+    "UTF-32-BE": rb"\0\0\0[^\0]",
+    "UTF-16-LE": rb"[^\0]\0[^\0]\0",
+    "UTF-16-BE": rb"\0[^\0]\0[^\0]",
+}
+# Nearly any two bytes are a character in UTF-16, so another encoding shows only by its traces:
+# a BOM, line feed or dot with swapped bytes, or a line feed that has merged with the byte before.
+_FOREIGN_TEXT = "[\ufffe\u0a00\u2e00]|[^\0-\u201f][\u0a01-\u0aff]"
+_FOREIGN_BYTES = rb"(?i)\r\n|\.ini"
+_OVERLAP = 3  # characters: a trace may begin in one chunk and end in the next
+# `copy a+b` leaves the BOM of each part, and ends with Ctrl-Z.
+_SEAMS = "\ufeff\x1a"
+_LINE = re.compile(r"[^\r\n]*+(?:\r\n?|\n)|[^\r\n]+")
+
+
+def error_at(name: str, line: int, what: str, advice: str = "") -> ConfigError:
+    """Return the error for a line of the file ``name``."""
+    return ConfigError(f"{name}, line {line}: {what}.", path=name, line=line, advice=advice)
+
+
+def decode(
+    chunks: Iterable[bytes],
+    name: str,
+    *,
+    narrow: tuple[str, str] = ("UTF-8", "surrogateescape"),
+    allow_nul: bool = False,
+) -> Iterator[str]:
+    """Yield the text of a file in chunks, without its BOM.
+
+    Args:
+        chunks: The bytes. The first chunk shows whether they are UTF-16 or UTF-32.
+        name: The file, for errors.
+        narrow: The codec and the error handler of all other files.
+        allow_nul: Leave it to the caller what a NUL character means.
+
+    Raises:
+        ConfigError: The file mixes encodings, or is not text.
+    """
+    rest = filter(None, chunks)
+    head = next(rest, b"")
+    wide = _detect_wide(head)
+    codec, errors = (wide, "strict") if wide else narrow
+    head = head.removeprefix("\ufeff".encode(wide or "utf-8"))
+    decoder = codecs.getincrementaldecoder(codec)(errors)
+    line, tail = 1, ""
+    for chunk in chain([head], rest, [None]):
+        try:
+            text, is_valid = decoder.decode(chunk or b"", chunk is None), True
+        except UnicodeDecodeError as error:
+            text, is_valid = error.object[: error.start].decode(codec, "replace"), False
+        window = tail + text
+        at = _find_foreign(window, codec) if wide.startswith("UTF-16") else None
+        what = f"the file begins as {codec.upper()}, but here it has another encoding or is cut off"
+        if not (allow_nul and is_valid) and "\0" in window[:at]:
+            at, what = window.index("\0"), WIDE_OR_BINARY
+        line += count_line_ends(window[:at]) - count_line_ends(tail)
+        if at is not None or not is_valid:
+            raise error_at(name, line, what, SAVE_AS_UTF8)
+        tail = window[-_OVERLAP:]
+        if text:
+            yield text
+
+
+def _detect_wide(head: bytes) -> str:
+    for codec in _WIDE:
+        if head.startswith("\ufeff".encode(codec)):
+            return codec
+    for codec, start in _WIDE.items():
+        if re.match(start, head) and "\n".encode(codec) in head:
+            return codec
+    return ""
+
+
+def _find_foreign(text: str, codec: str) -> int | None:
+    if text.isascii():
+        return None
+    raw = text.encode(codec)
+    places = []
+    if in_text := re.search(_FOREIGN_TEXT, text):
+        places.append(in_text.start())
+    if in_bytes := re.search(_FOREIGN_BYTES, raw):
+        places.append(len(raw[: in_bytes.start()].decode(codec, "ignore")))
+    return min(places, default=None)
+
+
+def count_line_ends(text: str) -> int:
+    """Count CR LF, CR and LF."""
+    return text.count("\n") + text.count("\r") - text.count("\r\n")
+
+
+def split_lines(chunks: Iterable[str], name: str, *, limit: int) -> Iterator[str]:
+    """Yield the lines with their ends, and without the marks that joining files leaves.
+
+    Raises:
+        ConfigError: A line has more than ``limit`` characters.
+    """
+    begun: list[str] = []
+    number, size = 1, 0
+    for part in chain.from_iterable(map(_LINE.findall, chunks)):
+        end = begun[-1][-1] if begun else ""
+        if end == "\n" or (end == "\r" and part != "\n"):
+            yield "".join(begun).lstrip(_SEAMS)
+            begun, number, size = [], number + 1, 0
+        begun.append(part)
+        size += len(part)
+        if size > limit:
+            what = f"longer than {limit:,} characters"
+            raise error_at(name, number, what, "Check that this is the right file.")
+    if begun:
+        yield "".join(begun).strip(_SEAMS)

@@ -1,0 +1,111 @@
+"""Lists and reports as people save them: read as they were meant, or refused with the line."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from palclient import cli
+from palclient.cli.redirect_input import LIST_LIMIT_BYTES, read_path_list
+from palclient.errors import ConfigError
+
+ROWS = "x.ini,failed\r\ny.ini,failed\r\n"
+
+
+@pytest.fixture(autouse=True)
+def scratch(tmp_path, monkeypatch):
+    """Work in an empty folder."""
+    monkeypatch.chdir(tmp_path)
+    for name in ("XDG_STATE_HOME", "LOCALAPPDATA", "HOME"):
+        monkeypatch.setenv(name, str(tmp_path))
+
+
+def save(content):
+    """Write the list, and return its name."""
+    Path("list").write_bytes(content.encode() if isinstance(content, str) else content)
+    return "list"
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "x.ini\r\n\ufeffy.ini\r\n\x1a",
+        "# name, path\nx.ini\ny.ini",
+        '#TYPE Selected.System.IO.FileInfo\n"Length","FullName"\n"1","x.ini"\n"2","y.ini"\n',
+        '"FullName"\n"x.ini"\n"FullName"\n"y.ini"\n',
+        *("x.ini\r\ny.ini\r\n".encode(codec) for codec in ("utf-16-le", "utf-16-be", "utf-32")),
+    ],
+)
+def test_a_list_is_read(content):
+    """From `copy a+b`, Export-Csv, and `>>` to a new file."""
+    assert list(read_path_list(save(content), creates=True)) == ["x.ini", "y.ini"]
+
+
+@pytest.mark.parametrize("only_failed", [False, True])
+@pytest.mark.parametrize(
+    "content",
+    [
+        "sep=;\nWeek 3;;\n;;\nWhy;STATUS;Path\n;Failed ;x.ini\nChanged-Since;skipped;y.ini\n;;\n",
+        "path,status\nx.ini,failed\n\ufeff#TYPE Row\nstatus,path\nfailed,y.ini\n",
+        "status, path\nfailed, x.ini\nfailed, y.ini\n",
+        "path,status,old\nx.ini,failed,1@a\0\ny.ini,failed,\n",
+        f"path,status\r\n{ROWS}".replace(",", "\t").encode("utf-16"),
+    ],
+)
+def test_a_report_is_read_by_column_name(content, only_failed):
+    """Titles, empty rows, case and the order of columns do not matter."""
+    assert list(read_path_list(save(content), only_failed=only_failed)) == ["x.ini", "y.ini"]
+
+
+REFUSED = [
+    (b"x.ini\r\n" + "y.ini\r\n".encode("utf-16-le"), 2, "UTF-16"),
+    (b"x.ini\r\n" * 9000 + "y.ini\r\n".encode("utf-16-le"), 9001, "UTF-16"),
+    (b"x.ini\n" + "y.ini\n".encode("utf-32-be"), 2, "UTF-32"),
+    ("x.ini\r\n".encode("utf-16") + b"yy.ini\r\n", 2, "UTF-16"),
+    ("x.ini\n".encode("utf-16") + b"sales\n", 2, "UTF-16"),
+    ("..".encode("utf-16-le"), 1, "UTF-16"),
+    (b"path,status\r\n" + ROWS.encode("utf-16-le"), 2, "UTF-16"),
+    ("\nFullName\n--------\nx.ini\n", 3, "table"),
+    ("FullName : x.ini\n", 1, "table"),
+    ("x.ini\nPfad\n", 2, "heading"),
+    ("x.ini\na long na...\n", 2, "cut off"),
+    ("x.ini\ufeffy.ini\n", 1, "invisible"),
+    ("x.iniy.ini\n", 1, "garbled"),
+    (b"x.ini\nZo\xeb.ini\n", 2, "UTF-8"),
+    (ROWS, 1, "more than a path"),
+    (f"z.ini\npath,status\n{ROWS}", 1, "above the heading"),
+    ('"path","status"\n"Zo?.ini","failed"\n', 2, "ASCII"),
+    ("path,status\nx.ini,done\n", 2, "unknown status 'done'"),
+    ("path,status,Path\n", 1, "two columns"),
+    ('path,status,why\nz.ini,failed,"\n' + ROWS * 6000, 2, "quote"),
+    ('{\n"files": [\n{"path": "x.ini",', 3, "JSON"),
+    ('{"files": [{"path": null, "status": "failed"}]}', 1, "no path"),
+    ("x" * 40_000, 1, "32,767"),
+]
+
+
+@pytest.mark.parametrize("content, line, cause", REFUSED, ids=[each[2] for each in REFUSED])
+def test_what_is_ambiguous_is_refused_before_anything_is_planned(content, line, cause, capsys):
+    """The error has the line and the cause."""
+    words = ["redirect", "--to", "1@new", "--dry-run", "--add", "A", "--list", save(content)]
+    assert cli.main(words) == 2
+    out, err = capsys.readouterr()
+    assert not out
+    assert err.startswith(f"list, line {line}: ")
+    assert cause in err
+
+
+@pytest.mark.parametrize("end", ["\0", "\n"])
+def test_odd_names_that_exist_are_paths(end):
+    """Also those of `find . -print0`, which begin with a single character."""
+    names = ["----", "a", "b", "x.ini,1"]
+    for name in names:
+        Path(name).touch()
+    assert list(read_path_list(save(end.join([".", *names, ""])), creates=True)) == [".", *names]
+
+
+def test_a_list_has_a_size_limit():
+    """A larger file is not read at all."""
+    os.truncate(save(""), LIST_LIMIT_BYTES + 1)
+    with pytest.raises(ConfigError, match="larger than 256 MiB"):
+        read_path_list("list")
