@@ -7,6 +7,7 @@ import re
 import sys
 from dataclasses import replace
 from hashlib import sha256
+from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
@@ -110,15 +111,8 @@ def _settings(options: argparse.Namespace, config: TriadConfig, role: str) -> Se
     from fakeserver.backends.credentials import given_credentials, with_server_key
     from fakeserver.runtime.authentication import check_certificate
 
-    folder = options.state_dir
     triad = tuple((host, port or 0) for host, port in config.addresses)
-    servers = ",".join(sorted(map(named, triad))) if options.license else options.triad
-    # Derived from the servers, so that all three nodes get the same one.
-    cluster = options.cluster or sha256(servers.encode("utf-8")).hexdigest()[:32]
-    if folder is None:
-        from platformdirs import user_state_path
-
-        folder = user_state_path("fakeserver", appauthor=False) / cluster / role
+    cluster, folder = _state(options, list(map(named, triad)), role)
     settings = config.settings(role=role, triad=triad, cluster=cluster, folder=str(folder))
     own = given_credentials(options.tls_cert, options.tls_key, options.tls_ca)
     if options.server_key is not None:
@@ -126,6 +120,26 @@ def _settings(options: argparse.Namespace, config: TriadConfig, role: str) -> Se
     settings = replace(settings, credentials=own)
     check_certificate(settings)
     return settings
+
+
+def _state(options: argparse.Namespace, triad: list[str], role: str) -> tuple[str, Path]:
+    """Return the cluster id and the folder of one node."""
+    from platformdirs import user_state_path
+
+    from fakeserver.backends.state_folders import find_folder, note_servers
+    from fakeserver.runtime.storage import cluster_of
+
+    servers = ",".join(sorted(triad)) if options.license else options.triad
+    # Only a new triad takes this id. A new node of an old triad adopts that of the others.
+    first = options.cluster or sha256(servers.encode("utf-8")).hexdigest()[:32]
+    usual = user_state_path("fakeserver", appauthor=False) / first / role
+    folder = Path(options.state_dir or usual)
+    if not (options.state_dir or options.cluster):
+        node = triad[ROLES.index(role)]
+        license_file = str(Path(options.license).absolute()) if options.listen else None
+        folder = find_folder(usual, node, triad, license_file)
+        note_servers(folder, node, triad)
+    return options.cluster or cluster_of(folder) or first, folder
 
 
 def _servers(servername: str) -> dict[str, list[Any]]:
@@ -180,7 +194,9 @@ def _parser() -> argparse.ArgumentParser:
         " real ones",
     )
     node.add_argument(
-        "--cluster", metavar="ID", help="the cluster's id; by default derived from --triad"
+        "--cluster",
+        metavar="ID",
+        help="the cluster's id; by default the stored one, or that of the others",
     )
     node.add_argument(
         "--server-key",

@@ -86,7 +86,7 @@ class Storage:
         self.ballot = ballot = self._load_ballot()
         if ballot is None:
             return DiskImage()
-        header, table, torn = self.table.load(cluster=self._cluster)
+        header, table, torn = self.table.load()
         rebooted = not is_same_boot(str(header.get("boot")), self._boot)
         unflushed = header.get("fsync") is not True
         may_lack = torn or (unflushed and rebooted)
@@ -110,7 +110,7 @@ class Storage:
             self._replace_ballot(content)
         else:
             self._overwrite_ballot(content)
-        self.ballot = ballot
+        self.ballot, self._cluster = ballot, ballot.cluster
 
     def ballot_after_reset(self, term: int) -> SaveBallot:
         """Return the ballot that a reset leaves: the same cluster, this term, no vote."""

@@ -64,7 +64,7 @@ class TableFile:
 
     # --- reading ----------------------------------------------------------------------------------
 
-    def load(self, *, cluster: str) -> tuple[Mapping[str, object], TableLog, bool]:
+    def load(self) -> tuple[Mapping[str, object], TableLog, bool]:
         """Return the newest header, the table, and whether the end of the log is missing."""
         log, header = TableLog(), dict[str, object]()
         self._whole_bytes = number = 0
@@ -80,7 +80,8 @@ class TableFile:
                     )
             for fields in _parsed(contents):
                 if "format" in fields:
-                    refuse_foreign(fields, self._path, cluster=cluster)
+                    # Only the ballot decides: a fresh node begins its log before it adopts an id.
+                    refuse_foreign(fields, self._path, cluster=fields.get("cluster"))
                     header = fields
                 else:
                     log.apply(_entry(fields))
