@@ -19,13 +19,15 @@ class Outranking(Value):
     place: str
 
 
-def find_outranking(*, environment: Environment | None = None) -> tuple[Outranking, ...]:
+def find_outranking(
+    *, environment: Environment | None = None, surroundings: Environment | None = None
+) -> tuple[Outranking, ...]:
     """Return the settings that make FLEXnet programs ignore an edited INI file (I5).
 
     These are ``LM_LICENSE_FILE``, variables that end in ``_LICENSE_FILE``, and the registry.
-    palclient never reads them as SERVERNAME.
+    palclient never reads them as SERVERNAME. ``surroundings`` is the older name of ``environment``.
     """
-    environment = environment or get_environment()
+    environment = environment or surroundings or get_environment()
     variables = [
         Outranking(name=name, value=value, place="environment")
         for name, value in sorted(environment.environ.items())

@@ -252,12 +252,14 @@ def read_seat_file(content: bytes) -> SeatFile | str:
     """Return the content of a file, or why it is not that of a borrowed seat."""
     try:
         members = json.loads(content)
-        checksum, kind = members.pop("checksum"), members.pop("format")
+        kind = members.pop("format")
+        # First, since another version may have other members.
+        if kind != FORMAT:
+            return "another version of palclient wrote it" if isinstance(kind, str) else DAMAGED
+        checksum = members.pop("checksum")
         seat = SeatFile(**members)
     except (ValueError, TypeError, AttributeError, KeyError, RecursionError):
         return DAMAGED
-    if kind != FORMAT:
-        return "another version of palclient wrote it"
     if checksum != _digest(json.dumps(members, sort_keys=True)):
         return CHANGED
     return seat if _is_complete(seat) else DAMAGED

@@ -53,7 +53,13 @@ class Splice:
     new: bytes
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+class _WholeHunk(str):
+    """A diff that is shown as it is, without the names of its file before it."""
+
+    __slots__ = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, init=False)
 class FileChange:
     """A planned change of one file.
 
@@ -85,11 +91,47 @@ class FileChange:
     doubt: str = ""
     links: int = 1
 
+    def __init__(
+        self,
+        *,
+        path: str,
+        target: str,
+        line: int,
+        old: str,
+        new: str,
+        splices: tuple[Splice, ...],
+        old_sha256: str | None,
+        new_sha256: str | None,
+        warnings: tuple[IniWarning, ...] = (),
+        diff: str = "",
+        doubt: str = "",
+        links: int = 1,
+        hunk: str | None = None,
+    ) -> None:
+        """Set the members. ``hunk`` may be given instead of ``diff``."""
+        if hunk is not None:
+            rest = hunk.removeprefix(_diff_header(path))
+            diff = rest if rest and rest != hunk else _WholeHunk(hunk)
+        put = object.__setattr__
+        put(self, "path", path)
+        put(self, "target", target)
+        put(self, "line", line)
+        put(self, "old", old)
+        put(self, "new", new)
+        put(self, "splices", splices)
+        put(self, "old_sha256", old_sha256)
+        put(self, "new_sha256", new_sha256)
+        put(self, "warnings", warnings)
+        put(self, "diff", diff)
+        put(self, "doubt", doubt)
+        put(self, "links", links)
+
     @property
     def hunk(self) -> str:
         """The change as a unified diff, for people; empty if there is none."""
-        name = printable(self.path, limit=SHOWN_LIMIT, keep="\t")
-        return f"--- {name}\n+++ {name}\n{self.diff}" if self.diff else ""
+        if not self.diff or isinstance(self.diff, _WholeHunk):
+            return str(self.diff)
+        return _diff_header(self.path) + self.diff
 
     def applied_to(self, raw: bytes) -> bytes | None:
         """Return the new content for the old content ``raw``; None if the digest does not fit."""
@@ -175,6 +217,11 @@ class RedirectInterrupted(KeyboardInterrupt):
     def __init__(self, report: RedirectReport) -> None:
         super().__init__()
         self.report = report
+
+
+def _diff_header(path: str) -> str:
+    name = printable(path, limit=SHOWN_LIMIT, keep="\t")
+    return f"--- {name}\n+++ {name}\n"
 
 
 @lru_cache(_KNOWN_PARTS)

@@ -81,3 +81,9 @@ def _archive(commit):
         f"Release {commit} is not in the git history of this folder."
         " Use a full clone, or run `git fetch --unshallow`."
     )
+
+
+def home(folder):
+    """The variables that move the user's state and configuration into ``folder``."""
+    names = "HOME XDG_STATE_HOME XDG_CONFIG_HOME LOCALAPPDATA WIN_PD_OVERRIDE_LOCAL_APPDATA"
+    return dict.fromkeys(names.split(), str(folder))

@@ -43,9 +43,9 @@ def constructor(cls):
     """Yield the lines of ``__init__``."""
     if not inspect.isfunction(cls.__init__) or issubclass(cls, enum.Enum):
         return
-    if list(inspect.signature(cls).parameters) != ["members"]:
-        yield from function("__init__", cls)
-    elif fields := dataclasses.fields(cls):  # a `Value` of e0d88e9
+    if list(inspect.signature(cls.__init__).parameters) != ["self", "members"]:
+        yield from function("__init__", cls.__init__)
+    elif fields := dataclasses.fields(cls):  # a `Value`
         parameters = [
             each.name + ("" if each.default is dataclasses.MISSING else f"={shown(each.default)!r}")
             for each in fields
