@@ -85,10 +85,11 @@ if TYPE_CHECKING:
     from palclient.redirect.plan import undo_redirect as undo_redirect
     from palclient.redirect.results import FileChange as FileChange
     from palclient.redirect.results import FileOutcome as FileOutcome
+    from palclient.redirect.results import RedirectInterrupted as RedirectInterrupted
     from palclient.redirect.results import RedirectReport as RedirectReport
     from palclient.runtime.signals import install_signal_handlers as install_signal_handlers
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 _ERRORS = (
     "CheckoutDenied CheckoutTimeout ClientClosed ConfigError IniError LeaseForked LeaseLost "
@@ -112,7 +113,7 @@ __all__ = [  # noqa: PLE0604 - the names are in the tables above
         "FeatureLine PackageLine LicenseFile read_license_file ServerLine VendorLine OptionGroup "
         "OptionRule OptionsFile OtherOption read_options_file read_lmstat parse_servername "
         "RedirectPlan plan_redirect undo_redirect FileChange FileOutcome RedirectReport "
-        "doctor Diagnosis Check Verdict "
+        "RedirectInterrupted doctor Diagnosis Check Verdict "
         "install_signal_handlers "
     ).split(),
 ]
@@ -125,6 +126,8 @@ def checkout(
     count: int = 1,
     servers: "str | ServerName | None" = None,
     ini: "str | os.PathLike[str] | None" = None,
+    app: str | None = None,
+    ini_names: "Collection[str] | None" = None,
     timeout: float = 10.0,
     wait: float | None = 0.0,
     reacquire: str = "auto",
@@ -145,6 +148,9 @@ def checkout(
         count: The number of seats, from 1.
         servers: ``port@host``, or three of them separated by commas; overrides all other places.
         ini: The path of an INI file that sets SERVERNAME.
+        app: The product whose configuration directories are searched; default ``palclient``.
+        ini_names: The file names to search for; default ``Palisade_NetworkClient.ini`` and
+            ``palclient.ini``.
         timeout: Give up after this many seconds without a reply from a serving master; 0 tries each
             node once.
         wait: Seconds to wait in the queue when the pool is full; None means no limit.
@@ -169,7 +175,9 @@ def checkout(
     """
     from palclient.client.client import default_client
 
-    client = default_client(servers=servers, ini=ini, publisher_keys=publisher_keys)
+    client = default_client(
+        servers=servers, ini=ini, app=app, ini_names=ini_names, publisher_keys=publisher_keys
+    )
     return client.checkout(
         feature,
         version=version,
@@ -190,6 +198,8 @@ def seat(
     count: int = 1,
     servers: "str | ServerName | None" = None,
     ini: "str | os.PathLike[str] | None" = None,
+    app: str | None = None,
+    ini_names: "Collection[str] | None" = None,
     timeout: float = 10.0,
     wait: float | None = 0.0,
     reacquire: str = "auto",
@@ -216,6 +226,8 @@ def seat(
         count=count,
         servers=servers,
         ini=ini,
+        app=app,
+        ini_names=ini_names,
         timeout=timeout,
         wait=wait,
         reacquire=reacquire,
@@ -233,6 +245,8 @@ def acheckout(
     count: int = 1,
     servers: "str | ServerName | None" = None,
     ini: "str | os.PathLike[str] | None" = None,
+    app: str | None = None,
+    ini_names: "Collection[str] | None" = None,
     timeout: float = 10.0,
     wait: float | None = 0.0,
     reacquire: str = "auto",
@@ -254,7 +268,14 @@ def acheckout(
     from palclient.client.async_client import AsyncClient
     from palclient.client.default_clients import get_default
 
-    client = get_default(AsyncClient, servers=servers, ini=ini, publisher_keys=publisher_keys)
+    client = get_default(
+        AsyncClient,
+        servers=servers,
+        ini=ini,
+        app=app,
+        ini_names=ini_names,
+        publisher_keys=publisher_keys,
+    )
     return client.checkout(
         feature,
         version=version,
@@ -311,7 +332,7 @@ def _import_for(name: str) -> object:  # noqa: C901, PLR0912 - a table: one impo
             from palclient import models as module
         case "RedirectPlan" | "plan_redirect" | "undo_redirect":
             from palclient.redirect import plan as module
-        case "FileChange" | "FileOutcome" | "RedirectReport":
+        case "FileChange" | "FileOutcome" | "RedirectInterrupted" | "RedirectReport":
             from palclient.redirect import results as module
         case "install_signal_handlers":
             from palclient.runtime import signals as module

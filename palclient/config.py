@@ -13,7 +13,7 @@ from palclient.formats.excerpt import clip, printable
 from palclient.formats.ini import IniDocument, IniWarning, explain_missing, read_ini
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.values import Value, replace
+from palclient.values import Value, quoted, replace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,6 +29,8 @@ _CA_VARIABLE = "PALCLIENT_CAFILE"
 VARIABLES = (_SERVERNAME_VARIABLE, _INI_VARIABLE, _TLS_VARIABLE, _CA_VARIABLE)
 _YES = frozenset({"yes", "true", "on", "1"})
 _NO = frozenset({"no", "false", "off", "0"})
+
+Surroundings = Environment  # its name in 87c3004
 
 
 class SearchStep(Value):
@@ -103,6 +105,7 @@ def find_servername(
     app: str | None = None,
     ini_names: Iterable[str] | None = None,
     environment: Environment | None = None,
+    surroundings: Environment | None = None,
 ) -> Config:
     """Find the SERVERNAME in force (I4). Blocks while it reads files.
 
@@ -117,6 +120,7 @@ def find_servername(
         ini_names: The file names to search for, default ``Palisade_NetworkClient.ini`` and
             ``palclient.ini``. Files without SERVERNAME are skipped.
         environment: For tests: replaces the environment of this process.
+        surroundings: The older name of ``environment``.
 
     Raises:
         ServerNameError: The first value found is invalid (N1 to N6).
@@ -124,10 +128,31 @@ def find_servername(
             or has conflicting values (I2).
         ConfigError: No place sets SERVERNAME; the advice lists the places.
     """
-    environment = environment or get_environment()
-    config, document = _find(servers, ini, app or APP, ini_names or INI_NAMES, environment)
+    environment = environment or surroundings or get_environment()
+    config, document = _find(servers, ini, *check_search(app, ini_names), environment)
     tls = _read_tls_settings(environment, document)
     return replace(config, tls=tls) if tls.source or tls.ca_source else config
+
+
+def check_search(app: str | None, ini_names: Iterable[str] | None) -> tuple[str, tuple[str, ...]]:
+    """Return ``app`` and ``ini_names``, or their defaults. Raises ConfigError."""
+    if isinstance(ini_names, (str, os.PathLike)) and ini_names:
+        ini_names = (os.fspath(ini_names),)
+    try:
+        names = tuple(ini_names or ()) or INI_NAMES
+    except TypeError:
+        raise ConfigError(f"ini_names must be file names, got {quoted(ini_names)}.") from None
+    return (
+        _check_name(app or APP, "app must be valid as a directory name"),
+        tuple([_check_name(name, "ini_names must be file names") for name in names]),
+    )
+
+
+def _check_name(name: object, rule: str) -> str:
+    text = os.fspath(name) if isinstance(name, os.PathLike) else name
+    if not isinstance(text, str) or not text or "\0" in text:
+        raise ConfigError(f"{rule}, got {quoted(name)}.")
+    return text
 
 
 def find_overridden(

@@ -23,7 +23,7 @@ NAMES = (
     " __version__ Diagnostic Event checkout find_servername parse_servername read_ini"
     " read_license_file read_lmstat read_options_file FileChange FileOutcome RedirectPlan"
     " RedirectReport plan_redirect undo_redirect seat doctor Diagnosis Check Verdict"
-    " BorrowedSeat"
+    " BorrowedSeat RedirectInterrupted"
 ).split()
 
 
@@ -64,6 +64,8 @@ def test_the_signature_of_checkout_is_fixed() -> None:
         "count": 1,
         "servers": None,
         "ini": None,
+        "app": None,
+        "ini_names": None,
         "timeout": 10.0,
         "wait": 0.0,
         "reacquire": "auto",
@@ -73,7 +75,7 @@ def test_the_signature_of_checkout_is_fixed() -> None:
         "ttl": None,
     }
     kinds = [one.kind for one in inspect.signature(palclient.checkout).parameters.values()]
-    assert kinds[1:] == [inspect.Parameter.KEYWORD_ONLY] * 11
+    assert kinds[1:] == [inspect.Parameter.KEYWORD_ONLY] * 13
 
 
 def test_seat_has_the_signature_of_checkout() -> None:
@@ -83,7 +85,13 @@ def test_seat_has_the_signature_of_checkout() -> None:
 
 def test_client_checkout_has_the_parameters_of_checkout_without_the_configuration() -> None:
     """API: a Client has its servers already; ``None`` stands for the client's default."""
-    common = parameters(palclient.checkout).keys() - {"servers", "ini", "publisher_keys"}
+    common = parameters(palclient.checkout).keys() - {
+        "servers",
+        "ini",
+        "app",
+        "ini_names",
+        "publisher_keys",
+    }
     assert parameters(palclient.Client.checkout).keys() == common
     made = parameters(palclient.Client)
     assert {

@@ -6,8 +6,6 @@ import math
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cache
-from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +13,7 @@ from fakeserver.backends.memory import describe_shortage
 from fakeserver.model.config import Settings, check_loopback
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.license_source import read_options
+from palclient import __version__
 from palclient.errors import LicenseFileError
 from palserver.model.addresses import is_loopback
 from palserver.model.node_config import GRANTS, REPLICATED
@@ -119,7 +118,7 @@ def plan_triad(options: TriadOptions) -> TriadConfig:
         "primary_is_master": config.primary_is_master,
         "fsync": options.fsync,
         "grants": options.grants,
-        "software": _software(),
+        "software": f"fakeserver/{__version__}",
         "options_file": None if options_file is None else str(Path(options_file).absolute()),
     }
     return replace(config, common=common)
@@ -291,11 +290,3 @@ def _vendor_options_path(license_file: LicenseFile) -> str | None:
     named: Iterable[str] = (vendor.options for vendor in license_file.vendors if vendor.options)
     paths = (Path(license_file.path or "").parent / name for name in named)
     return next((str(path) for path in paths if path.is_file()), None)
-
-
-@cache
-def _software() -> str:
-    try:
-        return f"fakeserver/{metadata.version('palclient')}"
-    except metadata.PackageNotFoundError:  # run from source, not installed
-        return "fakeserver"

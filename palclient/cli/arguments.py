@@ -18,10 +18,18 @@ UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 
 
 def add_server_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add ``--servers`` and ``--ini``, which override the configuration."""
+    """Add the options that say where SERVERNAME comes from."""
     parser.add_argument("--servers", metavar="SERVERNAME", help="use these license servers")
     parser.add_argument(
         "--ini", metavar="FILE", type=file_name, help="read SERVERNAME from this INI file"
+    )
+    parser.add_argument("--app", metavar="NAME", help="search the directories of this application")
+    parser.add_argument(
+        "--ini-name",
+        metavar="NAME",
+        type=file_name,
+        action="append",
+        help="the file name that the application searches for; may be repeated",
     )
 
 
@@ -50,7 +58,7 @@ def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argpars
     except SystemExit as end:
         if end.code and "--json" in argv:
             message = messages.getvalue().rpartition("error: ")[2].strip()
-            print_json({"error": message, "advice": "", "exit_code": end.code})
+            print_json({"error": message, "code": None, "advice": "", "exit_code": end.code})
         raise
     finally:
         if messages.getvalue():

@@ -62,7 +62,13 @@ def run(options: argparse.Namespace) -> int:
         options.parser.error("use one of --for, --list and --return")
     if not options.list and not feature:
         options.parser.error("name a feature")
-    with Client(options.servers, ini=options.ini, timeout=options.timeout) as client:
+    with Client(
+        options.servers,
+        ini=options.ini,
+        app=options.app,
+        ini_names=options.ini_name,
+        timeout=options.timeout,
+    ) as client:
         if options.for_s is not None:
             _report_unusable(client.borrowed())
         if options.list:

@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from palclient.cli.arguments import add_server_arguments, file_name
+from palclient.cli.arguments import add_server_arguments
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_error_json, print_json, print_message, print_result
 from palclient.errors import ConfigError
@@ -24,19 +24,11 @@ def add_to(commands: Any) -> None:
         "config", help="show which SERVERNAME is in force, and why"
     )
     add_server_arguments(parser)
-    parser.add_argument("--app", metavar="NAME", help="search the directories of this application")
     parser.add_argument(
         "--program-dir",
         metavar="DIR",
         type=_parse_directory,
         help="show what an application in this directory finds (also: the path of its program)",
-    )
-    parser.add_argument(
-        "--ini-name",
-        metavar="NAME",
-        type=file_name,
-        action="append",
-        help="the file name that the application searches for; may be repeated",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.set_defaults(run=run, parser=parser)

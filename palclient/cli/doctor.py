@@ -60,6 +60,8 @@ def run(options: argparse.Namespace) -> int:
         diagnosis = doctor(
             servers=options.servers,
             ini=options.ini,
+            app=options.app,
+            ini_names=options.ini_name,
             feature=options.feature,
             license_file=options.license,
             lmstat=options.lmstat,

@@ -94,6 +94,8 @@ def run(options: argparse.Namespace) -> int:
         Client(
             options.servers,
             ini=options.ini,
+            app=options.app,
+            ini_names=options.ini_name,
             on_event=make_loss_listener(options.feature, command.stop if must_stop else None),
             reacquire="never" if must_stop else "auto",
         ) as client,

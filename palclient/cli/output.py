@@ -88,7 +88,8 @@ def print_error_json(error: BaseException) -> None:
         code, message, advice = get_exit_code(error), error.message, error.advice
     elif isinstance(error, KeyboardInterrupt):
         code, message = ExitCode.INTERRUPTED, "Interrupted."
-    print_json({"error": message, "advice": advice, "exit_code": code})
+    number = error.code if isinstance(error, PalError) else None
+    print_json({"error": message, "code": number, "advice": advice, "exit_code": code})
 
 
 def pluralize(count: int, noun: str) -> str:

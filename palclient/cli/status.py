@@ -81,7 +81,9 @@ def run(options: argparse.Namespace) -> int:
         return _show(_read(options), options)
     from palclient.client.client import Client
 
-    with Client(options.servers, ini=options.ini) as client:
+    with Client(
+        options.servers, ini=options.ini, app=options.app, ini_names=options.ini_name
+    ) as client:
         if options.watch is None:
             return _show(_ask(client, options), options)
         return _watch(client, options)
@@ -158,8 +160,10 @@ def _ask(client: Client, options: argparse.Namespace) -> Report:
 def _read(options: argparse.Namespace) -> Report:
     from palclient.formats.lmstat import read_lmstat
 
-    if options.servers or options.ini or options.watch:
-        options.parser.error("--from asks no server; omit --servers, --ini and --watch")
+    if options.servers or options.ini or options.app or options.ini_name or options.watch:
+        options.parser.error(
+            "--from asks no server; omit --servers, --ini, --app, --ini-name and --watch"
+        )
     is_stdin = options.report == "-"
     triad, usage = read_lmstat(sys.stdin.buffer.read() if is_stdin else options.report)
     return Report(triad, usage, "standard input" if is_stdin else options.report)

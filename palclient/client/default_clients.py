@@ -20,8 +20,8 @@ Kind = TypeVar("Kind", bound="BaseClient[Any]")
 _default_mutex = Mutex()
 # The clients by class, canonical SERVERNAME, and what they trust.
 _default_clients: dict[object, Any] = {}
-# The configurations by arguments and environment, each used until its file changes.
-_default_configs: dict[object, Config] = {}
+# The configurations by arguments and environment, each with the working directory of its search.
+_default_configs: dict[object, tuple[str, Config]] = {}
 
 
 def get_default(
@@ -29,23 +29,39 @@ def get_default(
     *,
     servers: str | ServerName | None = None,
     ini: str | os.PathLike[str] | None = None,
+    app: str | None = None,
+    ini_names: Collection[str] | None = None,
     publisher_keys: Collection[str] = (),
 ) -> Kind:
     """Return the client of this class that the process shares for this configuration.
 
-    The INI file is read again when its time or size has changed. Raises ConfigError.
+    The INI file is read again when its time or size, or the working directory, has changed.
+    Raises ConfigError.
     """
-    from palclient.config import VARIABLES, find_servername
+    from palclient.config import VARIABLES, check_search, find_servername
 
-    key = (str(servers), str(ini), *map(os.environ.get, VARIABLES))
+    app, ini_names = check_search(app, ini_names)
+    # ``ini``, and the variables that name files, may be relative to it.
+    folder = _get_working_directory()
+    key = (str(servers), str(ini), app, ini_names, *map(os.environ.get, VARIABLES))
     with _default_mutex.lock:
-        config = _default_configs.get(key)
-        if config is None or config.is_outdated():
-            config = _default_configs[key] = find_servername(servers=servers, ini=ini)
+        read_in, config = _default_configs.get(key, ("", None))
+        if config is None or read_in != folder or config.is_outdated():
+            config = find_servername(servers=servers, ini=ini, app=app, ini_names=ini_names)
+            _default_configs[key] = folder, config
         tls, keys = config.tls.argument, tuple(publisher_keys)
+        if isinstance(tls, str):
+            tls = os.path.join(folder, tls)  # noqa: PTH118 - pathlib is slow to import
         name = (kind, str(config.servername), tls, keys)
         client: Kind | None = _default_clients.get(name)
         if client is None or client.is_closed:
             client = kind(config.servername, tls=tls, publisher_keys=keys)
             _default_clients[name] = client
         return client
+
+
+def _get_working_directory() -> str:
+    try:
+        return os.getcwd()  # noqa: PTH109 - pathlib is slow to import
+    except OSError:  # it was deleted
+        return ""

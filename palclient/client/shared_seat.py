@@ -34,11 +34,15 @@ def share_lease(
     *,
     servers: str | ServerName | None,
     ini: str | os.PathLike[str] | None,
+    app: str | None,
+    ini_names: Collection[str] | None,
     publisher_keys: Collection[str],
     **arguments: Any,
 ) -> SharedLease:
     """Return a new user's view of the shared seat; see ``palclient.seat``."""
-    client = default_client(servers=servers, ini=ini, publisher_keys=publisher_keys)
+    client = default_client(
+        servers=servers, ini=ini, app=app, ini_names=ini_names, publisher_keys=publisher_keys
+    )
     key = (client, feature, arguments["version"], arguments["count"])
     # setdefault is atomic.
     seat = _seats.setdefault(key, SharedSeat())

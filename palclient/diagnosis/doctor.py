@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from dataclasses import asdict
 
 from palclient.client.arguments import check_timeout
+from palclient.config import check_search
 from palclient.diagnosis.catalog import SEAT, Verdict
 from palclient.diagnosis.checks import Check, run_checks
 from palclient.diagnosis.facts import Facts
@@ -117,7 +118,7 @@ def doctor(
         servers=servers,
         ini=ini,
         app=app,
-        ini_names=None if ini_names is None else tuple(ini_names),
+        ini_names=check_search(None, ini_names)[1],
         feature=feature,
         license_file=license_file,
         lmstat=lmstat,

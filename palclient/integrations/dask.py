@@ -72,6 +72,8 @@ class SeatPlugin(WorkerPlugin):
         count: The number of seats for each worker.
         servers: SERVERNAME; without it and ``ini``, the default places of the worker's machine.
         ini: The path of an INI file on the worker's machine.
+        app: The product whose configuration directories are searched there.
+        ini_names: The file names to search for.
         timeout: Seconds without a reply from a serving master after which clients are warned.
         publisher_keys: As for ``checkout``.
         ttl: Seconds that the seat of a killed worker stays taken, if the license servers allow it:
@@ -86,6 +88,8 @@ class SeatPlugin(WorkerPlugin):
         count: int = 1,
         servers: str | ServerName | None = None,
         ini: str | os.PathLike[str] | None = None,
+        app: str | None = None,
+        ini_names: tuple[str, ...] | None = None,
         timeout: float = 10.0,
         publisher_keys: Collection[str] = (),
         ttl: float = SHORT_TTL_S,
@@ -97,6 +101,8 @@ class SeatPlugin(WorkerPlugin):
             "count": count,
             "servers": None if servers is None else str(servers),
             "ini": ini,
+            "app": app,
+            "ini_names": ini_names,
             "timeout": timeout,
             "publisher_keys": publisher_keys,
             "ttl": ttl,

@@ -32,6 +32,8 @@ class HeldSeats:
         wait: Seconds to wait for the first seat while all are taken; None means no limit.
         servers: As for ``checkout``, like ``ini`` and ``publisher_keys``.
         ini: The path of an INI file that sets SERVERNAME.
+        app: The product whose configuration directories are searched.
+        ini_names: The file names to search for.
         publisher_keys: Public keys of the publisher of the application.
         arguments: Further arguments of ``Client.checkout``.
 
@@ -48,6 +50,8 @@ class HeldSeats:
         wait: float | None,
         servers: Any = None,
         ini: Any = None,
+        app: str | None = None,
+        ini_names: tuple[str, ...] | None = None,
         publisher_keys: Collection[str] = (),
         **arguments: Any,
     ) -> None:
@@ -57,7 +61,12 @@ class HeldSeats:
         self._feature, self._arguments = feature, {"ttl": SHORT_TTL_S, **arguments}
         self._on_change = on_change
         self._client = Client(
-            servers, ini=ini, publisher_keys=publisher_keys, on_event=lambda _: on_change()
+            servers,
+            ini=ini,
+            app=app,
+            ini_names=ini_names,
+            publisher_keys=publisher_keys,
+            on_event=lambda _: on_change(),
         )
         self._closing = threading.Event()
         try:

@@ -110,7 +110,7 @@ def check_failure_on_stdout(out: str, argv: list[str]) -> None:
     """API: with ``--json`` there is one JSON document also for a failure, else nothing."""
     if "--json" in argv:
         failure = json.loads(out)
-        assert (failure["exit_code"], set(failure)) == (2, {"error", "advice", "exit_code"})
+        assert (failure["exit_code"], set(failure)) == (2, {"error", "code", "advice", "exit_code"})
         assert failure["error"]
     else:
         assert out == ""
