@@ -16,7 +16,7 @@ $(shell test ! -e $(READY) || $(BIN)/python -c '' 2>/dev/null || rm -rf $(VENV))
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-all fast lint quick types fmt bench load compare prove soak pyz
 .PHONY: test-lowest test-newest test-pythons test-desktop test-frozen test-hosts test-page
-.PHONY: test-engines docs linkcheck release-check lock clean venv
+.PHONY: test-engines docs linkcheck release-check lock clean venv venv-demo
 
 help:
 	@echo 'make demo      start three servers, kill the master, check that the seat is kept (15 s)'
@@ -70,7 +70,7 @@ $(READY): $(REQUIREMENTS) pyproject.toml
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || \
 	    { echo '$(PYTHON) cannot create virtual environments.' \
 	        'On Debian and Ubuntu: apt install python3-venv' >&2; exit 1; }
-	@echo "Creating $(VENV) with $$($(PYTHON) -V 2>&1). This takes about a minute."
+	@echo "Installing $(REQUIREMENTS) into $(VENV), with $$($(PYTHON) -V 2>&1)."
 	@# uv creates environments without pip.
 	@$(BIN)/python -c 'import pip' 2>/dev/null || $(PYTHON) -m venv --clear $(VENV)
 	@$(BIN)/python -m $(PIP_INSTALL) --require-hashes -r $(REQUIREMENTS)
@@ -80,7 +80,11 @@ $(READY): $(REQUIREMENTS) pyproject.toml
 
 # ---------------------------------------------------------------------------------------------- run
 
-demo: $(READY)
+# The part of .venv that runs palclient. The targets for development add the rest.
+venv-demo:
+	@$(MAKE) -s --no-print-directory READY=$(READY)-demo REQUIREMENTS=requirements/demo.txt venv
+
+demo: venv-demo
 	@$(BIN)/palclient demo
 
 # mypy runs beside the tests.
@@ -157,12 +161,10 @@ prove: $(READY)
 soak: $(READY)
 	@$(BIN)/python -m tests.proof.chaos.soak $(SECONDS:%=--seconds %) $(SEED:%=--seed %)
 
-# Needs neither .venv nor network. -S hides site-packages, so that the file can contain only
-# palclient's own modules.
 PYZ ?= palclient-redirect.pyz
 
-pyz:
-	@$(PYTHON) -I -S -B tools/pyz.py $(PYZ)
+pyz: venv-demo
+	@$(BIN)/python tools/pyz.py $(PYZ)
 	@echo '$(PYZ) is ready: python3 $(PYZ) --help'
 
 # -------------------------------------------------------------------------------------- maintenance
@@ -189,6 +191,8 @@ lock: $(READY) $(UV)
 	    -o requirements/page.txt
 	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt pyproject.toml \
 	    requirements/engines.in -o requirements/engines.txt
+	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt pyproject.toml requirements/demo.in \
+	    -o requirements/demo.txt
 	@echo 'Done. Check the changes, then run make test.'
 
 $(UV): requirements/lock.txt

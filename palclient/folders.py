@@ -34,14 +34,12 @@ def find_application_directory() -> str | None:
 
 def list_config_directories(app: str) -> tuple[tuple[str, str], ...]:
     """Return the config folders of the user and the site, each after its description."""
-    try:
-        # Imported late: an INI file beside the application does not need it.
-        from platformdirs import PlatformDirs
+    # Imported late: an INI file beside the application does not need it.
+    from platformdirs import PlatformDirs
 
+    try:
         directories = PlatformDirs(app, appauthor=False, multipath=True)
         user, sites = directories.user_config_dir, directories.site_config_dir.split(os.pathsep)
-    except ImportError:
-        user, *sites = (os.path.join(parent, app) for parent in _list_config_parents())
     except ValueError as error:
         raise ConfigError(
             f"app must be valid as a directory name, got {app!r}: {error}."
@@ -51,16 +49,3 @@ def list_config_directories(app: str) -> tuple[tuple[str, str], ...]:
         ("config directory of the user", user),
         *(("config directory of the site", site) for site in sites if os.path.isabs(site)),
     )
-
-
-def _list_config_parents() -> list[str]:
-    """Return the directories that `platformdirs` would, which the one-file tool lacks (R9)."""
-    if sys.platform == "win32":
-        user = os.environ.get("LOCALAPPDATA") or r"~\AppData\Local"
-        sites = os.environ.get("PROGRAMDATA") or r"C:\ProgramData"
-    else:
-        mac = ("~/Library/Application Support", "/Library/Application Support")
-        user, sites = mac if sys.platform == "darwin" else ("~/.config", "/etc/xdg")
-        user = os.environ.get("XDG_CONFIG_HOME") or user
-        sites = os.environ.get("XDG_CONFIG_DIRS") or sites
-    return [os.path.expanduser(user), *sites.split(os.pathsep)]

@@ -1,20 +1,27 @@
-"""Build the redirect tool as one file: ``python -I -S tools/pyz.py palclient-redirect.pyz`` (R9).
+"""Build the redirect tool as one file: ``python tools/pyz.py palclient-redirect.pyz`` (R9).
 
-The file contains palclient without the commands that borrow or start a fake triad. Run the build
-without site-packages: it fails if a command needs a third-party package.
+The file contains palclient without the commands that borrow or start a fake triad, and its
+dependencies as they are installed for this Python, each with its license in ``*.dist-info``.
 """
 
 from __future__ import annotations
 
 import py_compile
+import re
+import subprocess
 import sys
 import tempfile
+import tomllib
 import zipapp
-from pathlib import Path
+from collections.abc import Iterable, Iterator
+from importlib.metadata import Distribution, distribution
+from pathlib import Path, PurePath
 from shutil import copy
 
 ROOT = Path(__file__).resolve().parents[1]
 LEFT_OUT = ("palclient/cli/borrow.py", "palclient/cli/demo.py", "palclient/cli/triad.py")
+# httpx needs it for asynchronous requests, which no command sends.
+UNUSED = ("anyio",)
 MAIN = """\
 import sys
 if sys.version_info < (3, 11):
@@ -22,29 +29,57 @@ if sys.version_info < (3, 11):
 from palclient.__main__ import main
 sys.exit(main(is_redirect_tool=True))
 """
+IMPORT_ALL = """\
+import sys
+sys.path.insert(0, sys.argv[1])
+import httpcore, httpx, platformdirs, tenacity
+import palclient.cli.verify, palclient.diagnosis.bundle, palclient.diagnosis.doctor
+import palclient.redirect.run_history
+palclient.cli.import_commands()
+"""
 
 
-def check_imports() -> None:
-    """Import what the commands need when they run."""
-    sys.path.insert(0, str(ROOT))
-    import palclient.cli
-    import palclient.cli.verify
-    import palclient.client.client
-    import palclient.diagnosis.bundle
-    import palclient.diagnosis.doctor
-    import palclient.redirect.run_history
+def find_packages(requirements: Iterable[str]) -> Iterator[Distribution]:
+    """Yield the installed packages that these requirements lead to, without extras."""
+    for requirement in requirements:
+        name = re.split(r"[^\w.-]", requirement)[0]
+        if name not in UNUSED and "extra" not in requirement.partition(";")[2]:
+            package = distribution(name)
+            yield package
+            yield from find_packages(package.requires or ())
 
-    palclient.cli.import_commands()
+
+def list_files(package: Distribution) -> dict[PurePath, Path]:
+    """Return the files of a package by their names in the archive."""
+    if "-none-any" not in (package.read_text("WHEEL") or ""):
+        sys.exit(f"{package.name} cannot be bundled: it is not pure Python.")
+    files = [
+        file for file in package.files or () if ".." not in file.parts and file.suffix != ".pyc"
+    ]
+    if not any(file.name.startswith("LICENSE") for file in files):
+        sys.exit(f"{package.name} cannot be bundled: it has no license file.")
+    return {file: Path(file.locate()) for file in files}
+
+
+def list_contents() -> dict[PurePath, Path]:
+    """Return all files of the tool by their names in the archive."""
+    contents = {PurePath("LICENSE"): ROOT / "LICENSE"}
+    for file in (ROOT / "palclient").rglob("*.py"):
+        if (name := file.relative_to(ROOT)).as_posix() not in LEFT_OUT:
+            contents[name] = file
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+    for package in find_packages(project["dependencies"]):
+        contents |= list_files(package)
+    return contents
 
 
 def build(target: Path) -> None:
-    """Write the tool to ``target``."""
+    """Write the tool to ``target``. Fails if a command needs a package that is not in it."""
     with tempfile.TemporaryDirectory() as folder:
-        for file in sorted((ROOT / "palclient").rglob("*.py")):
-            name = file.relative_to(ROOT)
-            if name.as_posix() not in LEFT_OUT:
-                Path(folder, name).parent.mkdir(parents=True, exist_ok=True)
-                copy(file, Path(folder, name))
+        for name, file in list_contents().items():
+            Path(folder, name).parent.mkdir(parents=True, exist_ok=True)
+            copy(file, Path(folder, name))
+            if name.suffix == ".py":
                 # Python caches no bytecode for an archive. Other versions ignore this file.
                 py_compile.compile(
                     str(file),
@@ -55,8 +90,8 @@ def build(target: Path) -> None:
                 )
         Path(folder, "__main__.py").write_text(MAIN, encoding="utf-8")
         zipapp.create_archive(folder, target, interpreter="/usr/bin/env python3", compressed=True)
+    subprocess.run([sys.executable, "-I", "-S", "-c", IMPORT_ALL, target], check=True)
 
 
 if __name__ == "__main__":
-    check_imports()
     build(Path(sys.argv[1]))

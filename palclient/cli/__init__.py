@@ -48,7 +48,7 @@ def _import_command(name: str) -> ModuleType | None:
             from palclient.cli import redirect as module
         case "license":
             from palclient.cli import license as module
-        # The one-file tool has neither platformdirs nor a fake triad (R9).
+        # The one-file tool leaves these out (R9).
         case "borrow":
             with suppress(ImportError):
                 from palclient.cli import borrow as module

@@ -4,17 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from palclient.errors import ConfigError
-from palclient.values import Value, as_float, replace
+from tenacity import BaseRetrying, RetryCallState, Retrying, retry_base, wait_exponential
+from tenacity.stop import stop_base
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from tenacity.wait import wait_base
+from palclient.errors import ConfigError
+from palclient.values import Value, as_float, quoted, replace
 
 # No node is asked more often, however short a lease is.
 LEAST_PROBE_S = 0.005
 # A delay is drawn from 1.0 to 1.25 of itself.
 JITTER = 0.25
+
+# What a strategy raises that was written for other outcomes, or that returns no number.
+STRATEGY_ERRORS = (
+    ArithmeticError,
+    AssertionError,
+    AttributeError,
+    ConnectionError,
+    LookupError,
+    RuntimeError,
+    StopIteration,
+    TypeError,
+    ValueError,
+)
 
 # Uniform in [0, 1), like random.random.
 RandomSource = Callable[[], float]
@@ -24,14 +36,14 @@ class RetryPolicy(Value):
     """How a client repeats a request that a node did not answer.
 
     Args:
-        wait: A tenacity wait strategy without jitter of its own, which is added here. None waits
-            exponentially longer, from ``probe_s`` to ``longest_s``.
+        wait: A tenacity wait strategy or function; jitter is added to it. None waits exponentially
+            longer, from ``probe_s`` to ``longest_s``.
         probe_s: The shortest delay between two attempts at one node, in seconds.
         stagger_s: How late an answer must be before the next node is asked, too, in seconds.
         longest_s: The longest delay without ``wait``: a triad that comes back is found within it.
     """
 
-    wait: wait_base | None = None
+    wait: Callable[[RetryCallState], float] | None = None
     probe_s: float = 0.5
     stagger_s: float = 0.05
     longest_s: float = 2.0
@@ -44,18 +56,23 @@ class RetryPolicy(Value):
             raise ConfigError(
                 f"probe_s must be positive, stagger_s and longest_s 0 or more, got {self!r}."
             )
+        is_other_strategy = isinstance(self.wait, type | stop_base | retry_base | BaseRetrying)
+        if is_other_strategy or (self.wait and not callable(self.wait)):
+            raise ConfigError(
+                f"wait must be a wait strategy of tenacity, got {quoted(self.wait)}.",
+                advice="Write wait=tenacity.wait_fixed(1). The argument timeout ends the attempts.",
+            )
 
-    def delay_s(self, failures: int, random: RandomSource) -> float:
-        """Return the delay before a node is asked again after ``failures`` (from 1) in a row."""
+    def delay_s(self, failures: int, random: RandomSource, *, elapsed_s: float = 0.0) -> float:
+        """Return the delay before a node is asked again after ``failures`` (from 1) in a row.
+
+        ``elapsed_s`` is the age of the request. Raises ConfigError if ``wait`` fails.
+        """
         if self.wait is None and (failures <= 1 or self.longest_s <= self.probe_s):
             base_s = self.probe_s
         else:
-            try:
-                base_s = _evaluate(
-                    self.wait or _make_exponential(self.probe_s, self.longest_s), failures
-                )
-            except ModuleNotFoundError:  # the one-file tool has only the standard library (R9)
-                base_s = self.longest_s
+            wait = self.wait or wait_exponential(multiplier=self.probe_s, max=self.longest_s)
+            base_s = _evaluate(wait, failures, elapsed_s)
         return max(self.probe_s, base_s) * (1 + JITTER * random())
 
     def within(self, ttl_s: float) -> RetryPolicy:
@@ -70,16 +87,16 @@ class RetryPolicy(Value):
         return replace(self, stagger_s=max(self.stagger_s, self.probe_s))
 
 
-def _make_exponential(shortest_s: float, longest_s: float) -> wait_base:
-    from tenacity import wait_exponential
-
-    return wait_exponential(multiplier=shortest_s, max=longest_s)
-
-
-def _evaluate(wait: wait_base, failures: int) -> float:
-    from tenacity import RetryCallState
-
-    # Wait strategies read the attempt's number only.
-    state = RetryCallState(retry_object=None, fn=None, args=(), kwargs={})  # type: ignore[arg-type]
+def _evaluate(wait: Callable[[RetryCallState], float], failures: int, elapsed_s: float) -> float:
+    """Call a strategy with the state that tenacity has after a failed attempt."""
+    state = RetryCallState(Retrying(wait=wait), fn=None, args=(), kwargs={})
     state.attempt_number = failures
-    return float(wait(state))
+    state.set_exception((ConnectionError, ConnectionError("a license server did not answer"), None))
+    state.start_time = (state.outcome_timestamp or 0.0) - elapsed_s
+    try:
+        return float(wait(state))
+    except STRATEGY_ERRORS as error:
+        raise ConfigError(
+            f"The wait strategy {quoted(wait)} gave no delay after attempt {failures}: {error!r}.",
+            advice="It must return seconds; the outcome that it sees is a ConnectionError.",
+        ) from error

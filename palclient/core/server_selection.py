@@ -317,7 +317,9 @@ class MasterSearch:
     def _handle_failure(self, attempt: Attempt, now: float, *, ids: int) -> None:
         node = self.nodes[attempt.call.node]
         node.failures += 1
-        delay_s = self.context.policy.delay_s(node.failures, self.context.random)
+        delay_s = self.context.policy.delay_s(
+            node.failures, self.context.random, elapsed_s=now - self.began
+        )
         self.schedule.ask_again(attempt.call.node, now + delay_s)
         self.context.knowledge.learn(
             NodeFailed(node=attempt.call.node, term=attempt.master_term, ids=ids)

@@ -18,15 +18,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from time import sleep
 
-# Seconds before each new attempt at a file that another program holds open: 2.5 in all (R4).
-PAUSES_S = (0.05, 0.1, 0.2, 0.4, 0.75, 1.0)
+from palclient.file_in_use import retry_while_held
 
 SCRATCH_PREFIX = ".palclient-"
 
-_HELD_ERRNOS = frozenset({errno.EBUSY, errno.ETXTBSY})
 _ACCESS_DENIED = 5
-# The others: sharing violation, lock violation, unable to remove the replaced file.
-_HELD_WINERRORS = frozenset({_ACCESS_DENIED, 32, 33, 1175})
 _UNABLE_TO_MOVE_REPLACEMENT = frozenset({1176, 1177})
 _NEW_ACCESS_LIST = "its access list may be that of a new file in this folder"
 # From file systems without extended attributes.
@@ -110,25 +106,26 @@ def _swap_when_free(
 ) -> list[str]:
     """Replace ``target`` when no other program holds it open; return what could not be kept."""
     changed: list[str] = []
-    for pause_s in (*PAUSES_S, None):
+
+    def attempt() -> list[str]:
+        nonlocal swap
         if before_swap is not None:
             before_swap()
         try:
             (swap or _swap)(temporary, target)
-            break
         except OSError as error:
             code = getattr(error, "winerror", None)
             if code in _UNABLE_TO_MOVE_REPLACEMENT and not os.path.lexists(target):
                 _finish_swap(temporary, target, content)
                 return [_NEW_ACCESS_LIST]
-            if pause_s is None or not is_held(error):
-                raise
             # On some shares users may write files, and not their access lists.
             if swap is None and code == _ACCESS_DENIED:
                 swap = _swap_without_access_list
                 changed.append(_NEW_ACCESS_LIST)
-            wait(pause_s)
-    return changed
+            raise
+        return changed
+
+    return retry_while_held(wait)(attempt)
 
 
 def _finish_swap(temporary: str, target: str, content: bytes) -> None:
@@ -189,11 +186,6 @@ def discard(path: str) -> None:
     """Remove a scratch file, if it exists and can be removed."""
     with suppress(OSError):
         os.unlink(path)
-
-
-def is_held(error: OSError) -> bool:
-    """Whether another program holds the file open, so that a retry may succeed."""
-    return error.errno in _HELD_ERRNOS or getattr(error, "winerror", None) in _HELD_WINERRORS
 
 
 def _explain_owner(status: os.stat_result, user: int, can: str) -> str:

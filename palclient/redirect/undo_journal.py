@@ -293,7 +293,11 @@ def choose_path(run: str) -> str:
 
 
 def get_directory() -> Path:
-    """Return the directory that `platformdirs` would, which the one-file tool lacks (R9)."""
+    """Return the directory of the journals.
+
+    Not from platformdirs, which obeys other variables on Windows and macOS: stored journals would
+    not be found there.
+    """
     if sys.platform == "win32":
         parent = Path(os.environ.get("LOCALAPPDATA") or Path.home() / "AppData" / "Local")
     elif sys.platform == "darwin":

@@ -13,6 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from tenacity import RetryCallState, Retrying
+
 from palclient import logs
 from palclient.core import renewal
 from palclient.core.checkout import sleep
@@ -129,15 +131,18 @@ class RenewalThread:
 
     def _supervise(self, begin: Callable[[float], Flow[None]]) -> Flow[None]:
         """Run a flow, and restart it whatever a transport of the application raises."""
-        while True:
-            try:
-                return (yield from begin(monotonic()))
-            except Exception as error:  # noqa: BLE001 - no caller waits for this flow
-                logs.write("error", "lease renewal failed; it is retried soon", error=error)
-            now = monotonic()
-            yield from sleep(
-                now, now + renewal.make_renewal_context(self._context, self._leases).policy.probe_s
-            )
+        # Other flows share the thread, so the pause is a step of this flow.
+        pauses_s: list[float] = []
+        for attempt in Retrying(
+            wait=lambda _: renewal.make_renewal_context(self._context, self._leases).policy.probe_s,
+            sleep=pauses_s.append,
+            before_sleep=_log_restart,
+        ):
+            if pauses_s:
+                now = monotonic()
+                yield from sleep(now, now + pauses_s.pop())
+            with attempt:
+                yield from begin(monotonic())
 
     def submit(self, flow: Flow[None]) -> FlowRun[None]:
         """Run another flow on the thread, while there are leases. Returns the run, to wake it."""
@@ -208,6 +213,11 @@ def _warn_short_ttl(ttl_s: float, failover_s: float) -> None:
         failover_s,
         least_ttl_s(failover_s),
     )
+
+
+def _log_restart(state: RetryCallState) -> None:
+    error = state.outcome.exception() if state.outcome else None
+    logs.write("error", "lease renewal failed; it is retried soon", error=error)
 
 
 def _log_end(_: object, error: BaseException | None) -> None:

@@ -7,10 +7,10 @@ import errno
 import json
 import os
 import re
-import shutil
 import socket
 import subprocess
 import sys
+import zipfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -714,15 +714,15 @@ def test_the_way_back_can_be_copied_to_the_command_line(
 
 
 @posix
-@pytest.mark.skipif(shutil.which("make") is None, reason="needs make")
 def test_the_one_file_tool_needs_python_only(tool: Tool) -> None:
     """R9: run without packages, environment variables and this repository."""
-    subprocess.run(
-        ["make", "pyz", f"PYZ={tool.folder / 'one.pyz'}", f"PYTHON={sys.executable}"],
-        cwd=ROOT,
-        check=True,
-        stdout=subprocess.DEVNULL,
-    )
+    subprocess.run([sys.executable, ROOT / "tools" / "pyz.py", tool.folder / "one.pyz"], check=True)
+    with zipfile.ZipFile(tool.folder / "one.pyz") as archive:
+        names = archive.namelist()
+    packages = {name.partition("/")[0] for name in names if name.endswith("/__init__.py")}
+    licensed = {name.partition("-")[0] for name in names if "/LICENSE" in name}
+    assert licensed == packages - {"palclient"} >= {"httpx", "platformdirs", "tenacity"}
+    assert "LICENSE" in names
     path = tool.ini()
 
     def run(*words: str) -> subprocess.CompletedProcess[str]:

@@ -228,18 +228,6 @@ def test_no_servername_anywhere_is_an_error_that_lists_the_places() -> None:
         assert part in str(caught.value)
 
 
-@pytest.mark.parametrize("home, sites", [("", ""), ("/own", "/one:relative:/two/")])
-def test_without_platformdirs_the_same_places_are_searched(
-    home: str, sites: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """R9: the one-file tool has the standard library alone, and finds what applications find."""
-    monkeypatch.setenv("XDG_CONFIG_HOME", home)
-    monkeypatch.setenv("XDG_CONFIG_DIRS", sites)
-    expected = get_environment().config_directories("risk")
-    monkeypatch.setitem(sys.modules, "platformdirs", None)
-    assert get_environment().config_directories("risk") == expected
-
-
 def test_a_change_of_the_file_is_noticed(tmp_path: Path) -> None:
     """api.md: the INI is read again when its mtime or size changed."""
     path = ini(tmp_path, "lic1")

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from decimal import Decimal
 from fractions import Fraction
 
 import pytest
+import tenacity
 from tenacity import wait_fixed, wait_incrementing
 
 from palclient.core.retry import LEAST_PROBE_S, RetryPolicy
@@ -90,3 +92,50 @@ def test_a_policy_without_a_minimum_delay_is_refused(policy: dict[str, float]) -
     """Style 5; api: invalid arguments raise ConfigError."""
     with pytest.raises(ConfigError, match="probe_s must be positive"):
         RetryPolicy(**policy)  # type: ignore[arg-type]  # wait is not among them
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        tenacity.wait_chain(wait_fixed(1), wait_fixed(3)),
+        wait_fixed(1) + tenacity.wait_random(2, 2),
+        tenacity.wait_exponential_jitter(exp_base=3, jitter=0),
+        lambda state: state.seconds_since_start / 2,
+        lambda state: 3 * isinstance(state.outcome.exception(), ConnectionError),
+    ],
+)
+def test_a_strategy_sees_the_attempt_its_outcome_and_the_time(wait):
+    """``wait_exception`` and functions of users read more than the number of the attempt."""
+    assert RetryPolicy(wait=wait).delay_s(2, steady, elapsed_s=6) == pytest.approx(3)
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        2,
+        "1",
+        wait_fixed,
+        tenacity.stop_after_attempt(3),
+        tenacity.retry_always,
+        tenacity.Retrying(),
+    ],
+)
+def test_what_is_no_wait_strategy_is_refused_at_once(wait):
+    """It would fail only during an outage."""
+    with pytest.raises(ConfigError, match="wait must be a wait strategy"):
+        RetryPolicy(wait=wait)
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        lambda state: state.outcome.result(),
+        lambda state: state.outcome.exception().response,
+        lambda state: state.args[0],
+        lambda _: timedelta(seconds=1),
+    ],
+)
+def test_a_strategy_that_gives_no_delay_is_a_config_error(wait):
+    """Callers catch PalError."""
+    with pytest.raises(ConfigError, match="gave no delay after attempt 1"):
+        RetryPolicy(wait=wait).delay_s(1, steady)

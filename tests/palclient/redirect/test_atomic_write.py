@@ -13,14 +13,9 @@ from unittest.mock import patch
 
 import pytest
 
+from palclient.file_in_use import PAUSES_S, is_held
 from palclient.redirect import atomic_write
-from palclient.redirect.atomic_write import (
-    PAUSES_S,
-    create_file,
-    is_held,
-    refuse_unwritable,
-    replace_file,
-)
+from palclient.redirect.atomic_write import create_file, refuse_unwritable, replace_file
 from tests.privileges import as_nobody, give_away, open_folder, room_for
 
 posix = pytest.mark.skipif(os.name != "posix", reason="links, modes and owners of POSIX")

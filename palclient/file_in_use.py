@@ -1,0 +1,39 @@
+"""Wait for a file that another program holds open, such as a virus scanner (R4)."""
+
+from __future__ import annotations
+
+import errno
+from time import sleep
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from tenacity import Retrying
+
+# Seconds before each new attempt: 2.5 in all.
+PAUSES_S = (0.05, 0.1, 0.2, 0.4, 0.75, 1.0)
+
+_HELD_ERRNOS = frozenset({errno.EBUSY, errno.ETXTBSY})
+# Access denied, sharing violation, lock violation, unable to remove the replaced file.
+_HELD_WINERRORS = frozenset({5, 32, 33, 1175})
+
+
+def is_held(error: BaseException) -> bool:
+    """Whether another program holds the file open, so that a retry may succeed."""
+    return isinstance(error, OSError) and (
+        error.errno in _HELD_ERRNOS or getattr(error, "winerror", None) in _HELD_WINERRORS
+    )
+
+
+def retry_while_held(wait: Callable[[float], None] = sleep) -> Retrying:
+    """Return a loop that repeats a call while its file is held, then raises the last error."""
+    from tenacity import Retrying, retry_if_exception, stop_after_attempt, wait_chain, wait_fixed
+
+    return Retrying(
+        retry=retry_if_exception(is_held),
+        wait=wait_chain(*map(wait_fixed, PAUSES_S)),
+        stop=stop_after_attempt(len(PAUSES_S) + 1),
+        sleep=wait,
+        reraise=True,
+    )
