@@ -112,8 +112,8 @@ class Append:
     sent_at: float
     base_op: int
     op: int
-    lineage: Lineage
     records: tuple[Record, ...]
+    lineage: Lineage
 
 
 @fast_dataclass

@@ -44,3 +44,24 @@ def is_same_boot(name: str, other: str) -> bool:
         # seconds.
         return abs(int(name) - int(other)) < 5
     return name == other
+
+
+class Clock:
+    """A node's own clock: ``now_s``, unless a test changes its rate (F)."""
+
+    def __init__(self) -> None:
+        self._rate = 1.0
+        self._began_s = self._shown_s = now_s()
+
+    def now_s(self) -> float:
+        """Return the reading of this clock, in seconds."""
+        return self._shown_s + (now_s() - self._began_s) * self._rate
+
+    def seconds_to(self, reading_s: float) -> float:
+        """Return the true seconds until the clock reaches this reading."""
+        return (reading_s - self.now_s()) / self._rate
+
+    def set_rate(self, rate: float) -> None:
+        """Run ``rate`` times as fast from now on. The reading does not jump."""
+        self._shown_s, self._began_s = self.now_s(), now_s()
+        self._rate = rate

@@ -19,19 +19,16 @@ from typing import Any, Protocol
 
 from fakeserver.consensus.durable_state import BARRIER_OP
 from fakeserver.faults.behavior import PeerFilter
-from fakeserver.faults.connections import sample_delay_s
 from fakeserver.faults.failpoints import Finder
-from fakeserver.http.peer_client import Link
-from fakeserver.http.resolver import PeerResolver
 from fakeserver.http.server import Cancel, Respond
 from fakeserver.model import events, peer_messages
 from fakeserver.model.errors import EXIT_FAILED, EXIT_REFUSED
 from fakeserver.node.inactive import node_info
-from fakeserver.runtime.clock import now_s, wall_s
+from fakeserver.runtime.clock import Clock, now_s, wall_s
+from fakeserver.runtime.compaction import Compaction
 from fakeserver.runtime.journal import Recorder
+from fakeserver.runtime.peer_links import PeerLinks
 from fakeserver.runtime.storage import Storage
-from palserver.model.addresses import named
-from palserver.model.json_fields import to_json
 from palserver.model.requests import ClientCall, Request, Status
 from palserver.model.roles import Role
 from palserver.model.seats import FRESH, Version
@@ -42,25 +39,10 @@ WALL_CLOCK_ERROR_S = 0.1  # the largest error of the dates that the node writes
 
 DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
-COPY_PAUSE_S = 0.005
-"""The pause between two steps of a log compaction, so that requests and heartbeats are not late."""
-
 SECOND_ACK_S = 0.005
 """How long the tertiary's acknowledgement waits if it is the second one (decision 18).
 
 No client needs it, and the tertiary gets the operations of this time in one message.
-"""
-
-SEND_QUEUE_LIMITS = {"heartbeat": 1, "vote": 1, "append": 1_000, "table": 1, "transfer": 1}
-"""The number of messages of each kind that may wait for one peer.
-
-Except for appends, only the newest message matters.
-"""
-
-DOUBT_SHARE = 0.25
-"""When an unanswered heartbeat is repeated on a new connection, as a share of the timeout E.
-
-About one interval. A master whose heartbeats are not acknowledged for 0.95 E stops serving.
 """
 
 LOGS = frozenset({events.DebugLine, events.ReportLine, events.JournalLine})
@@ -85,27 +67,6 @@ class End:
 
     reason: str
     exit_code: int
-
-
-class Clock:
-    """A node's own clock: ``now_s``, unless a test changes its rate (F)."""
-
-    def __init__(self) -> None:
-        self._rate = 1.0
-        self._began_s = self._shown_s = now_s()
-
-    def now_s(self) -> float:
-        """Return the reading of this clock, in seconds."""
-        return self._shown_s + (now_s() - self._began_s) * self._rate
-
-    def seconds_to(self, reading_s: float) -> float:
-        """Return the true seconds until the clock reaches this reading."""
-        return (reading_s - self.now_s()) / self._rate
-
-    def set_rate(self, rate: float) -> None:
-        """Run ``rate`` times as fast from now on. The reading does not jump."""
-        self._shown_s, self._began_s = self.now_s(), now_s()
-        self._rate = rate
 
 
 class NodeDriver:
@@ -139,19 +100,21 @@ class NodeDriver:
         self._node = node
         self._disk = disk
         self._recorder = recorder
-        self._peers, self._peer_timeout_s = peers, peer_timeout_s
-        self._resolvers = {role: PeerResolver(host) for role, (host, _) in peers.items()}
-        self._peer_secret = peer_secret
-        self._peer_tls = peer_tls
-        self._links: dict[tuple[Role, str], Link] = {}
+        self._peers = PeerLinks(
+            peers,
+            timeout_s=peer_timeout_s,
+            secret=peer_secret,
+            tls=peer_tls,
+            recorder=recorder,
+            deliver=self._deliver,
+        )
         self._tokens = count(1)
         self._asked: dict[int, Respond] = {}
         self._arrived: dict[int, ClientCall] = {}
         self._peer_answers: dict[int, peer_messages.Message] = {}
-        self._sent: tuple[peer_messages.Message | None, bytes] = (None, b"")
         self._acknowledged = FRESH
         self._timer: asyncio.TimerHandle | None = None
-        self._copying: asyncio.TimerHandle | None = None
+        self._compaction = Compaction(disk)
         self._wall_epoch_s = wall_s() - now_s()
         self._last_info: dict[str, object] = {}
         self._halted: asyncio.Future[End] = asyncio.get_running_loop().create_future()
@@ -163,7 +126,7 @@ class NodeDriver:
             events.OpenLog: lambda effect: disk.open_log(is_new=effect.is_new),
             events.AppendPiece: disk.append,
             events.AdoptPieces: disk.append,
-            events.CompactLog: self._compact,
+            events.CompactLog: self._compaction.start,
             events.DebugLine: lambda effect: recorder.debug(effect.text),
             events.ReportLine: lambda effect: recorder.report(effect.members, now_s()),
             events.JournalLine: lambda effect: self.note(effect.name, effect.facts),
@@ -249,8 +212,7 @@ class NodeDriver:
         self._node = node
         # Force a `ClockSet` event: the new node's configuration may have a stale epoch.
         self._wall_epoch_s = 0.0
-        for link in self._links.values():
-            link.forget()
+        self._peers.forget()
         self._refuse_pending(why)
         self.restart_timer()
 
@@ -349,10 +311,8 @@ class NodeDriver:
     def _release(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if self._copying is not None:
-            self._copying.cancel()
-        for link in self._links.values():
-            link.close()
+        self._compaction.cancel()
+        self._peers.close()
         self._disk.close()
         self._recorder.close()
 
@@ -381,35 +341,6 @@ class NodeDriver:
         if self._halted.done():
             raise _stopping()
 
-    # --- compaction of the log --------------------------------------------------------------------
-
-    def _compact(self, effect: events.CompactLog) -> None:
-        if self._disk.table.start_copy(effect.records, effect.lineage):
-            self._copy_some()
-
-    def _copy_some(self) -> None:
-        loop = asyncio.get_running_loop()
-        try:
-            if self._disk.table.copy_some():
-                self._copying = loop.call_later(COPY_PAUSE_S, self._copy_some)
-            else:
-                flushed = loop.run_in_executor(None, self._disk.table.flush_copy)
-                flushed.add_done_callback(self._end_copy)
-        except OSError as error:
-            self._drop_copy(error)
-
-    def _end_copy(self, flushed: asyncio.Future[None]) -> None:
-        try:
-            flushed.result()
-            self._disk.table.end_copy()
-        except OSError as error:
-            self._drop_copy(error)
-
-    def _drop_copy(self, error: OSError) -> None:
-        # Not fatal: the log only stays longer. If it cannot be written either, the node notices.
-        log.warning("the log of the seat table cannot be compacted: %s", error)
-        self._disk.table.drop_copy()
-
     # --- effects ----------------------------------------------------------------------------------
 
     def _answer(self, effect: events.Answer) -> None:
@@ -421,59 +352,8 @@ class NodeDriver:
         self._peer_answers[effect.token] = effect.message
 
     def _send(self, effect: events.PeerSend) -> None:
-        if effect.to in self.filter.lost_to:
-            return
-        kind = effect.message.kind
-        link = self._links.get((effect.to, kind)) or self._link(effect.to, kind)
-        message, content = self._sent
-        # Both peers usually get the same message, which may be a whole table: encode it once.
-        if message is not effect.message:
-            content = to_json(peer_messages.encode(effect.message)).encode("ascii")
-            self._sent = effect.message, content
-        if self.filter.delay is None:
-            link.send(content)
-        else:
-            asyncio.get_running_loop().call_later(
-                sample_delay_s(self.filter.delay), link.send, content
-            )
-
-    def _link(self, to: Role, kind: str) -> Link:
-        # Heartbeats are small and regular, so that they notice first that a connection is dead. The
-        # other links would only repeat that the peer refuses this node.
-        notices = kind == "heartbeat"
-        link = Link(
-            self._peers[to],
-            kind,
-            resolver=self._resolvers[to],
-            limit=SEND_QUEUE_LIMITS[kind],
-            timeout_s=self._peer_timeout_s,
-            deliver=self._deliver,
-            secret=self._peer_secret,
-            when_forbidden=partial(self._warn_of_refusal, to) if notices else None,
-            doubt_s=self._peer_timeout_s * DOUBT_SHARE if notices else None,
-            when_renewed=partial(self._renew_links, to, kind),
-            tls=self._peer_tls,
-        )
-        self._links[to, kind] = link
-        return link
-
-    def _renew_links(self, to: Role, renewed: str) -> None:
-        """Replace the other connections to a peer: one was dead, while a new one works."""
-        for (peer, kind), link in self._links.items():
-            if peer is to and kind != renewed:
-                link.renew()
-
-    def _warn_of_refusal(self, to: Role, tls_error: str) -> None:
-        peer, hint = named(self._peers[to]), ""
-        if tls_error:
-            text = f"TLS to {peer} fails: {tls_error}"
-        elif self._peer_secret:
-            text = f"{peer} refuses this server: they have different secrets"
-            hint = " (FAKESERVER_SECRET)"
-        else:
-            text = f"{peer} refuses this server: its certificate is for no server of that triad"
-        self._recorder.debug(text)
-        log.warning("%s%s.", text, hint)
+        if effect.to not in self.filter.lost_to:
+            self._peers.send(effect, self.filter.delay)
 
     def _deliver(self, kind: str, body: bytes) -> None:
         try:

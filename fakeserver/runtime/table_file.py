@@ -26,10 +26,8 @@ from fakeserver.runtime.state_lines import (
     encode_line,
     flush_folder,
     refuse_foreign,
-    with_checksum,
     write_all,
 )
-from palserver.model.json_fields import to_json
 from palserver.model.record_codec import records_from_json, records_to_json
 from palserver.model.seats import Record, Version, has_borrowed
 
@@ -105,12 +103,11 @@ class TableFile:
         """Add an entry, in one write."""
         if self._file is None:
             raise RuntimeError("call `open` before `append`")
-        members = _members(entry)
         if isinstance(entry, AdoptPieces):
             self._must_flush |= self._has_borrowed
         elif has_borrowed(entry.records):
             self._has_borrowed = self._must_flush = True
-        line = with_checksum(to_json(members))
+        line = encode_line(_members(entry))
         write_all(self._file, line)
         self._is_dirty = True
         if isinstance(entry, AppendRecords):

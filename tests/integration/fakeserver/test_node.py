@@ -786,7 +786,7 @@ def test_records_leave_before_the_own_flush_and_answers_after_it(
             at_flush = list[tuple[set[str], int]]()
 
             def flush(_disk: Storage) -> None:
-                at_flush.append(({kind for _, kind in driver._links}, len(driver._asked)))
+                at_flush.append(({kind for _, kind in driver._peers._links}, len(driver._asked)))
 
             driver._disk.open_log(is_new=True)
             monkeypatch.setattr(Storage, "flush", flush)
@@ -809,8 +809,10 @@ def test_a_dead_heartbeat_connection_renews_the_others_to_this_peer(
 
     async def main() -> None:
         async with served(tmp_path) as (_, driver, _):
-            of_secondary = [driver._link(Role.SECONDARY, kind) for kind in ("heartbeat", "append")]
-            driver._link(Role.TERTIARY, "append")
+            of_secondary = [
+                driver._peers._link(Role.SECONDARY, kind) for kind in ("heartbeat", "append")
+            ]
+            driver._peers._link(Role.TERTIARY, "append")
             assert [link._doubt_s is None for link in of_secondary] == [False, True]
             of_secondary[0]._when_renewed()
             assert renewed == of_secondary[1:]
