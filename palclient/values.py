@@ -11,6 +11,7 @@ from operator import attrgetter
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+    from inspect import Signature
     from typing import Any, ClassVar, TypeVar, dataclass_transform
 
     AnyValue = TypeVar("AnyValue", bound="Value")
@@ -117,6 +118,28 @@ class ValueType(type):
         created._key = staticmethod(attrgetter(*compared)) if compared else type
         created._shown = tuple(each for each in members if each not in fields or fields[each].repr)
         return created
+
+    @property
+    def __signature__(cls) -> Signature:
+        """The members as arguments, for ``inspect.signature`` and ``help``."""
+        from inspect import Parameter, Signature, get_annotations
+
+        kinds = {
+            name: kind
+            for base in reversed(cls.__mro__)
+            for name, kind in get_annotations(base).items()
+        }
+        return Signature(
+            [
+                Parameter(
+                    name,
+                    Parameter.KEYWORD_ONLY,
+                    default=cls._defaults.get(name, Parameter.empty),
+                    annotation=kinds[name],
+                )
+                for name in cls._setters
+            ]
+        )
 
 
 class _DataclassFields:

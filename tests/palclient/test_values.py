@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import inspect
 import pickle
+import pydoc
 from typing import ClassVar
 
 import pytest
@@ -107,3 +109,17 @@ def test_the_fields_for_dataclasses_are_made_once_for_each_class() -> None:
     """Making them takes a millisecond, and ``dataclasses.replace`` asks for them twice."""
     assert dataclasses.fields(Point)[0] is dataclasses.fields(Point(x=1))[0]
     assert [each.name for each in dataclasses.fields(Table)] == ["rows"]
+
+
+def test_the_signature_and_the_help_show_the_members():
+    """Editors and ``help`` show what to pass, also what is inherited."""
+
+    class Base(Value):
+        name: str = field(default="x", repr=False)
+
+    class Derived(Base):
+        count: int
+
+    shown = "(*, name: 'str' = 'x', count: 'int')"
+    assert str(inspect.signature(Derived)) == shown
+    assert f"Derived{shown}" in pydoc.plain(pydoc.render_doc(Derived))
