@@ -185,7 +185,8 @@ def _by_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfi
 
     The order of the first file's lines is also that of ``hosts``, ``ports`` and ``hostids``.
     """
-    from palserver.licensing.license_file import licensed_lines, serving_order
+    from palserver.licensing.license_file import serving_order
+    from palserver.licensing.served_lines import licensed_lines
 
     if options.features:
         raise ValueError("Use either features or license_file, not both.")
@@ -266,15 +267,19 @@ def loopback_note(license_file: str) -> str:
 
 
 def options_problems(options_file: str | None, license_file: str | None) -> list[str]:
-    """Return the errors and warnings of the options file that the nodes will read."""
+    """Return the problems of the nodes' options file, and what they do not enforce of both."""
+    from palserver.licensing.served_lines import not_enforced
+
     try:
-        if options_file is None and license_file:
-            options_file = _vendor_options_path(read_triad(license_file))
+        read = read_triad(license_file) if license_file else None
+        if options_file is None and read:
+            options_file = _vendor_options_path(read)
         options = read_options(options_file)
     except (FakeTriadError, LicenseFileError):
         # The nodes refuse a file that cannot be read, and give the reason.
         return []
-    return [f"{options_file}, {problem}" for problem in options.problems] if options else []
+    problems = [f"{options_file}, {problem}" for problem in options.problems] if options else []
+    return problems + not_enforced(read, options)
 
 
 def _loopback_hosts(servers: Sequence[ServerLine]) -> list[str]:

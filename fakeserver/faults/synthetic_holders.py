@@ -43,7 +43,7 @@ class SyntheticHolders:
 
     async def double(self, request: Checkout) -> None:
         """Repeat a checkout under another id, if there are free seats."""
-        second = replace(request, id=str(uuid.uuid4()), queue=False)
+        second = replace(request, id=str(uuid.uuid4()), queue=False, may_share=False)
         answer = await self._ask(second)
         if answer is not None and answer.status == 201 and len(self._doubles) < IDS_LIMIT:
             self._doubles.append(second.id)
@@ -91,7 +91,14 @@ class SyntheticHolders:
                 count = min(free, FILLED_AT_ONCE)
                 free -= count
                 await self._ask(
-                    Checkout(id=part_id, feature=feature, version="0", count=count, holder=HOLDER)
+                    Checkout(
+                        id=part_id,
+                        feature=feature,
+                        version="0",
+                        count=count,
+                        holder=HOLDER,
+                        may_share=False,
+                    )
                 )
                 # Filling a large pool takes longer than a lease lasts.
                 unknown = await self._renew(ids)

@@ -352,7 +352,6 @@ def _option_rules(config: NodeConfig, options: OptionsFile | None) -> OptionRule
     if options is None:
         return None
     # A node without an options file does not load this.
-    from palserver.licensing.option_rules import OptionRules
+    from palserver.licensing.option_rules import rules_of
 
-    versions = {name: {line.version for line in lines} for name, lines in config.lines.items()}
-    return OptionRules(options, versions)
+    return rules_of(options, config.lines)

@@ -17,6 +17,7 @@ from palserver.model.node_config import DEFAULT_VENDOR, NodeConfig
 from palserver.model.roles import Role
 
 if TYPE_CHECKING:
+    from palclient.formats.license.model import LicenseFile
     from palclient.formats.options_file import OptionsFile
 
 
@@ -30,6 +31,7 @@ class LicenseSource:
     config: NodeConfig
     facts: Mapping[str, object] = field(default_factory=dict)
     daemon: str = DEFAULT_VENDOR
+    file: LicenseFile | None = None
 
 
 def read_license(settings: Settings) -> LicenseSource:
@@ -55,26 +57,27 @@ def read_license(settings: Settings) -> LicenseSource:
         return LicenseSource(config=config)
     # Loaded only by nodes with a license file.
     from palclient.formats.license.reader import read_license_file
-    from palserver.licensing import license_file
+    from palserver.licensing import license_file, served_lines
 
     read = read_license_file(settings.license_file)
     refused = license_file.triad_objection(read) or license_file.objection(read, settings.hostids)
     if refused is not None:
         raise LicenseFileError(str(refused), path=refused.path, line=refused.line)
-    not_served = license_file.not_served(read)
+    not_served = served_lines.not_served(read)
     facts = {
         "file": read.path,
         "problems": [str(problem) for problem in read.problems],
         "not_served": [f"line {line}: {reason}" for line, reason in not_served],
+        "not_enforced": served_lines.not_enforced(read, None),
     }
-    lines = license_file.licensed_lines(read)
+    lines = served_lines.licensed_lines(read)
     features = {feature: sum(line.seats for line in each) for feature, each in lines.items()}
     server_lines = repr(
         (license_file.places(read), read.primary_is_master, read.heartbeat_interval_s)
     )
     daemon = read.vendors[0].name if read.vendors else DEFAULT_VENDOR
     config = replace(config, features=features, lines=lines, server_lines=server_lines)
-    return LicenseSource(config=config, facts=facts, daemon=daemon)
+    return LicenseSource(config=config, facts=facts, daemon=daemon, file=read)
 
 
 def read_options(path: str | None) -> OptionsFile | None:

@@ -109,10 +109,13 @@ class NodeRuntime:
         """Record the options and their errors in the journal. Lines with errors are ignored."""
         options = self._config.options
         if options is not None:
+            from palclient.formats.enforcement import check_options_enforced
+
+            problems = options.problems + check_options_enforced(options, self._license.file)
             facts = {
                 "file": options.path,
                 "rules": len(options.rules),
-                "problems": [str(problem) for problem in options.problems],
+                "problems": [str(problem) for problem in problems],
             }
             self.driver.note(name, facts)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from palserver.model.license_lines import EVERY_SEAT, LicensedLine, seats_of
+from palserver.model.license_lines import LicensedLine
 from palserver.model.node_config import FLEXNET, NodeConfig
 from palserver.model.problems import ProblemReply, problem
 from palserver.model.requests import Checkout
@@ -22,23 +22,20 @@ DEFAULT_BORROW_S = 168 * HOUR_S
 """One week, as in FLEXnet: for ``BORROW`` without a number, and pools without license lines."""
 
 
-def borrowable_seats(
+def borrow_refusal(
     request: Checkout, config: NodeConfig, rules: OptionRules | None
-) -> int | ProblemReply:
-    """The seats of a pool that may be borrowed at all, as bits; or the refusal."""
+) -> ProblemReply | None:
+    """Say why this client may not borrow seats of a pool at all; None if it may."""
     feature, lines = request.feature, config.lines.get(request.feature, ())
     if config.grants == FLEXNET:
         detail = "The next master would not know of the seat (grants='flexnet')."
         return problem("not-borrowable", detail, feature=feature)
-    refused = rules.borrow_refusal(feature, request.holder) if rules else None
+    refused = rules.borrow_refusal(feature, request.client) if rules else None
     if refused is None and rules and not rules.max_borrow_s(feature):
         detail = f"The options file allows no time for {feature!r} (MAX_BORROW_HOURS)."
         refused = problem("not-borrowable", detail, feature=feature)
-    if refused is not None:
+    if refused is not None or not lines or any(line.borrow_s for line in lines):
         return refused
-    seats = seats_of(lines, lambda line: line.borrow_s > 0) if lines else EVERY_SEAT
-    if seats:
-        return seats
     detail = f"No license line of {feature!r} has the keyword BORROW."
     return problem("not-borrowable", detail, feature=feature)
 

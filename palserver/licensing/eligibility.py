@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from palserver.licensing.borrowing import borrowable_seats
+from palserver.licensing.borrowing import borrow_refusal
 from palserver.model import license_lines
+from palserver.model.license_lines import LicensedLine, Span
 from palserver.model.limits import SEATS_LIMIT
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import ProblemReply, problem
@@ -14,11 +15,23 @@ from palserver.model.requests import Checkout
 if TYPE_CHECKING:
     from palserver.licensing.option_rules import OptionRules
 
+_NO_LINE = LicensedLine(version="0", seats=0)
+
+
+def licensed_spans(
+    feature: str, config: NodeConfig, rules: OptionRules | None, wall_s: float
+) -> list[Span]:
+    """The seats of a pool that are valid now, for any version."""
+    lines = config.lines.get(feature)
+    if not lines:
+        return [Span(_NO_LINE, range(config.features.get(feature, 0)))]
+    return license_lines.valid_spans(lines, wall_s, rules.max_overdraft(feature) if rules else None)
+
 
 def eligible_seats(
     request: Checkout, config: NodeConfig, rules: OptionRules | None, wall_s: float
-) -> int | ProblemReply:
-    """The seats that this checkout may take as soon as they are free, as bits.
+) -> dict[str, list[Span]] | ProblemReply:
+    """The seats that this checkout may take as soon as they are free.
 
     Args:
         request: The checkout.
@@ -27,32 +40,35 @@ def eligible_seats(
         wall_s: Wall clock, in seconds since 1970.
 
     Returns:
-        The seats; or, when no return of a seat could ever help, the refusal.
+        The seats by the suite that they need, empty for none; a checkout takes all of its own from
+        one entry. Or, when no return of a seat could ever help, the refusal.
     """
-    feature = request.feature
-    total = config.features.get(feature)
-    if total is None:
+    feature, lines = request.feature, config.lines.get(request.feature)
+    if feature not in config.features:
         detail = f"No license names the feature {feature!r}."
         return problem("feature-unknown", detail, feature=feature)
     if request.count < 1:
         return problem("bad-request", f"count must be at least 1, got {request.count}.")
-    refused = rules.refusal(feature, request.holder) if rules else None
-    seats = license_lines.EVERY_SEAT
-    lines = config.lines.get(feature)
+    refused = rules.refusal(feature, request.client) if rules else None
     if refused is None and lines:
         refused = license_lines.refusal(feature, lines, request.version, wall_s)
-        seats = license_lines.licensed_seats(lines, request.version, wall_s)
     if refused is None and request.for_s:
-        borrowable = borrowable_seats(request, config, rules)
-        if isinstance(borrowable, ProblemReply):
-            return borrowable
-        seats &= borrowable
-    if lines:
-        total = seats.bit_count()
-    if refused is None and request.count > min(total, SEATS_LIMIT):
-        limit = f"the pool has {total}"
-        if request.count <= total:
-            limit = f"one checkout takes at most {SEATS_LIMIT}"
-        detail = f"{request.count} seats of {feature!r} were requested; {limit}."
-        refused = problem("too-many-asked", detail, feature=feature, total=total)
-    return refused or seats
+        refused = borrow_refusal(request, config, rules)
+    if refused is not None:
+        return refused
+    by_suite: dict[str, list[Span]] = {}
+    for span in licensed_spans(feature, config, rules, wall_s):
+        if not lines or _is_usable(span.line, request):
+            by_suite.setdefault(span.line.suite, []).append(span)
+    total = max(map(license_lines.count_seats, by_suite.values()), default=0)
+    if request.count <= min(total, SEATS_LIMIT):
+        return by_suite
+    limit = f"the pool has {total}"
+    if request.count <= total or len(by_suite) > 1:
+        limit = f"one checkout takes at most {min(total, SEATS_LIMIT)}"
+    detail = f"{request.count} seats of {feature!r} were requested; {limit}."
+    return problem("too-many-asked", detail, feature=feature, total=total)
+
+
+def _is_usable(line: LicensedLine, request: Checkout) -> bool:
+    return license_lines.covers(line, request.version) and (line.borrow_s > 0 or not request.for_s)

@@ -7,9 +7,6 @@ from heapq import heapify, heappop, heappush, heapreplace
 
 from palserver.model.timing import NEVER
 
-LINGER_PREFIX = "lingers:"
-"""Prefix of a returned checkout's id while its seats linger (LINGER). No client can use it."""
-
 STEPS_LIMIT = 1_000
 """Entries looked at in one call: about a millisecond, so that no heartbeat is late."""
 

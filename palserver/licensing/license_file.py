@@ -1,4 +1,4 @@
-"""Check a license file as a node does at its start (T11, T12), and read what it licenses.
+"""Check a license file as a node does at its start (T11, T12), and write one for tests.
 
 Signatures are verified here a second time, independently of the code that signs, so that the two
 cannot share a mistake.
@@ -6,13 +6,12 @@ cannot share a mistake.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, timedelta
 
 from palclient.errors import ConfigError
 from palclient.formats.lexical import comparable_host
-from palclient.formats.license.feature_lines import MONTHS, FeatureLine, PackageLine, is_served
+from palclient.formats.license.feature_lines import FeatureLine, PackageLine
 from palclient.formats.license.hostid import is_hostid_of
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.reader import read_license_file
@@ -23,10 +22,7 @@ from palclient.formats.license.signing import (
     read_sign,
     signed_text,
 )
-from palserver.licensing.borrowing import DEFAULT_BORROW_S
-from palserver.model.license_lines import LicensedLine
 from palserver.model.node_config import DEFAULT_VENDOR
-from palserver.model.timing import HOUR_S, LONG_AGO, NEVER
 
 BAD_FILE, BAD_SIGNATURE, WRONG_HOST = -2, -8, -9
 """FLEXnet's error numbers."""
@@ -158,80 +154,6 @@ def places(read: LicenseFile) -> list[tuple[str, int]]:
 def _place(server: ServerLine) -> tuple[str, int]:
     """The sort key of a node; the port distinguishes nodes on one machine."""
     return comparable_host(server.host), server.port or 0
-
-
-# --- what is licensed -----------------------------------------------------------------------------
-
-
-def licensed_lines(license_file: LicenseFile) -> dict[str, tuple[LicensedLine, ...]]:
-    """The lines behind each pool: the first FEATURE line of a name, and all INCREMENT lines."""
-    lines: dict[str, tuple[LicensedLine, ...]] = {}
-    unserved = {line for line, _ in not_served(license_file)}
-    for feature in license_file.features:
-        if feature.line not in unserved:
-            line = _licensed(feature, license_file)
-            lines[feature.name] = (*lines.get(feature.name, ()), line)
-    return lines
-
-
-def not_served(license_file: LicenseFile) -> Iterator[tuple[int, str]]:
-    """The lines that add no seats to a fake triad: line number and reason."""
-    vendors = {vendor.name for vendor in license_file.vendors}
-    first: set[str] = set()
-    for feature in license_file.features:
-        if feature.superseded_by:
-            yield feature.line, f"line {feature.superseded_by} supersedes it"
-        elif feature.count is None:
-            yield feature.line, "an uncounted license needs no server"
-        elif not is_served(feature, vendors):
-            yield feature.line, f"no VENDOR line names {feature.vendor}"
-        elif feature.kind == "UPGRADE":
-            yield feature.line, "UPGRADE is parsed but not simulated"
-        elif feature.kind == "FEATURE" and feature.name in first:
-            yield feature.line, f"only the first FEATURE line of {feature.name} counts"
-        elif feature.kind == "FEATURE":
-            first.add(feature.name)
-    for package in license_file.packages:
-        yield package.line, "PACKAGE is parsed but not simulated"
-
-
-def _daemon(feature: FeatureLine, license_file: LicenseFile) -> str:
-    """The vendor daemon of a served line: that of its vendor, or else the common one (AUTH=)."""
-    names = [vendor.name for vendor in license_file.vendors]
-    return feature.vendor if feature.vendor in names else names[0]
-
-
-def _licensed(feature: FeatureLine, license_file: LicenseFile) -> LicensedLine:
-    return LicensedLine(
-        version=feature.version,
-        seats=feature.count or 0,
-        from_s=_midnight_s(_day(feature.attribute("START") or "")) or LONG_AGO,
-        until_s=_midnight_s(feature.expiry and feature.expiry + timedelta(days=1)) or NEVER,
-        borrow_s=_borrow_s(feature.attribute("BORROW")),
-        source=f"{license_file.path or 'license file'}, line {feature.line}",
-        vendor=_daemon(feature, license_file),
-    )
-
-
-def _borrow_s(hours: str | None) -> float:
-    """Read ``BORROW`` or ``BORROW=hours``, in seconds; 0 for a line without it."""
-    if hours is None:
-        return 0.0
-    return int(hours) * HOUR_S if hours.isdecimal() and len(hours) < 10 else DEFAULT_BORROW_S
-
-
-def _day(text: str) -> date | None:
-    """Read ``1-jan-2026``; None for what is not a date, which ``palclient license`` reports."""
-    parts = text.lower().split("-")
-    try:
-        return date(int(parts[2]), MONTHS.index(parts[1]) + 1, int(parts[0]))
-    except (ValueError, IndexError):
-        return None
-
-
-def _midnight_s(day: date | None) -> float | None:
-    """The start of a day (UTC), in seconds since 1970; None for None."""
-    return None if day is None else datetime(day.year, day.month, day.day, tzinfo=UTC).timestamp()
 
 
 # --- writing --------------------------------------------------------------------------------------

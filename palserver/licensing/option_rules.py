@@ -5,12 +5,18 @@ The order is EXCLUDE, then INCLUDE where a feature has such a list, then MAX, th
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from math import inf
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
+from palclient.formats.versions import version_key
+from palserver.model.license_lines import LicensedLine
 from palserver.model.problems import ProblemReply, problem
+from palserver.model.requests import ADDRESS_MEMBER
 from palserver.model.timing import HOUR_S
 
 if TYPE_CHECKING:
@@ -18,13 +24,29 @@ if TYPE_CHECKING:
 
 Holder = Mapping[str, object]
 
+_MEMBERS = ("user", "host", "display", ADDRESS_MEMBER)
+_is_like_address = re.compile(r"[0-9]{1,3}\.|.*:").match
+
 COUNTING = ("MAX", "RESERVE", "LINGER", "BORROW_LOWWATER")
 
-HolderKind = frozenset[int]
-"""The lines of the MAX and RESERVE rules that apply to a holder. Many holders share a kind."""
+HolderKind = frozenset[int | tuple[int, str]]
+"""The lines of the MAX and RESERVE rules that apply to a holder. Many holders share a kind.
+
+A line for ALL_GROUPS appears with the name of each group.
+"""
 
 ADDRESS = "127.0.0.1"
-"""Where clients of a fake server connect from."""
+"""The address of a client for which the server has noted none, as the fake triad does."""
+
+
+def rules_of(options: OptionsFile, lines: Mapping[str, Sequence[LicensedLine]]) -> OptionRules:
+    """Return the rules of an options file for the pools with these license lines."""
+    return OptionRules(
+        options,
+        {name: {line.version for line in pool} for name, pool in lines.items()},
+        # The rules of a suite apply to the seats that its components take of it.
+        {name: {line.package for line in pool if not line.suite} for name, pool in lines.items()},
+    )
 
 
 class OptionRules:
@@ -32,21 +54,26 @@ class OptionRules:
 
     ``versions`` has the versions of each feature's license lines. A rule for one version
     (``RISK_IND80:VERSION=8.0``) applies to the feature if one of its lines has that version. Rules
-    with another qualifier are not simulated.
+    with another qualifier are not enforced. The rules of a feature's ``packages`` apply to it, too.
     """
 
-    def __init__(self, options: OptionsFile, versions: Mapping[str, Collection[str]]) -> None:
+    def __init__(
+        self,
+        options: OptionsFile,
+        versions: Mapping[str, Collection[str]],
+        packages: Mapping[str, Collection[str]] | None = None,
+    ) -> None:
         self._options = options
         self._versions = versions
-        self._linger_s = {
-            rule.feature: float(rule.linger_s or 0)
-            for rule in reversed(options.rules)
-            if rule.keyword == "LINGER"
-        }
+        self._packages = packages or {}
+        self._by_feature: dict[str | None, list[OptionRule]] = {}
+        for rule in filter(self._covers_version, options.enforced_rules):
+            self._by_feature.setdefault(rule.feature, []).append(rule)
         # Whether any rule depends on who holds what.
         self.needs_counts = any(rule.keyword in COUNTING for rule in options.rules)
         self._kind = lru_cache(maxsize=10_000)(self._find_kind)
         self._rules_for = lru_cache(maxsize=10_000)(self._find_rules)
+        self.limits_each_user = lru_cache(maxsize=10_000)(self._has_all_users)
 
     def refusal(self, feature: str, holder: Holder) -> ProblemReply | None:
         """Refuse a holder whom EXCLUDE or INCLUDE bars, whatever is free; None for others."""
@@ -71,9 +98,14 @@ class OptionRules:
         return self._barred(feature, holder, ("EXCLUDE_BORROW",), ("INCLUDE_BORROW",))
 
     def max_borrow_s(self, feature: str) -> float:
-        """How long seats may be borrowed (MAX_BORROW_HOURS), in seconds."""
-        hours = [rule.count or 0 for rule in self._rules_for(feature, "MAX_BORROW_HOURS")]
-        return min(hours, default=inf) * HOUR_S
+        """How long seats may be borrowed (the last MAX_BORROW_HOURS), in seconds."""
+        rules = self._rules_for(feature, "MAX_BORROW_HOURS")
+        return (rules[-1].count or 0) * HOUR_S if rules else inf
+
+    def max_overdraft(self, feature: str) -> int | None:
+        """How many seats of OVERDRAFT may be used (MAX_OVERDRAFT); None for all."""
+        rules = self._rules_for(feature, "MAX_OVERDRAFT")
+        return min([rule.count or 0 for rule in rules], default=None)
 
     def borrow_lowwater(self, feature: str) -> int:
         """How many seats cannot be borrowed (BORROW_LOWWATER)."""
@@ -91,28 +123,61 @@ class OptionRules:
 
     def kind(self, feature: str, holder: Holder) -> HolderKind:
         """Return which rules count the seats of this holder."""
-        return self._kind(feature, holder.get("user"), holder.get("host"), holder.get("display"))
+        return self._kind(feature, *map(holder.get, _MEMBERS))
 
-    def _find_kind(self, feature: str, user: object, host: object, display: object) -> HolderKind:
-        holder = {"user": user or "", "host": host or "", "display": display or ""}
-        rules = self._rules_for(feature, "MAX", "RESERVE")
-        return frozenset([rule.line for rule in rules if self._is_meant(rule, holder)])
+    def _find_kind(self, feature: str, *values: object) -> HolderKind:
+        holder = dict(zip(_MEMBERS, values, strict=True))
+        kind: set[int | tuple[int, str]] = set()
+        # A MAX for a user or a group takes the place of a later one for all of them.
+        limited: set[tuple[str | None, str | None]] = set()
+        for rule in self._rules_for(feature, "MAX", "RESERVE"):
+            if not rule.limits_each:
+                if self._is_meant(rule, holder):
+                    kind.add(rule.line)
+                    if rule.keyword == "MAX":
+                        limited.add((rule.type, None if rule.type == "USER" else rule.name))
+            elif rule.type == "GROUP":
+                kind |= {
+                    (rule.line, group.name)
+                    for group in self._options.groups
+                    if ("GROUP", group.name) not in limited
+                    and self._is_meant(replace(rule, name=group.name), holder)
+                }
+            elif ("USER", None) not in limited:
+                kind.add(rule.line)
+        return frozenset(kind)
+
+    def _has_all_users(self, feature: str) -> bool:
+        rules = self._rules_for(feature, "MAX")
+        return any(rule.limits_each and rule.type == "USER" for rule in rules)
 
     def over_max(
-        self, feature: str, holder: Holder, count: int, held: Mapping[HolderKind, int]
+        self,
+        feature: str,
+        holder: Holder,
+        count: int,
+        held: Mapping[HolderKind, int],
+        of_user: int = 0,
     ) -> ProblemReply | None:
-        """Refuse ``count`` more seats if MAX does not allow them beside those ``held``."""
+        """Refuse ``count`` more seats if MAX does not allow them beside those ``held``.
+
+        ``of_user`` are the seats among these that the same user holds.
+        """
         own = self.kind(feature, holder)
+        groups = sorted(key for key in own if isinstance(key, tuple))
         for rule in self._rules_for(feature, "MAX"):
-            if rule.line not in own:
-                continue
-            has = sum(seats for kind, seats in held.items() if rule.line in kind)
-            if has + count > (rule.count or 0):
-                detail = (
-                    f"Line {rule.line} of the options file allows {rule.type} {rule.name}"
-                    f" {rule.count} seats of {feature!r}; {has} are held."
-                )
-                return problem("over-max", detail, feature=feature, in_use=has, total=rule.count)
+            keys = [rule.line] if rule.line in own else [k for k in groups if k[0] == rule.line]
+            for key in keys:
+                who = f"{rule.type} {key[1] if isinstance(key, tuple) else rule.name}"
+                has = sum(seats for kind, seats in held.items() if key in kind)
+                if rule.limits_each and rule.type == "USER":
+                    who, has = "each user", of_user
+                if has + count > (total := rule.count or 0):
+                    detail = (
+                        f"Line {rule.line} of the options file allows {who}"
+                        f" {total} seats of {feature!r}; {has} are held."
+                    )
+                    return problem("over-max", detail, feature=feature, in_use=has, total=total)
         return None
 
     def reserved(
@@ -133,7 +198,7 @@ class OptionRules:
         """
         rules = self._rules_for(feature, "RESERVE")
         left = {rule.line: rule.count or 0 for rule in rules}
-        claims = [(sorted(kind & left.keys()), seats) for kind, seats in held.items()]
+        claims = [(sorted(left.keys() & kind), seats) for kind, seats in held.items()]
         for lines, seats in sorted(claims, key=lambda claim: (len(claim[0]), claim[0])):
             rest = seats
             for line in lines:
@@ -143,23 +208,27 @@ class OptionRules:
 
     def linger_s(self, feature: str) -> float:
         """How long a returned seat stays taken (LINGER), in seconds."""
-        return self._linger_s.get(feature, 0.0)
+        rules = self._rules_for(feature, "LINGER")
+        return float(rules[0].linger_s or 0) if rules else 0.0
 
     def _find_rules(self, feature: str, *keywords: str) -> Sequence[OptionRule]:
-        return [
-            rule
-            for rule in self._options.rules
-            if rule.keyword in keywords
-            and rule.feature in {feature, None}
-            and self._covers_version(rule)
-        ]
+        names = {feature, None, *self._packages.get(feature, ())}
+        rules = [rule for name in names for rule in self._by_feature.get(name, ())]
+        return sorted([rule for rule in rules if rule.keyword in keywords], key=attrgetter("line"))
 
     def _covers_version(self, rule: OptionRule) -> bool:
         if rule.qualifier is None:
             return True
         key, value = rule.qualifier
-        return key == "VERSION" and value in self._versions.get(rule.feature or "", ())
+        versions = map(version_key, self._versions.get(rule.feature or "", ()))
+        return key == "VERSION" and version_key(value) in versions
 
     def _is_meant(self, rule: OptionRule, holder: Holder) -> bool:
-        user, host, display = (str(holder.get(name, "")) for name in ("user", "host", "display"))
-        return self._options.is_meant(rule, user=user, host=host, display=display, address=ADDRESS)
+        user, host, display, address = (str(holder.get(name) or "") for name in _MEMBERS)
+        # A socket for both families shows an IPv4 client as ::ffff:10.0.0.7.
+        address = address.removeprefix("::ffff:") if "." in address else address
+        address = address.partition("%")[0] or ADDRESS
+        # The client chooses its host name, so one that looks like an address proves nothing.
+        if holder.get(ADDRESS_MEMBER) and _is_like_address(host):
+            host = ""
+        return self._options.is_meant(rule, user=user, host=host, display=display, address=address)

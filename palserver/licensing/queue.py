@@ -58,12 +58,6 @@ class WaitQueue:
                 return queue[checkout_id].request
         return None
 
-    def ahead(self, request: Checkout) -> list[Checkout]:
-        """The requests before this one; all of them when it is not queued."""
-        queued = [entry.request for entry in self.by_feature.get(request.feature, {}).values()]
-        ids = [each.id for each in queued]
-        return queued[: ids.index(request.id)] if request.id in ids else queued
-
     def join(self, request: Checkout) -> QueueEntry | None:
         """Add a request at the end; None when the queue is full."""
         queue = self.by_feature.setdefault(request.feature, {})
@@ -108,12 +102,13 @@ def place_record(
 ) -> SeatRecord:
     """The record of a place, which outlives the client's last poll by ``ttl_s`` seconds."""
     request = entry.request
+    address = {"address": request.address} if request.address else {}
     grant = Grant(
         id=QUEUED_PREFIX + request.id,
         version=request.version,
         # A place is one record, however many seats are requested.
         count=1,
-        holder_json=to_json({"count": request.count, "holder": request.holder}),
+        holder_json=to_json({"count": request.count, "holder": request.holder, **address}),
         ttl_s=ttl_s,
         granted_at=joined_at,
         nonce=request.nonce,
@@ -139,6 +134,7 @@ def _request_of(seat: SeatRecord) -> Checkout:
         version=grant.version,
         count=queued["count"],
         holder=queued["holder"],
+        address=queued.get("address", ""),
         queue=True,
         nonce=grant.nonce,
     )

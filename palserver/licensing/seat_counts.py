@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
-from palserver.licensing.expiry import LINGER_PREFIX
+from palserver.licensing.lingering import LingeringSeats, is_lingering
 from palserver.licensing.option_rules import Holder, HolderKind, OptionRules
 from palserver.model.seats import Record, SeatRecord, Table
 
 COUNTED_AT_ONCE = 200
 """Seats counted in one step. With twenty rules a seat takes up to 0.1 ms."""
-
-Owner = tuple[str, object, object]
-"""A feature, a user and a host."""
 
 
 class SeatCounts:
@@ -32,8 +29,8 @@ class SeatCounts:
         self._table = table
         # Places in queues are counted as well, under features of their own.
         self._held: defaultdict[str, Counter[HolderKind]] = defaultdict(Counter)
-        # The numbers of the seats that linger for a user at a host.
-        self._lingering: dict[Owner, set[int]] = {}
+        self._by_user = Counter[tuple[str, object]]()
+        self._lingering = LingeringSeats()
         # By identity: a seat that changes before it is counted has another record then.
         self._uncounted = {
             id(record): record
@@ -64,34 +61,32 @@ class SeatCounts:
     def held(self, feature: str, *, besides: Holder | None = None) -> Counter[HolderKind]:
         """The held seats by kind of holder, without those that linger for ``besides``."""
         held = Counter(self._held.get(feature))
-        for index in self._lingering_for(feature, besides) if besides else ():
+        for index in self.lingering(feature, besides) if besides else ():
             seat = self._table.seat(feature, index)
             if seat is not None and seat.grant is not None:
-                held[self.rules.kind(feature, seat.grant.holder)] -= 1
+                held[self.rules.kind(feature, seat.grant.client)] -= 1
         return held
 
-    def lingering(self, feature: str, holder: Holder) -> int:
-        """The seats that linger for the same user and host, as bits: they are as good as free."""
-        return sum(1 << index for index in self._lingering_for(feature, holder))
+    def held_by_user(self, feature: str, holder: Holder) -> int:
+        """The seats of the same user on all hosts; counted only where ALL_USERS needs them."""
+        return self._by_user[feature, holder.get("user")]
 
-    def _lingering_for(self, feature: str, holder: Holder) -> Iterable[int]:
-        is_lingering = self.rules.linger_s(feature) > 0
-        return self._lingering.get(_owner(feature, holder), ()) if is_lingering else ()
+    def lingering(self, feature: str, holder: Holder) -> Collection[int]:
+        """The seats that linger for the same user and host: they are as good as free."""
+        return self._lingering.of(feature, holder) if self.rules.linger_s(feature) else ()
 
     def _count(self, seat: SeatRecord, change: int) -> None:
         grant, feature = seat.grant, seat.feature
         if grant is None:
             return
-        self._held[feature][self.rules.kind(feature, grant.holder)] += change
+        client = grant.client
+        self._held[feature][self.rules.kind(feature, client)] += change
+        if self.rules.limits_each_user(feature):
+            user = feature, client.get("user")
+            self._by_user[user] += change
+            if not self._by_user[user]:
+                del self._by_user[user]
         if grant.borrowed_until:
             self.borrowed[feature] += change
-        if grant.id.startswith(LINGER_PREFIX):
-            owner = _owner(feature, grant.holder)
-            seats = self._lingering.setdefault(owner, set())
-            seats ^= {seat.index}
-            if not seats:
-                del self._lingering[owner]
-
-
-def _owner(feature: str, holder: Holder) -> Owner:
-    return feature, holder.get("user"), holder.get("host")
+        if is_lingering(grant):
+            self._lingering.flip(feature, client, seat.index)

@@ -6,24 +6,28 @@ node may serve; the caller does.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from palserver.licensing.borrowing import below_lowwater, borrowed_until
+from palserver.licensing.allocation import SUITE_PREFIX, Allocation, Claim
 from palserver.licensing.eligibility import eligible_seats
-from palserver.licensing.expiry import LINGER_PREFIX, STEPS_LIMIT, EndTimes
-from palserver.licensing.queue import QUEUED_PREFIX, WaitQueue, is_place, place_record
+from palserver.licensing.expiry import STEPS_LIMIT, EndTimes
+from palserver.licensing.holdings import Holdings
+from palserver.licensing.lingering import is_lingering
+from palserver.licensing.queue import QUEUED_PREFIX, WaitQueue, place_record
+from palserver.licensing.removal import REMOVED_PREFIX, held_by, outlived, tombstones
 from palserver.licensing.seat_counts import SeatCounts
-from palserver.licensing.usage_log import UsageEvent
+from palserver.licensing.sharing import Groups, feature_of
+from palserver.licensing.usage_log import UsageEvent, request_event
 from palserver.licensing.usage_report import UsageReport
-from palserver.model import license_lines, timing
-from palserver.model.json_fields import to_json
+from palserver.model import timing
+from palserver.model.license_lines import LicensedLine, last_day
 from palserver.model.limits import IDS_LIMIT, SEATS_LIMIT
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import ProblemReply, problem, utc_text
 from palserver.model.requests import Checkout, Renew, Request, Return, Usage
-from palserver.model.seats import DeadId, Grant, Record, SeatRecord, Table, Version, new_grant
+from palserver.model.seats import DeadId, Grant, Record, SeatRecord, Table, Version, grant_of
 from palserver.model.values import fast_dataclass
 
 if TYPE_CHECKING:
@@ -40,6 +44,8 @@ BACKLOG_LIMIT = SEATS_LIMIT // 2
 
 Otherwise a few requests could delay a master's heartbeats for seconds.
 """
+
+LICENSE_ENDED = "LICENSE ENDED"
 
 BUSY = problem("overloaded", "Thousands of seats wait for a second node.", retry_after_s=0.05)
 
@@ -75,7 +81,8 @@ class LicenseService:
     """Serve clients in one term. ``now`` is the master's clock, ``failover`` is E, in seconds.
 
     The service reads ``table``; the caller writes it, with the versions of ``replication``.
-    ``expired`` are features whose licenses a test has declared expired.
+    ``expired`` are features whose licenses a test has declared expired. Leases renew for
+    ``grace_s`` seconds after the end of their license.
     """
 
     def __init__(
@@ -88,6 +95,7 @@ class LicenseService:
         now: float,
         rules: OptionRules | None = None,
         expired: frozenset[str] = frozenset(),
+        grace_s: float = timing.NEVER,
     ) -> None:
         self.config = config
         self._table = table
@@ -96,6 +104,8 @@ class LicenseService:
         self.expired = expired
         self._failover = failover
         self._poll_s = timing.poll_s(config.ttl_s)
+        self._grace_s, self._has_cutoff = grace_s, grace_s != timing.NEVER
+        self._groups = Groups(table)
         self._ends = EndTimes()
         self._began = now
         # A table of 100,000 leases would delay the first answers if all were scheduled here.
@@ -113,9 +123,59 @@ class LicenseService:
     def serve(self, request: Request, *, waited_s: float, now: float) -> Decision:
         """Decide on a request. The caller writes and replicates the decision's records at once."""
         decision = self._decide(request, waited_s, now)
-        if self._counts is not None:
-            self._counts.update(decision.records)
+        self._note(decision.records)
         return decision
+
+    def reconfigure(self, config: NodeConfig, rules: OptionRules | None) -> None:
+        """Continue with another license and options file. Whoever holds seats keeps them."""
+        self.config, self.rules = config, rules
+        self._table.resize(config.features)
+        self._counts = None
+        self._count_seats()
+
+    def remove(
+        self, feature: str, user: str, host: str | None = None, *, force: bool = False, now: float
+    ) -> Decision:
+        """Free a user's seats, and refuse their ids for a week. Write the records as for `serve`.
+
+        The reply lists what was ``removed``, and what stays ``borrowed`` for lack of ``force``.
+        """
+        body: dict[str, list[object]] = {"removed": [], "borrowed": []}
+        ids = []
+        for grant in held_by(self._table, feature, user, host):
+            entry = {"holder": grant.holder, "count": grant.count}
+            stays = self._is_borrowed(grant, now) and not force
+            entry["borrowed"] = bool(grant.borrowed_until)
+            body["borrowed" if stays else "removed"].append(entry)
+            ids += [] if stays else [grant.id.removeprefix(SUITE_PREFIX)]
+        version = self.replication.next_version
+        records, usage = self._release(ids, now, reason="REMOVED")
+        for record in tombstones(self._table, ids, version, self.config.wall_epoch_s + now):
+            self._extend(grant_of(record), now)
+            records.append(record)
+        self._note(records)
+        return self._written(ProblemReply(status=200, body=body), records, usage)
+
+    def pools(self, now: float) -> list[dict[str, Any]]:
+        """Return the pools as the usage report has them, without holders."""
+        return self._report(shows_ids=False).pools(now)
+
+    def _note(self, records: Sequence[Record]) -> None:
+        """Bring what is derived from the table up to date, before the table has these records."""
+        self._groups.update(records)
+        if self._counts is not None:
+            self._counts.update(records)
+
+    def _written(
+        self,
+        reply: ProblemReply,
+        records: Sequence[Record],
+        usage: Sequence[UsageEvent],
+        needs_op: int = 0,
+    ) -> Decision:
+        """Return a decision whose reply waits for its records; without any, for ``needs_op``."""
+        needs_op = self.replication.next_version.op if records else needs_op
+        return Decision(reply=reply, needs_op=needs_op, records=tuple(records), usage=tuple(usage))
 
     def _decide(self, request: Request, waited_s: float, now: float) -> Decision:
         if isinstance(request, Checkout):
@@ -127,16 +187,20 @@ class LicenseService:
             return self._renew(request, waited_s, now)
         if isinstance(request, Return):
             return self._return(request, now)
-        report = UsageReport(
+        report = self._report(shows_ids=isinstance(request, Usage) and request.shows_ids)
+        after = request.after if isinstance(request, Usage) else None
+        return Decision(reply=ProblemReply(status=200, body=report.page(after, now)))
+
+    def _report(self, *, shows_ids: bool) -> UsageReport:
+        return UsageReport(
             config=self.config,
             table=self._table,
             queue=self._queue,
             ends=self._ends,
             counts=self._count_seats(),
-            shows_ids=isinstance(request, Usage) and request.shows_ids,
+            rules=self.rules,
+            shows_ids=shows_ids,
         )
-        after = request.after if isinstance(request, Usage) else None
-        return Decision(reply=ProblemReply(status=200, body=report.page(after, now)))
 
     def expire(self, now: float) -> tuple[tuple[Record, ...], tuple[UsageEvent, ...]]:
         """Return the records that free expired leases and places, and what to log.
@@ -146,25 +210,25 @@ class LicenseService:
         self._schedule_some()
         if self._counts is not None:
             self._counts.count_some()
-        records: list[Record] = []
-        usage: list[UsageEvent] = []
+        ids: list[str] = []
+        dequeued: list[UsageEvent] = []
+        seats = 0
         for checkout_id in self._ends.take_ended(now):
             seat = self._table.holding(checkout_id)
-            if seat and self._is_borrowed(_grant_of(seat), now):
+            if seat and self._is_borrowed(grant_of(seat), now):
                 # The clock was set back since the end was computed.
-                self._extend(_grant_of(seat), now)
+                self._extend(grant_of(seat), now)
                 continue
-            if seat and not _is_internal(seat):
-                usage.append(_return_event(seat, reason="EXPIRED"))
             if checkout_id.startswith(QUEUED_PREFIX):
-                request = self._queue.leave(checkout_id.removeprefix(QUEUED_PREFIX))
-                usage += [_request_event("DEQUEUED", request, reason="SILENT")] if request else []
-            records += self._table.freed(checkout_id, self.replication.next_version)
-            if len(records) >= STEPS_LIMIT or len(usage) >= EXPIRED_AT_ONCE:
+                left = self._queue.leave(checkout_id.removeprefix(QUEUED_PREFIX))
+                dequeued += [request_event("DEQUEUED", left, reason="SILENT")] if left else []
+            ids.append(checkout_id)
+            seats += grant_of(seat).count if seat else 0
+            if seats >= STEPS_LIMIT or len(ids) >= EXPIRED_AT_ONCE:
                 break
-        if self._counts is not None:
-            self._counts.update(records)
-        return tuple(records), tuple(usage)
+        records, usage = self._release(ids, now, reason="EXPIRED")
+        self._note(records)
+        return tuple(records), (*usage, *dequeued)
 
     def _count_seats(self) -> SeatCounts | None:
         """Return the counts for the present options file; None if it needs none.
@@ -187,171 +251,89 @@ class LicenseService:
         some = self._unscheduled[-STEPS_LIMIT:]
         del self._unscheduled[-STEPS_LIMIT:]
         for seat in some:
-            grant = _grant_of(seat)
+            grant = grant_of(seat)
+            # The seats of a suite end with those of the component.
+            if grant.id.startswith(SUITE_PREFIX):
+                continue
             if grant.id not in self._ends and self._table.holding(grant.id):
                 self._extend(grant, self._began)
 
     # --- checkouts --------------------------------------------------------------------------------
 
     def _checkout(self, request: Checkout, waited_s: float, now: float) -> Decision:
-        wall_s = self.config.wall_epoch_s + now
-        eligible = eligible_seats(request, self.config, self.rules, wall_s)
-        dead = self._table.dead(request.id)
+        dead = self._table.holding(REMOVED_PREFIX + request.id) or self._table.dead(request.id)
         if dead is not None:
-            reply = problem("id-returned", "This checkout was returned or given up; use a new id.")
+            how = (
+                "returned or given up"
+                if isinstance(dead, DeadId)
+                else "removed by the administrator"
+            )
+            reply = problem("id-returned", f"This checkout was {how}; use a new id.")
             return Decision(reply=reply, needs_op=self._op_of(dead))
         held = self._table.holding(request.id)
         if held is not None:
             return self._repeat(request, held, waited_s, now)
+        return self._decide_new(request, waited_s, now)
+
+    def _decide_new(self, request: Checkout, waited_s: float, now: float) -> Decision:
+        """Decide on a checkout without seats."""
+        claims = self._plan(request, now)
+        if isinstance(claims, Decision):
+            return claims
+        left, dequeued = self._leave_queue(request.id)
+        ttl_s = self.config.ttl_s
+        if request.ttl_s is not None:
+            ttl_s = timing.lease_ttl_s(request.ttl_s, ttl_s=ttl_s, failover_s=self._failover)
+        holdings = self._holdings(now)
+        records, usage, line = holdings.granted(claims, ttl_s, notes_end=self._has_cutoff)
+        self._extend(grant_of(records[0]), now)
+        reply = ProblemReply(status=201, body=_lease_body(records[0], line, waited_s))
+        return self._written(reply, (*records, *left), (*dequeued, *usage))
+
+    def _plan(self, request: Checkout, now: float) -> list[Claim] | Decision:
+        """Return the seats for a new checkout; or else deny it, or queue it."""
+        wall_s = self.config.wall_epoch_s + now
+        eligible = eligible_seats(request, self.config, self.rules, wall_s)
         if request.feature in self.expired:
-            detail = f"The license of {request.feature!r} has expired."
-            return _deny(request, problem("expired", detail, feature=request.feature))
+            eligible = _expired(request.feature)
         if isinstance(eligible, ProblemReply):
             return _deny(request, eligible)
         if request.count > 1 and self.replication.unconfirmed_records() >= BACKLOG_LIMIT:
             return Decision(reply=BUSY)
-        free = self._table.free(request.feature)
-        return self._decide_new(request, free, waited_s, now, eligible=eligible)
-
-    def _decide_new(
-        self, request: Checkout, free: int, waited_s: float, now: float, *, eligible: int
-    ) -> Decision:
-        """Decide on a checkout without seats, given the ``free`` and ``eligible`` ones as bits."""
-        queued: Checkout | None = None
-        ahead: Iterable[Checkout] = ()
-        if self._queue.by_feature:
-            queued, ahead = self._queue.find(request.id), self._queue.ahead(request)
+        queued = self._queue.find(request.id)
         if queued is not None and not _is_same(
             request, queued.feature, queued.version, queued.count, queued.holder
         ):
             return _refuse_other_request("queued")
-        counts = self._count_seats()
-        if counts is not None:
-            if not counts.is_complete and counts.rules.needs_counts_of(request.feature):
-                detail = "This new master still counts who holds which seats, for its options file."
-                return Decision(reply=problem("overloaded", detail, retry_after_s=self._poll_s))
-            free |= counts.lingering(request.feature, request.holder)
-        free &= eligible
-        shortage = self._shortage(request, free, ahead, now)
-        if shortage is None:
-            decision = self._grant(request, free, waited_s, now)
-            if queued is None:
-                return decision
-            left, usage = self._leave_queue(request.id)
-            usage += decision.usage
-            return replace(decision, records=(*decision.records, *left), usage=usage)
-        return self._enqueue(request, shortage, now) if request.queue else _deny(request, shortage)
+        plan = Allocation(
+            config=self.config,
+            rules=self.rules,
+            table=self._table,
+            counts=self._count_seats(),
+            queue=self._queue,
+            groups=self._groups,
+            wall_s=wall_s,
+        ).plan(request, eligible)
+        return plan if isinstance(plan, list) else self._refuse(request, plan, now)
+
+    def _refuse(self, request: Checkout, refused: ProblemReply, now: float) -> Decision:
+        if refused.status == BUSY.status:
+            return Decision(reply=refused)
+        may_wait = request.queue and "retry_after_s" in refused.body
+        return self._enqueue(request, refused, now) if may_wait else _deny(request, refused)
 
     def _repeat(self, request: Checkout, held: SeatRecord, waited_s: float, now: float) -> Decision:
         """Answer a repeated checkout with the seats that it holds, renewed (G3)."""
-        grant = _grant_of(held)
-        is_same = _is_same(request, held.feature, grant.version, grant.count, grant.holder)
+        grant = grant_of(held)
+        is_same = _is_same(request, feature_of(held), grant.version, grant.count, grant.holder)
         if not is_same or bool(request.for_s) != bool(grant.borrowed_until):
             return _refuse_other_request("held")
+        if ended := self._outlived((request.id,), now):
+            released = self._release(ended, now, reason=LICENSE_ENDED)
+            return self._written(_expired(request.feature), *released)
         self._extend(grant, now)
-        reply = ProblemReply(status=200, body=_lease_body(held, grant, waited_s))
-        return Decision(reply=reply, needs_op=self._op_of(held))
-
-    def _grant(self, request: Checkout, free: int, waited_s: float, now: float) -> Decision:
-        """Take the lowest seats of ``free`` (as bits)."""
-        ttl_s = self.config.ttl_s
-        if request.ttl_s is not None:
-            ttl_s = timing.lease_ttl_s(request.ttl_s, ttl_s=ttl_s, failover_s=self._failover)
-        wall_s = self.config.wall_epoch_s + now
-        lines = self.config.lines.get(request.feature, ())
-        until = borrowed_until(request, lines, self.rules, wall_s) if request.for_s else 0.0
-        grant = new_grant(
-            request.id,
-            version=request.version,
-            count=request.count,
-            holder_json=to_json(request.holder),
-            ttl_s=ttl_s,
-            granted_at=wall_s,
-            nonce=request.nonce,
-            borrowed_until=until,
-        )
-        version = self.replication.next_version
-        seats = self._table.granted(grant, request.feature, version, free=free)
-        self._extend(grant, now)
-        return Decision(
-            needs_op=version.op,
-            records=seats,
-            usage=(_request_event("OUT", request, seq=seats[0].seq),),
-            reply=ProblemReply(status=201, body=_lease_body(seats[0], grant, waited_s)),
-        )
-
-    def _shortage(
-        self, request: Checkout, free: int, ahead: Iterable[Checkout], now: float
-    ) -> ProblemReply | None:
-        """Say why there is no seat for this request now; None when there is one.
-
-        ``free`` are the seats that it may take (as bits), ``ahead`` the requests queued before it.
-        """
-        counts = self._count_seats()
-        if counts is not None:
-            held_back = self._held_back(request, now)
-            if held_back is None and request.for_s:
-                total = self._licensed(request.feature, now).bit_count()
-                borrowed = counts.borrowed[request.feature]
-                held_back = below_lowwater(request, total, borrowed, counts.rules)
-            if held_back is not None:
-                return held_back
-        spare = free.bit_count() - request.count
-        for other in ahead:
-            # Usually true at once, because a long queue means a full pool.
-            if spare < 0:
-                break
-            # A queued checkout that MAX or RESERVE holds back does not block those behind it.
-            if not self._held_back(other, now):
-                spare -= other.count
-        return None if spare >= 0 else self._seats_taken(request, now)
-
-    def _held_back(self, request: Checkout, now: float) -> ProblemReply | None:
-        """Refuse what MAX or RESERVE of the options file does not allow now."""
-        feature, counts = request.feature, self._count_seats()
-        if counts is None or not counts.rules.is_counting(feature):
-            return None
-        own = counts.lingering(feature, request.holder)
-        held = counts.held(feature, besides=request.holder)
-        over = counts.rules.over_max(feature, request.holder, request.count, held)
-        if over is not None:
-            return replace(over, body={**over.body, "retry_after_s": self._poll_s})
-        kept = counts.rules.reserved(feature, held, besides=request.holder)
-        licensed = self._licensed(feature, now)
-        free = ((self._table.free(feature) | own) & licensed).bit_count()
-        if free - kept >= request.count or free < request.count:
-            return None
-        total = licensed.bit_count()
-        return problem(
-            "reserved",
-            f"{free} seats of {feature!r} are free, {kept} of them reserved for others;"
-            f" {request.count} were requested.",
-            feature=feature,
-            in_use=total - free,
-            total=total,
-            retry_after_s=self._poll_s,
-        )
-
-    def _seats_taken(self, request: Checkout, now: float) -> ProblemReply:
-        total = self._licensed(request.feature, now).bit_count()
-        in_use = self._table.taken(request.feature).bit_count()
-        return problem(
-            "seats-taken",
-            f"{in_use} of {total} seats of {request.feature!r} are in use,"
-            f" {self._queue.length(request.feature)} checkouts are queued;"
-            f" {request.count} were requested.",
-            feature=request.feature,
-            in_use=in_use,
-            total=total,
-            retry_after_s=self._poll_s,
-        )
-
-    def _licensed(self, feature: str, now: float) -> int:
-        """Return the seats whose license lines are valid now, for any version, as bits."""
-        lines = self.config.lines.get(feature)
-        if not lines:
-            return (1 << self.config.features[feature]) - 1
-        return license_lines.licensed_seats(lines, "0", self.config.wall_epoch_s + now)
+        body = _lease_body(held, self._holdings(now).line_of(held), waited_s)
+        return Decision(reply=ProblemReply(status=200, body=body), needs_op=self._op_of(held))
 
     # --- the queue --------------------------------------------------------------------------------
 
@@ -375,7 +357,7 @@ class LicenseService:
                 joined_at=self.config.wall_epoch_s + now,
             )
             new = (place,)
-        self._extend(_grant_of(place), now)
+        self._extend(grant_of(place), now)
         position = self._queue.position(request)
         body = {
             "id": request.id,
@@ -387,7 +369,7 @@ class LicenseService:
             reply=ProblemReply(status=202, body=body),
             needs_op=self._op_of(place),
             records=new,
-            usage=(_request_event("QUEUED", request, position=position),) if new else (),
+            usage=(request_event("QUEUED", request, position=position),) if new else (),
         )
 
     def _leave_queue(
@@ -399,35 +381,37 @@ class LicenseService:
             return (), ()
         self._ends.drop(QUEUED_PREFIX + checkout_id)
         freed = self._table.freed(QUEUED_PREFIX + checkout_id, self.replication.next_version)
-        return freed, (_request_event("DEQUEUED", request, reason=reason),)
+        return freed, (request_event("DEQUEUED", request, reason=reason),)
 
     # --- renewals, returns, usage -----------------------------------------------------------------
 
     def _renew(self, request: Renew, waited_s: float, now: float) -> Decision:
         results: dict[str, object] = {}
         needs_op = 0
+        ended = self._outlived(request.ids, now)
         for checkout_id in request.ids:
             seat = self._table.holding(checkout_id)
-            if seat is None or _grant_of(seat).borrowed_until:
+            if seat is None or grant_of(seat).borrowed_until or checkout_id in ended:
                 results[checkout_id] = _LEASE_UNKNOWN
                 continue
-            grant = _grant_of(seat)
+            grant = grant_of(seat)
             self._extend(grant, now)
             # A seat that is not on two nodes yet must not be reported as held.
             needs_op = max(needs_op, self._op_of(seat))
             results[checkout_id] = {"ttl_s": grant.ttl_s}
         body = {"results": results, "waited_s": waited_s}
-        return Decision(reply=ProblemReply(status=200, body=body), needs_op=needs_op)
+        records, usage = self._release(ended, now, reason=LICENSE_ENDED)
+        return self._written(ProblemReply(status=200, body=body), records, usage, needs_op)
 
     def _return(self, request: Return, now: float) -> Decision:
         """Free the seats, and record every id as dead, known or not: its checkout may be late."""
         version = self.replication.next_version
         results: dict[str, bool] = {}
-        records: list[Record] = []
-        usage: list[UsageEvent] = []
         needs_op = 0
         ids = tuple(dict.fromkeys(request.ids))
-        for checkout_id in self._returnable(ids):
+        returnable = self._returnable(ids)
+        records, usage = self._release(returnable, now)
+        for checkout_id in returnable:
             seat, dead = self._table.holding(checkout_id), self._table.dead(checkout_id)
             results[checkout_id] = seat is not None
             freed, left = self._leave_queue(checkout_id, "GIVEN UP")
@@ -436,23 +420,14 @@ class LicenseService:
             if dead is not None:
                 needs_op = max(needs_op, self._op_of(dead))
                 continue
-            if seat is not None:
-                records += self._free_or_linger(seat, version, now)
-                usage.append(_return_event(seat))
             records.append(DeadId(id=checkout_id, version=version))
-            self._ends.drop(checkout_id)
         if len(results) < len(ids):
             reply = replace(BUSY, body={**BUSY.body, "may_have_acted": True})
         elif request.single:
             reply = ProblemReply(status=200, body={"returned": results[ids[0]]})
         else:
             reply = ProblemReply(status=200, body={"results": results})
-        return Decision(
-            reply=reply,
-            needs_op=version.op if records else needs_op,
-            records=tuple(records),
-            usage=tuple(usage),
-        )
+        return self._written(reply, records, usage, needs_op)
 
     def _returnable(self, ids: tuple[str, ...]) -> tuple[str, ...]:
         """The first ids, as far as `BACKLOG_LIMIT` allows. The client must ask again for more."""
@@ -466,19 +441,37 @@ class LicenseService:
                 backlog += seat.grant.count
         return ids
 
-    def _free_or_linger(
-        self, seat: SeatRecord, version: Version, now: float
-    ) -> tuple[SeatRecord, ...]:
-        """Free a checkout's seats, or (LINGER) keep them for a while under an id of our own."""
-        grant = _grant_of(seat)
-        linger_s = self.rules.linger_s(seat.feature) if self.rules else 0.0
-        if not linger_s:
-            return self._table.freed(grant.id, version)
-        # No client counts this time, so the clock margin that `_extend` adds is taken off.
-        ttl_s = linger_s / (1 + timing.CLOCK_MARGIN)
-        lingering = replace(grant, id=LINGER_PREFIX + grant.id, ttl_s=ttl_s, borrowed_until=0.0)
-        self._extend(lingering, now)
-        return self._table.freed(grant.id, version, lingering)
+    def _release(
+        self, ids: Collection[str], now: float, *, reason: str = ""
+    ) -> tuple[list[Record], list[UsageEvent]]:
+        """End these checkouts. Without a ``reason`` they were returned, so seats may linger."""
+        if not ids:
+            return [], []
+        seats, usage = self._holdings(now).released(ids, reason)
+        for checkout_id in ids:
+            self._ends.drop(checkout_id)
+        for seat in seats:
+            if seat.grant and is_lingering(seat.grant):
+                self._extend(seat.grant, now)
+        return [*seats], usage
+
+    def _outlived(self, ids: Iterable[str], now: float) -> Collection[str]:
+        if not self._has_cutoff:
+            return ()
+        wall_s = self.config.wall_epoch_s + now
+        return dict.fromkeys(
+            outlived(self._table, self.config, ids, wall_s=wall_s, grace_s=self._grace_s)
+        )
+
+    def _holdings(self, now: float) -> Holdings:
+        return Holdings(
+            config=self.config,
+            rules=self.rules,
+            table=self._table,
+            groups=self._groups,
+            version=self.replication.next_version,
+            wall_s=self.config.wall_epoch_s + now,
+        )
 
     # --- leases -----------------------------------------------------------------------------------
 
@@ -503,47 +496,8 @@ _LEASE_UNKNOWN = {
 }
 
 
-def _grant_of(seat: SeatRecord) -> Grant:
-    """The grant of a seat that is held."""
-    if seat.grant is None:
-        raise ValueError(f"seat {seat.index} of {seat.feature!r} is free")
-    return seat.grant
-
-
-def _return_event(seat: SeatRecord, *, reason: str = "") -> UsageEvent:
-    """The event of a checkout that held seats until now; ``seat`` is its first one."""
-    grant, details = _grant_of(seat), {"seq": seat.seq}
-    return UsageEvent(
-        word="IN",
-        feature=seat.feature,
-        checkout=grant,
-        holder=grant.holder,
-        reason=reason,
-        details=details,
-    )
-
-
-def _request_event(
-    word: Literal["OUT", "DENIED", "QUEUED", "DEQUEUED"],
-    request: Checkout,
-    *,
-    reason: str = "",
-    **details: object,
-) -> UsageEvent:
-    """The event of a checkout that asks for seats."""
-    return UsageEvent(
-        word=word,
-        feature=request.feature,
-        checkout=request,
-        holder=request.holder,
-        reason=reason,
-        details=details,
-    )
-
-
-def _is_internal(seat: SeatRecord) -> bool:
-    """Whether a record is held by no client: a place, or a seat that lingers."""
-    return _grant_of(seat).id.startswith(LINGER_PREFIX) or is_place(seat)
+def _expired(feature: str) -> ProblemReply:
+    return problem("expired", f"The license of {feature!r} has expired.", feature=feature)
 
 
 def _is_same(
@@ -558,7 +512,7 @@ def _deny(request: Checkout, refused: ProblemReply) -> Decision:
     """Refuse a checkout, and log it."""
     body = refused.body
     reason, kind, code = str(body["title"]), body["type"], body["code"]
-    event = _request_event("DENIED", request, reason=reason, type=kind, code=code)
+    event = request_event("DENIED", request, reason=reason, type=kind, code=code)
     return Decision(reply=refused, usage=(event,))
 
 
@@ -566,11 +520,14 @@ def _refuse_other_request(state: str) -> Decision:
     return Decision(reply=problem("other-request", f"Another checkout is {state} under this id."))
 
 
-def _lease_body(seat: SeatRecord, grant: Grant, waited_s: float) -> dict[str, object]:
-    borrowed = {"borrowed_until": utc_text(grant.borrowed_until)} if grant.borrowed_until else {}
-    return borrowed | {
+def _lease_body(seat: SeatRecord, line: LicensedLine | None, waited_s: float) -> dict[str, object]:
+    grant = grant_of(seat)
+    more = {"borrowed_until": utc_text(grant.borrowed_until)} if grant.borrowed_until else {}
+    if line is not None:
+        more |= {"license_expires": last_day(line.until_s), "vendor_string": line.vendor_string}
+    return more | {
         "id": grant.id,
-        "feature": seat.feature,
+        "feature": feature_of(seat),
         "version": grant.version,
         "count": grant.count,
         "seq": seat.seq,

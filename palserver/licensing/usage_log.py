@@ -57,3 +57,42 @@ class UsageEvent:
             **reason,
             **self.details,
         }
+
+
+def request_event(
+    word: Literal["OUT", "DENIED", "QUEUED", "DEQUEUED"],
+    request: Checkout,
+    *,
+    reason: str = "",
+    **details: object,
+) -> UsageEvent:
+    """The event of a checkout that asks for seats."""
+    return UsageEvent(
+        word=word,
+        feature=request.feature,
+        checkout=request,
+        holder=request.holder,
+        reason=reason,
+        details=details,
+    )
+
+
+def seat_event(
+    word: Literal["OUT", "IN"],
+    feature: str,
+    grant: Grant,
+    *,
+    seq: int,
+    seats: int,
+    reason: str = "",
+) -> UsageEvent:
+    """The event of a checkout that takes or frees ``seats``: fewer than its count if it shares."""
+    details = {"seq": seq} if seats == grant.count else {"seq": seq, "seats": seats}
+    return UsageEvent(
+        word=word,
+        feature=feature,
+        checkout=grant,
+        holder=grant.holder,
+        reason=reason,
+        details=details,
+    )

@@ -10,8 +10,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal
 
-from palserver.licensing.expiry import LINGER_PREFIX, EndTimes
+from palserver.licensing.allocation import SUITE_PREFIX
+from palserver.licensing.expiry import EndTimes
+from palserver.licensing.lingering import LINGER_PREFIX
 from palserver.licensing.queue import QUEUE_POOL_PREFIX, QUEUED_PREFIX, WaitQueue
+from palserver.licensing.removal import REMOVED_POOL
+from palserver.licensing.sharing import GUEST_POOL_PREFIX
 from palserver.model import license_lines, timing
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import utc_text
@@ -19,6 +23,7 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import Grant, Table
 
 if TYPE_CHECKING:
+    from palserver.licensing.option_rules import OptionRules
     from palserver.licensing.seat_counts import SeatCounts
 
 PAGE_LIMIT = 500
@@ -47,6 +52,7 @@ class UsageReport:
     queue: WaitQueue
     ends: EndTimes
     counts: SeatCounts | None
+    rules: OptionRules | None
     shows_ids: bool = True
 
     def page(self, after: int | None, now: float) -> dict[str, object]:
@@ -87,22 +93,13 @@ class UsageReport:
         A pool begins with an entry without a part. None stands for a further seat of a checkout.
         """
         first = 0
-        # Another node may have granted seats that this node's license file lacks.
-        others = [
-            feature
-            for feature in self.table.other_pools()
-            if not feature.startswith(QUEUE_POOL_PREFIX) and self.table.taken(feature)
-        ]
-        for feature in (*self.config.features, *others):
+        for feature in self._features():
             begin = max(after - first, 0)
             if begin == 0:
                 yield first, feature, "", {}
             if begin < POSITIONS:
-                seats = f"{self.table.taken(feature):b}"[::-1]
-                index = seats.find("1", begin)
-                while index >= 0:
+                for index in self.table.taken(feature, begin):
                     yield first + index, feature, *self._holder(feature, index, now)
-                    index = seats.find("1", index + 1)
                 for request in self.queue.first(feature, PAGE_LIMIT):
                     place = self.table.holding(QUEUED_PREFIX + request.id)
                     if place is not None and place.grant is not None:
@@ -132,12 +129,22 @@ class UsageReport:
 
     # --- pools ------------------------------------------------------------------------------------
 
+    def pools(self, now: float) -> list[dict[str, Any]]:
+        """Return all pools without their holders."""
+        return [self._pool(feature, now) for feature in self._features()]
+
+    def _features(self) -> list[str]:
+        """Return the licensed features, and those that an earlier license left in use."""
+        internal = QUEUE_POOL_PREFIX, GUEST_POOL_PREFIX, REMOVED_POOL
+        others = [name for name in self.table.other_pools() if not name.startswith(internal)]
+        return [*self.config.features, *filter(self.table.in_use, others)]
+
     def _pool(self, feature: str, now: float) -> dict[str, Any]:
         reservations = self._reservations(feature)
         pool: dict[str, Any] = {
             "feature": feature,
             "total": self.config.features.get(feature, 0),
-            "in_use": self.table.taken(feature).bit_count(),
+            "in_use": self.table.in_use(feature),
             "reserved": sum(int(str(each["count"])) for each in reservations),
             "queued": self.queue.length(feature),
             "holders": [],
@@ -147,7 +154,8 @@ class UsageReport:
         }
         lines = self.config.lines.get(feature)
         if lines:
-            pool |= license_lines.summary(lines, self.config.wall_epoch_s + now)
+            max_overdraft = self.rules.max_overdraft(feature) if self.rules else None
+            pool |= license_lines.summary(lines, self.config.wall_epoch_s + now, max_overdraft)
         return pool
 
     def _reservations(self, feature: str) -> list[dict[str, object]]:
@@ -164,7 +172,7 @@ class UsageReport:
 
 def _entry(checkout_id: str, asked: Checkout | Grant, since_s: float) -> dict[str, object]:
     return {
-        "id": checkout_id,
+        "id": checkout_id.removeprefix(SUITE_PREFIX),
         "holder": dict(asked.holder),
         "count": asked.count,
         "since": utc_text(since_s),

@@ -7,6 +7,7 @@ from dataclasses import astuple, replace
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
+from palserver.model.license_lines import LicensedLine
 from palserver.model.node_config import NodeConfig
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ def digest_configuration(config: NodeConfig, options: OptionsFile | None) -> str
     licenses = (
         sorted(config.features.items()),
         sorted(
-            (name, line.version, line.seats, line.from_s, line.until_s)
+            (name, line.version, line.seats, line.from_s, line.until_s, *_terms(line))
             for name, lines in config.lines.items()
             for line in lines
         ),
@@ -48,6 +49,12 @@ def digest_configuration(config: NodeConfig, options: OptionsFile | None) -> str
     return " ".join(
         [sha256(repr(part).encode("utf-8")).hexdigest()[:DIGEST_DIGITS] for part in parts]
     )
+
+
+def _terms(line: LicensedLine) -> tuple[str, ...]:
+    """Further terms of a line. Without any, the digest equals that of earlier releases."""
+    terms = line.shared_by is not None, line.shared_by, line.suite, line.vendor_string
+    return (repr(terms),) if any(terms) else ()
 
 
 def _effective(options: OptionsFile) -> Iterator[object]:

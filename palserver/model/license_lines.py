@@ -6,20 +6,19 @@ year, and its last two may be for an older version.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from math import inf
+from typing import NamedTuple
 
+from palclient.formats.versions import version_key
 from palserver.model.problems import ProblemReply, problem, utc_text
 from palserver.model.timing import LONG_AGO, NEVER
-
-EVERY_SEAT = -1
-"""As bits: all seats of a pool without license lines."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LicensedLine:
-    """A FEATURE or INCREMENT line.
+    """What a FEATURE or INCREMENT line adds to one pool.
 
     Attributes:
         version: The highest version that its seats are for.
@@ -28,6 +27,11 @@ class LicensedLine:
         borrow_s: How long its seats may be borrowed (BORROW), in seconds; 0: not at all.
         source: Its place, such as ``license.dat, line 5``.
         vendor: The vendor daemon that serves it.
+        shared_by: The members of the holder in which checkouts must agree to share seats
+            (DUP_GROUP); None if they never do.
+        package: The package that it is a component of, or empty.
+        suite: The same, if each of its seats also needs a seat of that package.
+        is_overdraft: These are the extra seats of the line's OVERDRAFT.
     """
 
     version: str
@@ -37,36 +41,79 @@ class LicensedLine:
     borrow_s: float = 0.0
     source: str = ""
     vendor: str = ""
+    vendor_string: str = ""
+    shared_by: tuple[str, ...] | None = None
+    package: str = ""
+    suite: str = ""
+    is_overdraft: bool = False
 
     def is_valid_at(self, wall_s: float) -> bool:
         """Whether the line has started and has not expired."""
         return self.from_s <= wall_s < self.until_s
 
 
-def licensed_seats(lines: Sequence[LicensedLine], version: str, wall_s: float) -> int:
-    """The seats of a pool that are licensed for this version now, as bits."""
-    return seats_of(lines, lambda line: _covers(line, version) and line.is_valid_at(wall_s))
+class Span(NamedTuple):
+    """A line, and the numbers of its seats in the pool."""
+
+    line: LicensedLine
+    seats: range
 
 
-def seats_of(lines: Sequence[LicensedLine], is_wanted: Callable[[LicensedLine], bool]) -> int:
-    """The seats of a pool that the wanted lines provide, as bits."""
-    bits = first = 0
+def all_spans(lines: Iterable[LicensedLine]) -> list[Span]:
+    """Number the seats of a pool's lines."""
+    spans, first = [], 0
     for line in lines:
-        if is_wanted(line):
-            bits |= ((1 << line.seats) - 1) << first
+        spans.append(Span(line, range(first, first + line.seats)))
         first += line.seats
-    return bits
+    return spans
 
 
-def summary(lines: Sequence[LicensedLine], wall_s: float) -> dict[str, object]:
+def valid_spans(
+    lines: Iterable[LicensedLine], wall_s: float, max_overdraft: int | None = None
+) -> list[Span]:
+    """The seats that are valid now, with at most ``max_overdraft`` of overdraft."""
+    spans = [span for span in all_spans(lines) if span.line.is_valid_at(wall_s)]
+    if max_overdraft is not None:
+        for at, (line, seats) in enumerate(spans):
+            if line.is_overdraft:
+                spans[at] = Span(line, seats[:max_overdraft])
+                max_overdraft -= len(spans[at].seats)
+    return spans
+
+
+def count_seats(spans: Iterable[Span]) -> int:
+    """How many seats these are."""
+    return sum([len(span.seats) for span in spans])
+
+
+def lines_at(spans: Iterable[Span], indexes: Sequence[int]) -> list[LicensedLine]:
+    """The lines that have one of these seats, which must be sorted."""
+    return [
+        line
+        for line, seats in spans
+        if bisect_left(indexes, seats.start) < bisect_left(indexes, seats.stop)
+    ]
+
+
+def last_day(until_s: float) -> str:
+    """The end of a line as the protocol has it: ``2030-12-31`` or ``permanent``."""
+    return "permanent" if until_s == NEVER else utc_text(until_s - 1)[:10]
+
+
+def summary(
+    lines: Sequence[LicensedLine], wall_s: float, max_overdraft: int | None = None
+) -> dict[str, object]:
     """What the usage report says of a pool: the seats that are valid now, and their license."""
-    valid = [line for line in lines if line.is_valid_at(wall_s)]
+    spans = valid_spans(lines, wall_s, max_overdraft)
+    valid = [span.line for span in spans]
+    overdraft = count_seats(span for span in spans if span.line.is_overdraft)
     until_s = max(line.until_s for line in valid or lines)
     return {
-        "total": sum(line.seats for line in valid),
-        "version": max((line.version for line in valid or lines), key=_version_key),
+        "total": count_seats(spans),
+        **({"overdraft": overdraft} if overdraft else {}),
+        "version": max((line.version for line in valid or lines), key=version_key),
         "vendor": (valid or lines)[0].vendor,
-        "expires": "permanent" if until_s == NEVER else utc_text(until_s - 1)[:10],
+        "expires": last_day(until_s),
     }
 
 
@@ -74,11 +121,11 @@ def refusal(
     feature: str, lines: Sequence[LicensedLine], version: str, wall_s: float
 ) -> ProblemReply | None:
     """Say why no seat of this pool is licensed for this version now; None when one is."""
-    if licensed_seats(lines, version, wall_s):
+    covering = [line for line in lines if covers(line, version)]
+    if any(line.is_valid_at(wall_s) for line in covering):
         return None
-    covering = [line for line in lines if _covers(line, version)]
     if not covering:
-        line = max(lines, key=lambda line: _version_key(line.version))
+        line = max(lines, key=lambda line: version_key(line.version))
         name = "version-not-covered"
         reason = f"{feature!r} is licensed up to version {line.version}, not for {version}"
     elif coming := [line for line in covering if line.from_s > wall_s]:
@@ -88,22 +135,13 @@ def refusal(
     else:
         line = max(covering, key=lambda line: line.until_s)
         name = "expired"
-        last_day = utc_text(line.until_s - 1)[:10]
-        reason = f"The license of {feature!r} has expired: its last day was {last_day}"
+        reason = (
+            f"The license of {feature!r} has expired: its last day was {last_day(line.until_s)}"
+        )
     detail = f"{reason} ({line.source})." if line.source else f"{reason}."
     return problem(name, detail, feature=feature)
 
 
-def _covers(line: LicensedLine, version: str) -> bool:
-    return _version_key(version) <= _version_key(line.version)
-
-
-def _version_key(version: str) -> tuple[float, ...]:
-    """Order versions: as a decimal number, so 8.10 is 8.1; with more dots, number by number.
-
-    A text that is not a version sorts last.
-    """
-    parts = version.split(".")
-    if not all(part.isascii() and part.isdecimal() and len(part) <= 10 for part in parts):
-        return (inf,)
-    return (float(version),) if len(parts) <= 2 else tuple(map(float, parts))
+def covers(line: LicensedLine, version: str) -> bool:
+    """Whether a line licenses this version. No line covers a text that is not a version."""
+    return () < version_key(version) <= version_key(line.version)

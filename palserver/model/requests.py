@@ -6,13 +6,16 @@ from collections.abc import Mapping
 
 from palserver.model.values import fast_dataclass
 
+ADDRESS_MEMBER = "_address"
+
 
 @fast_dataclass
 class Checkout:
     """``PUT /v1/checkouts/{id}``, or (``for_s``) ``PUT /v1/borrows/{id}``.
 
     ``holder`` has the members that the client sent. Seats are borrowed for ``for_s`` seconds; 0: a
-    lease.
+    lease. ``address`` is the client's IP address, which the server adds. Without ``may_share`` it
+    takes seats of its own in spite of DUP_GROUP.
     """
 
     id: str
@@ -25,6 +28,13 @@ class Checkout:
     nonce: str = ""
     reclaim: Mapping[str, object] | None = None
     for_s: float = 0.0
+    address: str = ""
+    may_share: bool = True
+
+    @property
+    def client(self) -> Mapping[str, object]:
+        """The holder with its address, as the rules of an options file see it."""
+        return {**self.holder, ADDRESS_MEMBER: self.address} if self.address else self.holder
 
 
 @fast_dataclass

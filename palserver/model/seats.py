@@ -7,15 +7,21 @@ arrives late must not revive a returned checkout.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from itertools import chain
 from typing import Any, NamedTuple
 
-from palserver.model.json_fields import from_json
+from palserver.model.json_fields import from_json, to_json
 from palserver.model.limits import NUMBER_LIMIT
+from palserver.model.occupancy import Occupancy
+from palserver.model.timing import NEVER
 from palserver.model.values import fast_dataclass
+
+GROUP_DIGITS = 24
+_GROUP_START = '{"_group":"'
+_GROUP = slice(len(_GROUP_START), len(_GROUP_START) + GROUP_DIGITS)
 
 
 class Version(NamedTuple):
@@ -49,8 +55,30 @@ class Grant:
     @property
     def holder(self) -> dict[str, Any]:
         """The members of the holder that the client sent."""
+        return {name: value for name, value in self.client.items() if not name.startswith("_")}
+
+    @property
+    def client(self) -> dict[str, Any]:
+        """The holder with what the server has added, such as the address."""
         members: dict[str, Any] = from_json(self.holder_json.encode())
         return members
+
+    @property
+    def group(self) -> str:
+        """With whom the seats are shared, or empty. Not decoded: a new master asks every seat."""
+        return self.holder_json[_GROUP] if self.holder_json.startswith(_GROUP_START) else ""
+
+    @property
+    def license_ends(self) -> float:
+        """When the license line of the seats ends (wall clock), as far as that was stored."""
+        return float(self.client.get("_ends", NEVER)) if '"_ends"' in self.holder_json else NEVER
+
+
+def encode_holder(client: Mapping[str, object], group: str, license_ends: float) -> str:
+    """Return a `Grant.holder_json`. The server's own members start with ``_``."""
+    if group:
+        client = {"_group": group, **client}
+    return to_json(client if license_ends == NEVER else {**client, "_ends": license_ends})
 
 
 @fast_dataclass
@@ -80,6 +108,13 @@ class DeadId:
 
 
 Record = SeatRecord | DeadId
+
+
+def grant_of(seat: SeatRecord) -> Grant:
+    """The grant of a seat that is held."""
+    if seat.grant is None:
+        raise ValueError(f"seat {seat.index} of {seat.feature!r} is free")
+    return seat.grant
 
 
 def has_borrowed(records: Iterable[Record]) -> bool:
@@ -138,6 +173,9 @@ given again. A master that grants ten thousand times a second needs a day to use
 
 FRESH = Version(0, 0)
 
+ANY_SEAT = range(NUMBER_LIMIT)
+_UNUSED = Occupancy()
+
 
 def first_number(term: int) -> int:
     """A number above all grants of earlier terms, capped after nine million terms."""
@@ -147,8 +185,7 @@ def first_number(term: int) -> int:
 class Table:
     """The seats that were ever granted and the dead ids, as one node knows them.
 
-    Sets of seats are integers with one bit a seat: the lowest free seat of a large pool is found at
-    once. ``now`` (seconds) dates dead ids.
+    ``now`` (seconds) dates dead ids.
 
     Attributes:
         seq: The number of the last grant.
@@ -163,9 +200,7 @@ class Table:
         # By checkout id: its first seat, and the others of the few that have more.
         self._held: dict[str, SeatRecord] = {}
         self._more: dict[str, list[SeatRecord]] = {}
-        self._free = {feature: (1 << total) - 1 for feature, total in features.items()}
-        # Held seats beyond the size of their pool: a node had more of them in its license file.
-        self._beyond = dict.fromkeys(features, 0)
+        self._pools: defaultdict[str, Occupancy] = defaultdict(Occupancy)
         # By time of death. A plain dict finds its first entry more slowly with each removal.
         self._dead: OrderedDict[str, tuple[DeadId, float]] = OrderedDict()
         self.seq = 0
@@ -176,8 +211,8 @@ class Table:
         copy = Table(self._features, now=0.0)
         copy._seats = {feature: seats.copy() for feature, seats in self._seats.items()}
         copy._held, copy._more = self._held.copy(), self._more.copy()
-        copy._free, copy._dead = self._free.copy(), self._dead.copy()
-        copy._beyond = self._beyond.copy()
+        copy._pools.update({feature: pool.copy() for feature, pool in self._pools.items()})
+        copy._dead = self._dead.copy()
         copy.seq = self.seq
         seats = [record for record in records if isinstance(record, SeatRecord)]
         for record in records:
@@ -188,7 +223,7 @@ class Table:
         copy._update_held({seat.grant.id: [] for seat in seats if seat.grant is not None})
         for seat in seats:
             if seat.grant is not None:
-                copy._flip(seat.feature, [seat.index])
+                copy._pools[seat.feature].remove(seat.index, seat.grant.version)
         return copy
 
     # --- reading ----------------------------------------------------------------------------------
@@ -219,7 +254,8 @@ class Table:
         """The first seat held under this id."""
         return self._held.get(checkout_id)
 
-    def _seats_of(self, checkout_id: str) -> list[SeatRecord]:
+    def seats_of(self, checkout_id: str) -> list[SeatRecord]:
+        """All seats held under this id."""
         first = self._held.get(checkout_id)
         return [first, *self._more.get(checkout_id, ())] if first else []
 
@@ -232,16 +268,21 @@ class Table:
         """The record of one seat."""
         return self._seats.get(feature, {}).get(index)
 
-    def free(self, feature: str) -> int:
-        """The free seats of a pool, as bits."""
-        return self._free[feature]
+    def free(self, feature: str, among: range = ANY_SEAT) -> Iterator[int]:
+        """The numbers of the seats that nobody holds, lowest first."""
+        return self._pools.get(feature, _UNUSED).free(among)
 
-    def taken(self, feature: str) -> int:
-        """The held seats of a pool, as bits; some may be beyond its size."""
-        if feature not in self._features:
-            seats = self._seats.get(feature, {})
-            return _bits([index for index, seat in seats.items() if seat.grant])
-        return (1 << self._features[feature]) - 1 & ~self._free[feature] | self._beyond[feature]
+    def taken(self, feature: str, start: int = 0) -> Iterator[int]:
+        """The numbers of the held seats from ``start`` on; some may be beyond the pool's size."""
+        return self._pools.get(feature, _UNUSED).taken(start)
+
+    def in_use(self, feature: str) -> int:
+        """How many seats of a pool are held."""
+        return self._pools.get(feature, _UNUSED).count
+
+    def in_use_by_version(self, feature: str) -> Mapping[str, int]:
+        """The same, by the version that they were granted for."""
+        return self._pools.get(feature, _UNUSED).by_version
 
     def other_pools(self) -> tuple[str, ...]:
         """The names of pools with records that this node's license file lacks, and of queues."""
@@ -250,14 +291,14 @@ class Table:
     # --- planning a write: returns the records to apply and changes nothing -----------------------
 
     def granted(
-        self, grant: Grant, feature: str, version: Version, *, free: int
+        self, grant: Grant, feature: str, version: Version, indexes: Iterable[int]
     ) -> tuple[SeatRecord, ...]:
-        """The lowest seats of ``free`` (as bits), taken. There must be enough of them."""
+        """These seats, taken."""
         seq = self.seq + 1
         return tuple(
             [
                 SeatRecord(feature=feature, index=index, version=version, seq=seq, grant=grant)
-                for index in _lowest(free, grant.count)
+                for index in indexes
             ]
         )
 
@@ -274,7 +315,7 @@ class Table:
                     seq=seat.seq,
                     grant=grant,
                 )
-                for seat in self._seats_of(checkout_id)
+                for seat in self.seats_of(checkout_id)
             ]
         )
 
@@ -282,7 +323,6 @@ class Table:
 
     def apply(self, records: Iterable[Record], now: float) -> None:
         """Apply each record that is newer than the stored one."""
-        flipped: dict[str, list[int]] = {}
         # The checkouts whose seats must be collected again, and what they gained.
         touched: dict[str, list[SeatRecord]] = {}
         for record in records:
@@ -296,19 +336,21 @@ class Table:
             before = known.grant if known else None
             if before is not None:
                 touched.setdefault(before.id, [])
+                self._pools[record.feature].remove(record.index, before.version)
             seats[record.index] = record
-            if (before is None) != (grant is None):
-                flipped.setdefault(record.feature, []).append(record.index)
             self.seq = max(self.seq, record.seq)
             if grant is None:
                 continue
+            self._pools[record.feature].add(record.index, grant.version)
             if grant.count == 1 and grant.id not in self._held:
                 self._held[grant.id] = record
             else:
                 touched.setdefault(grant.id, []).append(record)
         self._update_held(touched)
-        for feature, indexes in flipped.items():
-            self._flip(feature, indexes)
+
+    def resize(self, features: Mapping[str, int]) -> None:
+        """Continue with the pools of another license. All records stay."""
+        self._features = features
 
     def number_from(self, seq: int) -> None:
         """Give the next grants numbers above ``seq``."""
@@ -322,7 +364,7 @@ class Table:
     def _update_held(self, gained: Mapping[str, list[SeatRecord]]) -> None:
         """Correct which seats these checkouts hold. ``gained`` may contain older records."""
         for checkout_id, more in gained.items():
-            held = [seat for seat in self._seats_of(checkout_id) + more if self.known(seat) is seat]
+            held = [seat for seat in self.seats_of(checkout_id) + more if self.known(seat) is seat]
             self._more.pop(checkout_id, None)
             if held:
                 self._held[checkout_id] = held[0]
@@ -330,19 +372,6 @@ class Table:
                 self._held.pop(checkout_id, None)
             if len(held) > 1:
                 self._more[checkout_id] = held[1:]
-
-    def _flip(self, feature: str, indexes: list[int]) -> None:
-        """Note seats that changed between free and held, once for each change."""
-        total = self._features.get(feature)
-        if total is None:
-            return
-        changed = _bits(indexes)
-        if changed.bit_length() > total:
-            # They are never granted again.
-            beyond = changed >> total << total
-            self._beyond[feature] ^= beyond
-            changed ^= beyond
-        self._free[feature] ^= changed
 
     def _put_dead(self, record: DeadId, now: float) -> None:
         known = self._dead.get(record.id)
@@ -353,24 +382,3 @@ class Table:
         self._dead[record.id] = record, now
         if len(self._dead) > DEAD_LIMIT:
             self._dead.popitem(last=False)
-
-
-def _lowest(bits: int, count: int) -> list[int]:
-    """The numbers of the lowest bits that are set. There must be ``count`` of them."""
-    indexes = [(bits ^ bits - 1).bit_length() - 1]
-    # As text, since removing a bit would copy the whole integer.
-    digits = f"{bits:b}"[::-1] if count > 1 else ""
-    for _ in range(count - 1):
-        indexes.append(digits.index("1", indexes[-1] + 1))
-    return indexes
-
-
-def _bits(indexes: list[int]) -> int:
-    """An integer with the bits that are named an odd number of times."""
-    if len(indexes) < 2:
-        return 1 << indexes[0] if indexes else 0
-    # Once for all of them: each operation on an integer of 100,000 bits takes a microsecond.
-    content = bytearray(max(indexes) // 8 + 1)
-    for index in indexes:
-        content[index // 8] ^= 1 << index % 8
-    return int.from_bytes(content, "little")

@@ -10,7 +10,7 @@ import pytest
 from fakeserver.model.events import Answer, ReloadOptions
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.options_file import read_options_file
-from palserver.licensing.license_file import licensed_lines
+from palserver.licensing.served_lines import licensed_lines
 from palserver.model.license_lines import LicensedLine
 from palserver.model.requests import Checkout, Renew, Return, Usage
 from palserver.model.roles import Role

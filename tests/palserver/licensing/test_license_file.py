@@ -17,11 +17,10 @@ from palserver.licensing.license_file import (
     MISMATCH_LINES,
     WRONG_HOST,
     altered_lines,
-    licensed_lines,
-    not_served,
     objection,
     serving_order,
 )
+from palserver.licensing.served_lines import licensed_lines, not_served
 
 PLAIN = """SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER
 SERVER lic2 0A0027000002 27000

@@ -12,7 +12,7 @@ from fakeserver.model.events import Answer, ReloadOptions
 from palclient.formats.options_file import OptionsFile, read_options_file
 from palserver.licensing import option_rules
 from palserver.licensing.option_rules import HolderKind, OptionRules
-from palserver.model.license_lines import LicensedLine, licensed_seats, refusal, summary
+from palserver.model.license_lines import LicensedLine, covers, refusal, summary, valid_spans
 from palserver.model.problems import ProblemReply
 from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 from palserver.model.roles import Role
@@ -150,7 +150,8 @@ def test_each_license_line_is_valid_for_its_versions_and_dates(
     version: str, now: float, seats: int
 ) -> None:
     """-10, -21, -31, for each seat. Version 8.10 equals 8.1."""
-    assert licensed_seats(LINES, version, now) == seats
+    spans = [span for span in valid_spans(LINES, now) if covers(span.line, version)]
+    assert sum(1 << index for span in spans for index in span.seats) == seats
     assert (refusal(POOL, LINES, version, now) is None) == bool(seats)
 
 

@@ -76,7 +76,7 @@ def counts_of(triad: VirtualTriad) -> tuple[int, int, int, int, int]:
     assert kept._lingering == found._lingering
     held = kept.held(POOL)
     ann, bob, carl = (held[kept.rules.kind(POOL, holder)] for holder in (ANN, BOB, CARL))
-    return ann, bob, carl, kept.borrowed[POOL], kept.lingering(POOL, BOB).bit_count()
+    return ann, bob, carl, kept.borrowed[POOL], len(kept.lingering(POOL, BOB))
 
 
 def test_counts_follow_each_change_of_the_table() -> None:

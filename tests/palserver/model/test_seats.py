@@ -32,6 +32,11 @@ GRANT = Grant(
 )
 
 
+def free_of(made, total=3):
+    """Return the free seats of a pool of this size."""
+    return list(made.free("RISK", range(total)))
+
+
 def table(*records: Record) -> Table:
     """Return a table with these records."""
     return Table(POOL, records, now=0.0)
@@ -85,15 +90,9 @@ def test_a_seat_has_a_record_after_its_first_grant_and_the_lowest_free_is_grante
     """E8: a fresh pool has no records, so its size costs nothing."""
     made = table()
     assert made.records() == ()
-    made.apply(made.granted(GRANT, "RISK", Version(1, 2), free=made.free("RISK")), 0.0)
+    made.apply(made.granted(GRANT, "RISK", Version(1, 2), free_of(made)[:2]), 0.0)
     assert len(made) == len(made.records()) == 2
-    assert made.free("RISK").bit_count() == 1
-    assert [
-        seat.index
-        for seat in made.granted(
-            replace(GRANT, count=1), "RISK", Version(1, 3), free=made.free("RISK")
-        )
-    ] == [2]
+    assert free_of(made) == [2]
 
 
 def test_a_seat_may_change_hands_within_one_batch() -> None:
@@ -104,7 +103,7 @@ def test_a_seat_may_change_hands_within_one_batch() -> None:
     made.apply((*first, *free, *second), 0.0)
     assert made.holding("a") is None
     assert made.holding("b") == second[0]
-    assert made.free("RISK") == 0b101
+    assert free_of(made) == [0, 2]
 
 
 def test_a_copy_without_records_has_their_seats_free_and_leaves_the_table_as_it_is() -> None:
@@ -114,8 +113,8 @@ def test_a_copy_without_records_has_their_seats_free_and_leaves_the_table_as_it_
     made = table(*old, *new, dead)
     copy = made.without((*new, dead))
     assert copy.records() == old
-    assert (copy.free("RISK"), copy.holding("b"), copy.dead("c")) == (0b110, None, None)
-    assert (made.free("RISK"), made.holding("b"), made.dead("c")) == (0, new[0], dead)
+    assert (free_of(copy), copy.holding("b"), copy.dead("c")) == ([1, 2], None, None)
+    assert (free_of(made), made.holding("b"), made.dead("c")) == ([], new[0], dead)
 
 
 @pytest.mark.parametrize("count", [1, 2, 40])
@@ -123,9 +122,9 @@ def test_free_seats_are_those_without_a_holder_whatever_came_at_once(count: int)
     """E8."""
     made = Table({"RISK": 50}, now=0.0)
     made.apply(seats("a", Version(1, 2), count=count, first=5), 0.0)
-    assert made.free("RISK") == (1 << 50) - 1 - (((1 << count) - 1) << 5)
+    assert free_of(made, 50) == [*range(5), *range(5 + count, 50)]
     made.apply(made.freed("a", Version(1, 3)), 0.0)
-    assert made.free("RISK") == (1 << 50) - 1
+    assert free_of(made, 50) == [*range(50)]
 
 
 def test_a_nonce_that_is_the_id_takes_no_memory() -> None:
@@ -141,7 +140,7 @@ def test_a_nonce_that_is_the_id_takes_no_memory() -> None:
         granted_at=12.25,
         nonce=nonce,
     )
-    granted = table().granted(grant, "RISK", Version(1, 2), free=1)[0]
+    granted = table().granted(grant, "RISK", Version(1, 2), [0])[0]
     read = record_from_json(json.loads(json.dumps(record_to_json(granted))))
     assert isinstance(read, SeatRecord)
     for kept in (granted.grant, read.grant):
@@ -201,8 +200,8 @@ def test_of_dead_ids_the_oldest_go_first() -> None:
 def test_a_license_that_shrank_frees_what_is_held_and_grants_no_more_than_it_has() -> None:
     """E8: seats beyond the pool stay with their holders, and are not granted again."""
     made = Table({"RISK": 1}, seats("a", Version(1, 5)), now=0.0)
-    assert made.free("RISK").bit_count() == 0
-    assert made.taken("RISK").bit_count() == len(seats("a", Version(1, 5))) > 1
+    assert free_of(made, 1) == []
+    assert made.in_use("RISK") == len(seats("a", Version(1, 5))) > 1
     made.apply(made.freed("a", Version(1, 6)), 0.0)
-    assert made.free("RISK").bit_count() == 1
-    assert made.taken("RISK") == 0
+    assert free_of(made, 1) == [0]
+    assert list(made.taken("RISK")) == []

@@ -32,7 +32,7 @@ from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.formats.license.signing import Signature
 from palclient.transport import signed
-from palserver.licensing import service
+from palserver.licensing import allocation, service
 from palserver.licensing.queue import WaitQueue
 from palserver.licensing.service import LicenseService
 from palserver.model import seats, timing
@@ -628,9 +628,7 @@ _ALL = (
         off=_attribute(
             LicenseService,
             "_repeat",
-            lambda self, ask, _held, waited, now: self._grant(
-                ask, self._table.free(ask.feature), waited, now
-            ),
+            lambda self, ask, _held, waited, now: self._decide_new(ask, waited, now),
         ),
     ),
     Mutation(rule="dead ids stay dead", off=_TABLE_DEAD, profiles=("slow",)),
@@ -858,7 +856,7 @@ _ALL = (
     ),
     Mutation(
         rule="B4 a new master, too, keeps BORROW_LOWWATER seats for the network",
-        off=_attribute(service, "below_lowwater", lambda *_: None),
+        off=_attribute(allocation, "below_lowwater", lambda *_: None),
         directed="low water",
     ),
     Mutation(

@@ -459,7 +459,7 @@ def taken_seats(node: VirtualNode) -> dict[str, int]:
     assert node.node is not None
     table = node.node._replica.durable.table
     return {
-        seat.grant.id: len(table._seats_of(seat.grant.id))
+        seat.grant.id: len(table.seats_of(seat.grant.id))
         for seat in table.held()
         if seat.grant is not None and not is_place(seat)
     }

@@ -1,0 +1,147 @@
+"""The records that give seats to a checkout or take them back, with its suite and its group."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+from typing import TYPE_CHECKING
+
+from palserver.licensing.allocation import SUITE_PREFIX, Claim
+from palserver.licensing.borrowing import borrowed_until
+from palserver.licensing.lingering import LINGER_PREFIX, lingering_grant
+from palserver.licensing.queue import QUEUED_PREFIX
+from palserver.licensing.removal import REMOVED_PREFIX
+from palserver.licensing.sharing import Groups, feature_of, is_guest
+from palserver.licensing.usage_log import UsageEvent, seat_event
+from palserver.model.license_lines import LicensedLine, all_spans, covers, lines_at
+from palserver.model.node_config import NodeConfig
+from palserver.model.requests import Checkout
+from palserver.model.seats import (
+    Grant,
+    SeatRecord,
+    Table,
+    Version,
+    encode_holder,
+    grant_of,
+    new_grant,
+)
+from palserver.model.timing import NEVER
+from palserver.model.values import fast_dataclass
+
+if TYPE_CHECKING:
+    from palserver.licensing.option_rules import OptionRules
+
+_until_s = attrgetter("until_s")
+
+
+@fast_dataclass
+class Holdings:
+    """Plans one write with this ``version``, at ``wall_s``. Changes nothing."""
+
+    config: NodeConfig
+    rules: OptionRules | None
+    table: Table
+    groups: Groups
+    version: Version
+    wall_s: float
+
+    def granted(
+        self, claims: Sequence[Claim], ttl_s: float, *, notes_end: bool
+    ) -> tuple[list[SeatRecord], list[UsageEvent], LicensedLine | None]:
+        """Return the records of a new checkout, its own first; what to log; and its line.
+
+        With ``notes_end`` the grant stores when this line ends: a later license may lack it.
+        """
+        first = claims[0]
+        indexes = self._indexes(first.owner) + first.indexes
+        line = self._line(first.request.feature, first.request.version, indexes)
+        ends = line.until_s if line and notes_end else NEVER
+        until = min([self._borrowed_until(claim.request) for claim in claims])
+        records: list[SeatRecord] = []
+        usage = []
+        for claim in claims:
+            request = claim.request
+            grant = new_grant(
+                request.id,
+                version=request.version,
+                count=request.count,
+                holder_json=encode_holder(request.client, claim.group, ends),
+                ttl_s=ttl_s,
+                granted_at=self.wall_s,
+                nonce=request.nonce,
+                borrowed_until=until,
+            )
+            records += self._taken(claim, grant)
+            seq, seats = records[0].seq, len(claim.indexes)
+            usage.append(seat_event("OUT", request.feature, grant, seq=seq, seats=seats))
+        return records, usage, line
+
+    def _taken(self, claim: Claim, grant: Grant) -> tuple[SeatRecord, ...]:
+        feature, owner, version = claim.request.feature, claim.owner, self.version
+        if not claim.indexes:
+            return (self.groups.guest_record(grant, feature, version, self.table.seq + 1),)
+        seats = self.table.granted(grant, feature, version, self._indexes(owner) + claim.indexes)
+        if owner is None:
+            return seats
+        # The new checkout is the largest of its group.
+        return (*seats, self.groups.guest_record(grant_of(owner), feature, version, owner.seq))
+
+    def _borrowed_until(self, request: Checkout) -> float:
+        lines = self.config.lines.get(request.feature, ())
+        return borrowed_until(request, lines, self.rules, self.wall_s) if request.for_s else 0.0
+
+    def released(
+        self, ids: Iterable[str], reason: str
+    ) -> tuple[list[SeatRecord], list[UsageEvent]]:
+        """Return the records that end these checkouts, and what to log.
+
+        Pass all ids of a write at once, or seats could pass to a guest that leaves as well.
+        """
+        leaving = {
+            each: seat
+            for checkout_id in ids
+            for each in (checkout_id, SUITE_PREFIX + checkout_id)
+            if (seat := self.table.holding(each))
+        }
+        records: list[SeatRecord] = []
+        usage = []
+        for seat in leaving.values():
+            grant = grant_of(seat)
+            handed = self.groups.handed_over(seat, leaving, self.version)
+            linger_s = self.rules.linger_s(seat.feature) if self.rules and not reason else 0.0
+            after = lingering_grant(grant, linger_s) if linger_s else None
+            freed = self.table.freed(grant.id, self.version, after)[len(handed[:-1]) :]
+            records += handed + freed
+            if not _is_internal(grant):
+                feature, seats = feature_of(seat), 0 if is_guest(seat) else len(freed)
+                event = seat_event("IN", feature, grant, seq=seat.seq, seats=seats, reason=reason)
+                usage.append(event)
+        return records, usage
+
+    def line_of(self, seat: SeatRecord) -> LicensedLine | None:
+        """Return the line under which a checkout holds its seats; None if the pool has none."""
+        grant = grant_of(seat)
+        owner = self.groups.owner(grant.group) if is_guest(seat) else seat
+        return self._line(feature_of(seat), grant.version, self._indexes(owner))
+
+    def _line(self, feature: str, version: str, indexes: list[int]) -> LicensedLine | None:
+        """Of the valid lines of these seats, the one that ends first; else the best one left."""
+        lines = self.config.lines.get(feature, ())
+        if len(lines) < 2:
+            return lines[0] if lines else None
+        valid = [
+            span
+            for span in all_spans(lines)
+            if span.line.is_valid_at(self.wall_s) and covers(span.line, version)
+        ]
+        if own := lines_at(valid, sorted(indexes)):
+            return min(own, key=_until_s)
+        return max([span.line for span in valid] or lines, key=_until_s)
+
+    def _indexes(self, first: SeatRecord | None) -> list[int]:
+        return [seat.index for seat in self.table.seats_of(grant_of(first).id)] if first else []
+
+
+def _is_internal(grant: Grant) -> bool:
+    """Whether no client holds this: a place, a seat that lingers, or a tombstone."""
+    return grant.id.startswith((QUEUED_PREFIX, LINGER_PREFIX, REMOVED_PREFIX))

@@ -1,0 +1,43 @@
+"""LINGER: returned seats stay taken for a while, but their user on their host gets them back."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+
+from palserver.model.seats import Grant
+from palserver.model.timing import CLOCK_MARGIN
+
+LINGER_PREFIX = "lingers:"
+"""Prefix of a returned checkout's id while its seats linger. No client can use it."""
+
+
+def lingering_grant(grant: Grant, linger_s: float) -> Grant:
+    """Return what holds the seats of a returned checkout for ``linger_s`` seconds."""
+    # No client counts this time, so the clock margin that every lease gets is taken off.
+    ttl_s = linger_s / (1 + CLOCK_MARGIN)
+    return replace(grant, id=LINGER_PREFIX + grant.id, ttl_s=ttl_s, borrowed_until=0.0)
+
+
+def is_lingering(grant: Grant) -> bool:
+    """Whether this grant holds returned seats."""
+    return grant.id.startswith(LINGER_PREFIX)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LingeringSeats:
+    """The numbers of the seats that linger, by feature, user and host."""
+
+    _seats: dict[tuple[str, object, object], set[int]] = field(default_factory=dict)
+
+    def of(self, feature: str, holder: Mapping[str, object]) -> Collection[int]:
+        """Return the seats that linger for this holder."""
+        return self._seats.get((feature, holder.get("user"), holder.get("host")), ())
+
+    def flip(self, feature: str, holder: Mapping[str, object], index: int) -> None:
+        """Note that a seat begins or ends to linger."""
+        owner = feature, holder.get("user"), holder.get("host")
+        seats = self._seats.setdefault(owner, set())
+        seats ^= {index}
+        if not seats:
+            del self._seats[owner]

@@ -1,0 +1,77 @@
+"""Checkouts that the server ends: removed by the administrator, or long after their license."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from palserver.licensing.sharing import GUEST_POOL_PREFIX, feature_of, is_guest
+from palserver.model.license_lines import covers
+from palserver.model.node_config import NodeConfig
+from palserver.model.seats import Grant, SeatRecord, Table, Version, grant_of
+from palserver.model.timing import HOUR_S, NEVER
+
+REMOVED_PREFIX = "removed:"
+"""Prefix of a removed checkout's id in its tombstone. No client can use it."""
+
+REMOVED_POOL = "removed ids"
+
+REMOVED_S = 7 * 24 * HOUR_S
+"""How long a removed id is refused: its client may be asleep, and would take the seat again."""
+
+
+def held_by(table: Table, feature: str, user: str, host: str | None) -> Iterator[Grant]:
+    """Yield what a user holds of a feature, on ``host`` or (None) on any. Scans the table."""
+    pools = feature, GUEST_POOL_PREFIX + feature
+    for seat in table.held():
+        if seat.feature in pools:
+            holder = grant_of(seat).holder
+            if holder.get("user") == user and host in {None, holder.get("host")}:
+                yield grant_of(seat)
+
+
+def tombstones(
+    table: Table, ids: Iterable[str], version: Version, wall_s: float
+) -> Iterator[SeatRecord]:
+    """Yield the records that refuse these ids.
+
+    They have the form of borrowed seats, which end by the wall clock whatever restarts meanwhile.
+    """
+    for checkout_id, index in zip(ids, table.free(REMOVED_POOL), strict=False):
+        grant = Grant(
+            id=REMOVED_PREFIX + checkout_id,
+            version="0",
+            count=1,
+            holder_json="{}",
+            ttl_s=1.0,
+            granted_at=wall_s,
+            borrowed_until=wall_s + REMOVED_S,
+        )
+        yield SeatRecord(
+            feature=REMOVED_POOL, index=index, version=version, seq=table.seq, grant=grant
+        )
+
+
+def outlived(
+    table: Table, config: NodeConfig, ids: Iterable[str], *, wall_s: float, grace_s: float
+) -> Iterator[str]:
+    """Yield the leases whose license ended more than ``grace_s`` seconds ago.
+
+    Such a lease stays while other lines, or those of a new license, cover all seats in use.
+    """
+    since_s = wall_s - grace_s
+    freed = Counter[str]()
+    for checkout_id in dict.fromkeys(ids):
+        seat = table.holding(checkout_id)
+        if seat is None or grant_of(seat).borrowed_until:
+            continue
+        grant, feature = grant_of(seat), feature_of(seat)
+        lines = config.lines.get(feature, ())
+        last_s = max([line.until_s for line in lines], default=NEVER)
+        if min(grant.license_ends, last_s) > since_s:
+            continue
+        left = [line for line in lines if line.from_s <= wall_s and line.until_s > since_s]
+        has_room = table.in_use(feature) - freed[feature] <= sum(line.seats for line in left)
+        if not (has_room and any(covers(line, grant.version) for line in left)):
+            freed[feature] += 0 if is_guest(seat) else grant.count
+            yield checkout_id

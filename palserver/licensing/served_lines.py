@@ -1,0 +1,133 @@
+"""Turn the lines of a license file into the lines behind each pool.
+
+``strict`` is the policy of palserver: a line with a restriction that is not enforced licenses
+nothing, and denials name no path. The fake triad serves such a line without its restriction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import UTC, date, datetime
+
+from palclient.formats import enforcement
+from palclient.formats.license.feature_lines import PackageLine, is_served, parse_date
+from palclient.formats.license.model import LicenseFile
+from palclient.formats.license.packages import Entitlement, enabled_packages, entitlements
+from palclient.formats.options_file import OptionsFile, check_options
+from palserver.licensing.borrowing import DEFAULT_BORROW_S
+from palserver.model.license_lines import LicensedLine
+from palserver.model.timing import HOUR_S, LONG_AGO, NEVER
+
+_HOLDER_MEMBERS = {"U": "user", "H": "host", "D": "display"}
+
+
+def licensed_lines(
+    license_file: LicenseFile, *, strict: bool = False
+) -> dict[str, tuple[LicensedLine, ...]]:
+    """The lines behind each pool, in the order of use: its own, those of packages, overdraft."""
+    unserved = {line for line, _ in not_served(license_file, strict=strict)}
+    suites = {
+        line.line for line, package, _ in enabled_packages(license_file) if _is_suite(package)
+    }
+    vendors = dict.fromkeys(vendor.name for vendor in license_file.vendors)
+    path = license_file.path if license_file.path and not strict else "license file"
+    pools: dict[str, list[LicensedLine]] = {}
+    for each in entitlements(license_file):
+        if each.line.line in unserved:
+            continue
+        # A line with AUTH= is served by the common daemon.
+        daemon = each.line.vendor if each.line.vendor in vendors else next(iter(vendors))
+        line = _licensed(each, path, daemon, of_suite=each.line.line in suites)
+        pool = pools.setdefault(each.name, [])
+        pool.append(line)
+        if each.overdraft:
+            pool.append(replace(line, seats=each.overdraft, borrow_s=0.0, is_overdraft=True))
+    return {
+        name: tuple(sorted(pool, key=lambda line: line.is_overdraft))
+        for name, pool in pools.items()
+    }
+
+
+def not_served(license_file: LicenseFile, *, strict: bool = False) -> Iterator[tuple[int, str]]:
+    """The FEATURE, INCREMENT and UPGRADE lines that add no seats: line number and reason."""
+    vendors = {vendor.name for vendor in license_file.vendors}
+    of_package = {p.line: enforcement.unenforced_restrictions(p) for p in license_file.packages}
+    inherited = {line.line: of_package[p.line] for line, p, _ in enabled_packages(license_file)}
+    first: dict[str, int] = {}
+    for feature in license_file.features:
+        name, number = feature.name, feature.line
+        restrictions = enforcement.unenforced_restrictions(feature) + inherited.get(number, ())
+        if feature.superseded_by:
+            yield number, f"line {feature.superseded_by} supersedes it"
+        elif feature.count is None:
+            yield number, "an uncounted license needs no server"
+        elif not is_served(feature, vendors):
+            yield number, f"no VENDOR line names {feature.vendor}"
+        elif feature.kind == "UPGRADE":
+            yield number, f"UPGRADE is parsed but not {'enforced' if strict else 'simulated'}"
+        elif feature.kind == "FEATURE" and first.setdefault(name, number) != number:
+            yield number, f"only the first FEATURE line of {name} counts"
+        elif strict and restrictions:
+            yield (
+                number,
+                f"{name} is restricted by {', '.join(restrictions)}, which is not enforced",
+            )
+
+
+def not_enforced(license_file: LicenseFile | None, options: OptionsFile | None) -> list[str]:
+    """What the files say and no server enforces, beyond their ``problems``: for the log."""
+    found = []
+    if license_file is not None:
+        name = license_file.path or "license file"
+        found += [f"{name}, {each}" for each in enforcement.check_license_enforced(license_file)]
+    if options is not None:
+        problems = enforcement.check_options_enforced(options, license_file)
+        problems += check_options(options, license_file) if license_file else ()
+        found += [f"{options.path or 'options file'}, {each}" for each in problems]
+    return found
+
+
+def _is_suite(package: PackageLine) -> bool:
+    """SUITE_RESERVED is a suite, too; only its reservation is not enforced."""
+    return "SUITE" in (package.attribute("OPTIONS") or "").upper()
+
+
+def _licensed(each: Entitlement, path: str, daemon: str, *, of_suite: bool) -> LicensedLine:
+    line = each.line
+    start = parse_date(line.attribute("START") or "")
+    for_suite = line.attribute("SUITE_DUP_GROUP") if of_suite and not each.package else None
+    return LicensedLine(
+        version=each.version,
+        seats=each.count,
+        from_s=_midnight_s(start) if start else LONG_AGO,
+        until_s=_midnight_s(line.expiry) + 24 * HOUR_S if line.expiry else NEVER,
+        borrow_s=_borrow_s(line.attribute("BORROW")),
+        source=f"{path}, line {line.line}",
+        vendor=daemon,
+        vendor_string=line.attribute("VENDOR_STRING") or "",
+        shared_by=_shared_by((for_suite or line.attribute("DUP_GROUP") or "NONE").upper()),
+        package=line.name if each.package else "",
+        suite=line.name if each.package and of_suite else "",
+    )
+
+
+def _shared_by(letters: str) -> tuple[str, ...] | None:
+    """Read DUP_GROUP. V stands for vendor data, which clients do not send: nothing is shared."""
+    if letters == "NONE" or "V" in letters:
+        return None
+    if letters == "SITE":
+        return ()
+    return tuple(name for letter, name in _HOLDER_MEMBERS.items() if letter in letters)
+
+
+def _borrow_s(hours: str | None) -> float:
+    """Read ``BORROW`` or ``BORROW=hours``, in seconds; 0 for a line without it."""
+    if hours is None:
+        return 0.0
+    return int(hours) * HOUR_S if hours else DEFAULT_BORROW_S
+
+
+def _midnight_s(day: date) -> float:
+    """The start of a day (UTC), in seconds since 1970."""
+    return datetime(day.year, day.month, day.day, tzinfo=UTC).timestamp()

@@ -1,0 +1,111 @@
+"""DUP_GROUP: the checkouts of a group take as many seats as the largest of them.
+
+That one, the owner, holds the seats. Each other one, a guest, has one record in a pool beside the
+real one. All carry the name of their group, so the next master finds them in the table. When the
+owner leaves, its seats pass to the largest guest in the same write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+from hashlib import sha256
+
+from palserver.licensing.lingering import is_lingering
+from palserver.model.license_lines import LicensedLine
+from palserver.model.seats import GROUP_DIGITS, Grant, Record, SeatRecord, Table, Version, grant_of
+
+GUEST_POOL_PREFIX = "guests of "
+"""Prefix of the feature in a guest's record. No feature of a license file contains a blank."""
+
+
+def group_name(feature: str, line: LicensedLine, holder: Mapping[str, object]) -> str:
+    """Return the group in which this holder shares seats of ``line``; empty if it has none."""
+    if line.shared_by is None:
+        return ""
+    members = [(name, holder.get(name, "")) for name in line.shared_by]
+    key = ascii((feature, line.version, line.suite, members))
+    return sha256(key.encode()).hexdigest()[:GROUP_DIGITS]
+
+
+def feature_of(seat: SeatRecord) -> str:
+    """Return the feature that a checkout uses, also if it is a guest."""
+    return seat.feature.removeprefix(GUEST_POOL_PREFIX)
+
+
+def is_guest(seat: SeatRecord) -> bool:
+    """Whether this record stands for a checkout that uses the seats of another."""
+    return seat.feature.startswith(GUEST_POOL_PREFIX)
+
+
+class Groups:
+    """The owners and guests of ``table``."""
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        self._owners: dict[str, str] = {}
+        # The ids by group and count, so that the largest guest is found without a scan.
+        self._guests: dict[str, dict[int, dict[str, None]]] = {}
+        for seat in table.held():
+            if seat.grant and (group := seat.grant.group):
+                self._add(group, seat, seat.grant)
+
+    def owner(self, group: str) -> SeatRecord | None:
+        """Return the first seat that this group holds."""
+        return self._table.holding(self._owners[group]) if group in self._owners else None
+
+    def guest_record(self, grant: Grant, feature: str, version: Version, seq: int) -> SeatRecord:
+        """Return the record that makes a checkout a guest."""
+        pool = GUEST_POOL_PREFIX + feature
+        index = next(self._table.free(pool))
+        return SeatRecord(feature=pool, index=index, version=version, seq=seq, grant=grant)
+
+    def handed_over(
+        self, owner: SeatRecord, leaving: Collection[str], version: Version
+    ) -> tuple[SeatRecord, ...]:
+        """Return the records that pass seats to the largest guest that stays, if there is one.
+
+        The last record frees the guest's own.
+        """
+        grant = grant_of(owner)
+        guests = self._guests.get(grant.group)
+        if not guests or self._owners.get(grant.group) != grant.id:
+            return ()
+        ids = (each for count in sorted(guests, reverse=True) for each in reversed(guests[count]))
+        heir = self._table.holding(next((each for each in ids if each not in leaving), ""))
+        if heir is None:
+            return ()
+        seats = self._table.seats_of(grant.id)[: grant_of(heir).count]
+        return (
+            *[replace(seat, version=version, seq=heir.seq, grant=heir.grant) for seat in seats],
+            # The highest number must remain in the table.
+            replace(heir, version=version, seq=max(heir.seq, owner.seq), grant=None),
+        )
+
+    def update(self, records: Iterable[Record]) -> None:
+        """Note what these records will change. Call this before the table has them."""
+        seats = [record for record in records if isinstance(record, SeatRecord)]
+        for seat in seats if self._owners or self._guests else ():
+            known = self._table.seat(seat.feature, seat.index)
+            if known and known.grant and (group := known.grant.group):
+                self._drop(group, known, known.grant)
+        for seat in seats:
+            if seat.grant and (group := seat.grant.group):
+                self._add(group, seat, seat.grant)
+
+    def _add(self, group: str, seat: SeatRecord, grant: Grant) -> None:
+        if is_guest(seat):
+            self._guests.setdefault(group, {}).setdefault(grant.count, {})[grant.id] = None
+        elif not is_lingering(grant):
+            self._owners[group] = grant.id
+
+    def _drop(self, group: str, seat: SeatRecord, grant: Grant) -> None:
+        if is_guest(seat):
+            guests = self._guests[group]
+            del guests[grant.count][grant.id]
+            if not guests[grant.count]:
+                del guests[grant.count]
+            if not guests:
+                del self._guests[group]
+        elif self._owners.get(group) == grant.id:
+            del self._owners[group]

@@ -1,0 +1,58 @@
+"""Which seats of one pool are held."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+
+class Occupancy:
+    """One byte for each seat up to the highest that was held: searching 100,000 takes 1 us.
+
+    The size of the pool is the license's business, so a new license changes nothing here.
+
+    Attributes:
+        count: The held seats.
+        by_version: The same, by the version that they were granted for.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.by_version: dict[str, int] = {}
+        self._held = bytearray()
+
+    def copy(self) -> Occupancy:
+        """Return an independent copy."""
+        made = Occupancy()
+        made.count, made.by_version = self.count, self.by_version.copy()
+        made._held = self._held.copy()
+        return made
+
+    def add(self, index: int, version: str) -> None:
+        """Note that a free seat is held now."""
+        if index >= len(self._held):
+            self._held += bytes(index + 1 - len(self._held))
+        self._held[index] = 1
+        self.count += 1
+        self.by_version[version] = self.by_version.get(version, 0) + 1
+
+    def remove(self, index: int, version: str) -> None:
+        """Note that a held seat is free now."""
+        self._held[index] = 0
+        self.count -= 1
+        self.by_version[version] -= 1
+        if not self.by_version[version]:
+            del self.by_version[version]
+
+    def free(self, among: range) -> Iterator[int]:
+        """Yield the numbers of the free seats, lowest first."""
+        yield from self._find(0, among.start, among.stop)
+        yield from range(max(among.start, len(self._held)), among.stop)
+
+    def taken(self, start: int = 0) -> Iterator[int]:
+        """Yield the numbers of the held seats from ``start`` on."""
+        return self._find(1, start, len(self._held))
+
+    def _find(self, byte: int, start: int, stop: int) -> Iterator[int]:
+        while (start := self._held.find(byte, start, stop)) >= 0:
+            yield start
+            start += 1

@@ -1,0 +1,122 @@
+"""A license service on a table of its own, with a virtual clock."""
+
+import json
+from datetime import UTC, datetime
+
+from palclient import read_license_file, read_options_file
+from palserver.licensing.option_rules import rules_of
+from palserver.licensing.served_lines import licensed_lines
+from palserver.licensing.service import LicenseService
+from palserver.model.node_config import NodeConfig
+from palserver.model.record_codec import records_from_json, records_to_json
+from palserver.model.requests import Checkout, Renew, Return
+from palserver.model.roles import Role
+from palserver.model.seats import Table, Version
+
+HEAD = "SERVER lic1 ANY 27000\nVENDOR acme\n"
+START = datetime(2030, 1, 1, tzinfo=UTC).timestamp()
+DAY_S = 24 * 3600.0
+
+
+class Master:
+    """Serves license ``lines`` from 1 January 2030 on. It is its own write log."""
+
+    def __init__(self, lines, options="", *, ttl_s=120.0, **policy):
+        self.now, self.term, self.usage = 0.0, 0, []
+        self._ttl_s, self._policy = ttl_s, policy
+        self._read(lines, options)
+        self.table = Table({}, now=0.0)
+        self.restart()
+
+    def _read(self, lines, options):
+        read, rules = (
+            read_license_file((HEAD + lines).encode()),
+            read_options_file(options.encode()),
+        )
+        assert read.errors + rules.errors == ()
+        pools = licensed_lines(read, strict=True)
+        self.rules = rules_of(rules, pools) if options else None
+        self.config = NodeConfig(
+            role=Role.PRIMARY,
+            triad=("27000@lic1",),
+            cluster="c",
+            features={name: sum(line.seats for line in pool) for name, pool in pools.items()},
+            lines=pools,
+            heartbeat_s=1.0,
+            ttl_s=self._ttl_s,
+            wall_epoch_s=START,
+        )
+
+    def restart(self):
+        """Begin a new term with nothing but the stored records."""
+        stored = json.loads(json.dumps(records_to_json(self.table.records())))
+        self.table = Table(self.config.features, records_from_json(stored), now=self.now)
+        self.term += 1
+        self.next_version = Version(self.term, 1)
+        self.service = LicenseService(
+            self.config,
+            self.table,
+            self,
+            failover=0.0,
+            now=self.now,
+            rules=self.rules,
+            **self._policy,
+        )
+
+    def reread(self, lines, options=""):
+        """Continue with other files."""
+        self._read(lines, options)
+        self.service.reconfigure(self.config, self.rules)
+
+    def unconfirmed_records(self):
+        """Every write is safe at once."""
+        return 0
+
+    def _write(self, records, usage):
+        self.table.apply(records, self.now)
+        self.next_version = Version(self.term, self.next_version.op + 1)
+        self.usage += usage
+
+    def ask(self, request):
+        """Return the status or the name of the problem; `body` has the rest."""
+        decision = self.service.serve(request, waited_s=0.0, now=self.now)
+        self._write(decision.records, decision.usage)
+        self.body = decision.reply.body
+        return str(self.body.get("type", "")).rpartition(":")[2] or decision.reply.status
+
+    def take(self, name, who="ann", feature="A", count=1, version="0", **more):
+        """Return the status, or the name of the problem. ``who`` is ``user[@host[@display]]``."""
+        holder = {"host": "pc"} | dict(
+            zip(("user", "host", "display"), who.split("@"), strict=False)
+        )
+        return self.ask(
+            Checkout(id=name, feature=feature, version=version, count=count, holder=holder, **more)
+        )
+
+    def give(self, *ids):
+        """Return these checkouts in one request."""
+        assert self.ask(Return(ids=ids)) == 200
+
+    def renew(self, *ids):
+        """Return the ids that are still held."""
+        self.ask(Renew(ids=ids))
+        return [name for name, result in self.body["results"].items() if "ttl_s" in result]
+
+    def remove(self, *args, **more):
+        """Return how many checkouts were removed, and how many stay borrowed."""
+        decision = self.service.remove(*args, **more, now=self.now)
+        self._write(decision.records, decision.usage)
+        return {name: len(entries) for name, entries in decision.reply.body.items()}
+
+    def wait(self, seconds):
+        """Let time pass, and free what has expired."""
+        self.now += seconds
+        for _ in range(1_000):
+            if self.service.next_expiry > self.now:
+                return
+            self._write(*self.service.expire(self.now))
+        raise AssertionError("the service stays due")
+
+    def in_use(self):
+        """Return the seats in use by feature."""
+        return {pool["feature"]: pool["in_use"] for pool in self.service.pools(self.now)}
