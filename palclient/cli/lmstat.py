@@ -14,13 +14,11 @@ from palclient.cli.output import pluralize
 from palclient.formats.excerpt import as_word
 from palclient.formats.lexical import comparable_host
 from palclient.formats.license.feature_lines import format_date
+from palclient.formats.lmstat_features import DAYS
 from palclient.models import DEFAULT_PORTS, ROLES, Reservation
 
 if TYPE_CHECKING:
     from palclient.models import FeatureUsage, NodeStatus, SeatHolder, TriadStatus
-
-# strftime would translate them.
-DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 # Tools expect a vendor daemon; this is the default of `palclient license new`.
 VENDOR = "palisade"
@@ -29,7 +27,7 @@ PORT = DEFAULT_PORTS[0]
 
 
 def format_report(
-    triad: TriadStatus, usage: tuple[FeatureUsage, ...], *, source: str = "", at: datetime
+    triad: TriadStatus, usage: tuple[FeatureUsage, ...], *, source: str = "", at: datetime | None
 ) -> Iterator[str]:
     """Return the lines of a report; times are local.
 
@@ -37,16 +35,29 @@ def format_report(
         triad: The status of the servers.
         usage: The usage; empty if no server is master.
         source: Where SERVERNAME comes from.
-        at: The time of the report.
+        at: The time of the report, if it is known.
     """
+    if at is not None:
+        # Tools take the time of the report from this line, in these words.
+        day = f"{DAYS[at.weekday()]} {at.month}/{at.day}/{at.year}"
+        yield f"Flexible License Manager status on {day} {at:%H:%M}"
+        yield ""
+    if triad.nodes:
+        yield from _format_servers(triad, usage, source)
+        return
+    yield "Feature usage info:"
+    for pool in usage:
+        yield ""
+        yield from _format_pool(pool, f"unknown/{PORT}")
+
+
+def _format_servers(
+    triad: TriadStatus, usage: tuple[FeatureUsage, ...], source: str
+) -> Iterator[str]:
     names = _name_servers(triad.nodes)
     listed = (
         f"{node.endpoint.port or ''}@{name}" for name, node in zip(names, triad.nodes, strict=True)
     )
-    # Tools take the time of the report from this line, in these words.
-    day = f"{DAYS[at.weekday()]} {at.month}/{at.day}/{at.year}"
-    yield f"Flexible License Manager status on {day} {at:%H:%M}"
-    yield ""
     yield f"License server status: {','.join(listed)}"
     yield f"    License file(s) on {names[0]}: {' '.join(source.split()) or 'none'}:"
     yield ""
@@ -64,16 +75,22 @@ def format_report(
     yield from (f"  {' '.join(daemon.split())}" for daemon in down)
     if down and not usage:
         return
-    known = next((pool.vendor for pool in usage if pool.vendor), VENDOR)
+    stopped = dict.fromkeys(daemon.partition(":")[0] for daemon in down)
+    # Features without a count are those of a daemon that is down.
+    default = next(iter(stopped), VENDOR) if all(pool.note for pool in usage) else VENDOR
+    known = next((pool.vendor for pool in usage if pool.vendor), default)
     # A list of features for each vendor daemon; also without any feature.
-    for vendor in dict.fromkeys(pool.vendor or known for pool in usage) or (known,):
+    by_vendor: dict[str, list[FeatureUsage]] = {} if usage else {known: []}
+    for pool in usage:
+        by_vendor.setdefault(pool.vendor or known, []).append(pool)
+    for vendor, pools in by_vendor.items():
         yield ""
-        yield f"  {as_word(vendor)}: UP v{_find_version(triad.master.software)}"
+        if vendor not in stopped:
+            yield f"  {as_word(vendor)}: UP v{_find_version(triad.master.software)}"
         yield "Feature usage info:"
-        for pool in usage:
-            if (pool.vendor or known) == vendor:
-                yield ""
-                yield from _format_pool(pool, f"{master}/{triad.master.endpoint.port or PORT}")
+        for pool in pools:
+            yield ""
+            yield from _format_pool(pool, f"{master}/{triad.master.endpoint.port or PORT}")
 
 
 def _name_servers(nodes: Sequence[NodeStatus]) -> list[str]:
@@ -170,5 +187,6 @@ def _format_start(since: str) -> str:
     try:
         at = datetime.fromisoformat(since).astimezone()
     except (ValueError, OverflowError, OSError):
-        return as_word(since)
+        # A report without a date gives no year.
+        return since if re.fullmatch(r"\d+/\d+ \d+:\d+", since) else as_word(since)
     return f"{DAYS[at.weekday()]} {at.month}/{at.day} {at.hour}:{at.minute:02}"

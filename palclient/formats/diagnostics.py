@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -76,6 +77,11 @@ class DiagnosticLog:
         self.error_lines.add(at.line)
         _add(self.errors, "error", at, message, advice)
 
+    @property
+    def is_full(self) -> bool:
+        """Whether further warnings are dropped, so that their advice is not needed."""
+        return len(self.warnings) >= DIAGNOSTICS_LIMIT
+
     def has_error(self, tokens: Iterable[Token]) -> bool:
         """Return whether there is an error on a line of the file that these tokens are on."""
         return not self.error_lines.isdisjoint(token.line for token in tokens)
@@ -95,6 +101,24 @@ def suggest(word: str, known: Iterable[str], default: str = "") -> str:
     """Return the advice for a misspelled word, or ``default`` if no known word is similar."""
     similar = get_close_matches(word[:40], sorted(known), n=1)
     return f"Did you mean {similar[0]}?" if similar else default
+
+
+class Vocabulary:
+    """Many known words. A typing error leaves the start or the end of a word as it is."""
+
+    def __init__(self, known: Iterable[str]) -> None:
+        self._by_start = sorted(known)
+        self._by_end = sorted(word[::-1] for word in self._by_start)
+
+    def near(self, word: str) -> set[str]:
+        """Return the few words that `suggest` needs to compare with ``word``."""
+        ends = (each[::-1] for each in _find_neighbors(self._by_end, word[::-1]))
+        return {*_find_neighbors(self._by_start, word), *ends}
+
+
+def _find_neighbors(words: list[str], word: str) -> list[str]:
+    at = bisect(words, word)
+    return words[max(0, at - 2) : at + 2]
 
 
 def sorted_diagnostics(*logs: DiagnosticLog) -> tuple[Diagnostic, ...]:

@@ -1,86 +1,77 @@
 """What ``lmutil lmstat -a`` prints, read into the values of a status and a usage report.
 
-Old and new releases differ in headings, version numbers and extras. So each line is read on its
-own, and what is not recognized is ignored.
+Old and new releases differ in headings, version numbers and extras. A line that is not understood
+gives a warning. It may be the heading of a feature, so the users below it belong to none.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
-from dataclasses import replace
+from collections import Counter
+from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from palclient.errors import ConfigError
-from palclient.formats.excerpt import clip, printable
-from palclient.formats.lexical import LINE_END, PORT_LIMIT, comparable_host
-from palclient.formats.license.feature_lines import NEVER, parse_date
+from palclient.formats.diagnostics import DIAGNOSTICS_LIMIT
+from palclient.formats.excerpt import clip
+from palclient.formats.lmstat_features import Feature
+from palclient.formats.lmstat_lines import Line, read_lines
+from palclient.formats.lmstat_servers import Servers
 from palclient.formats.source import FileKind, Source, read_source
-from palclient.models import (
-    ROLES,
-    Endpoint,
-    FeatureUsage,
-    Holder,
-    NodeStatus,
-    Reservation,
-    SeatHolder,
-    TriadStatus,
-)
+from palclient.formats.text import count_line_ends, decode, error_at, split_lines
+from palclient.models import FeatureUsage, TriadStatus
+
+SIZE_LIMIT_BYTES = 64 << 20  # half a million users
+LINES_LIMIT = 2_000_000
+SERVERS_LIMIT = 10_000
 
 _LMSTAT = FileKind(
     content="lmstat output",
-    limit_bytes=64 << 20,  # half a million users
+    limit_bytes=SIZE_LIMIT_BYTES,
     error=ConfigError,
     save_as="Save the output of lmutil lmstat -a as plain text.",
 )
 
-_LINE_LIMIT = 2000  # characters; longer lines are ignored
-
-_WRAPPED_LIST = re.compile(r",\s+(?=\d+@)")
-_find_date = re.compile(r"status on \w+ (\d\d?)/(\d\d?)/(\d{4})").search
-_match_servers = re.compile(r"\s*License server status: ([^\s()]+)\s*").fullmatch
-_match_node = re.compile(r"\s*([^\s/\\]+): (\S.*)").fullmatch
-_match_up = re.compile(r"license server UP( \(MASTER\))?(?: v(\S+))?\s*").fullmatch
-# A server that runs and may not serve; `palclient status --lmstat` writes this.
-_match_idle = re.compile(
-    r'The license server cannot serve licenses\. \(-97,121 "(\w+)"\)'
-).fullmatch
-# No server could be asked. The rest of the line says why.
-_match_failure = re.compile(
-    r"\s*(?:Error getting status[^:]*|lmgrd is not running): (.+)"
-).fullmatch
-_match_feature = re.compile(r"\s*Users of (.+?):\s+\((.*)\)\s*").fullmatch
-# The oldest releases count only the seats.
-_match_total = re.compile(
-    r"Total of (\d+) \w+ (?:issued;\s+Total of (\d+) \w+ in use|available).*"
-).fullmatch
-_match_pool = re.compile(
-    r'\s*".+" v([^\s,]*), vendor: ([^\s,]+)(?:, expiry: ([^\s(]+).*)?'
-).fullmatch
-_match_reservation = re.compile(r"\s*(\d+) RESERVATIONs? for (\S+) (.+?)(?: \(\S+\))?\s*").fullmatch
-_match_user = re.compile(
-    r"\s*(?P<who>\S.*?)\s+(?:\(v(?P<version>[^\s()]*)\) )?\(\S+/\S+ (?P<handle>\d+)\)"
-    r"(?:, start \w+ (?P<month>\d+)/(?P<day>\d+) (?P<time>\d+:\d\d)|(?P<queued> queued for))"
-    r"(?P<rest>.*)"
-).fullmatch
-_find_count = re.compile(r"(\d+) licenses?").search
-_find_pid = re.compile(r"PID: (\d+)").search
-_match_number = re.compile(r"(\d{1,10})").fullmatch
-_find_linger = re.compile(r"\(linger: (\d+)(?: / (\d+))?").search
+# Each client sends names in its own encoding. Bytes that are not UTF-8 are read as Latin-1.
+# Word processors add the other characters.
+_PLAIN = {0xDC00 + byte: chr(byte) for byte in range(128, 256)} | {0x200B: ""}
+_CURLY_NAME = re.compile("^(\\s*)[\u201c\u201e](\\S+)[\u201c\u201d](?= v\\S*, vendor)")
+_MAIL_QUOTE = re.compile("^[> ]*> ?")
+_is_like_heading = re.compile(r"(?i)users of|feature|issued|in use|vendor:|: \(").search
+_is_like_user = re.compile(r"\(v\d|, start |RESERVATION|users queued").search
 
 
-class LmstatReport(NamedTuple):
-    """A report of ``lmstat``: the servers, and the usage of each feature."""
+class LmstatWarning(NamedTuple):
+    """What the reader has left out, and the line, from 1."""
 
+    line: int
+    message: str
+
+
+class _Pair(NamedTuple):
     status: TriadStatus
     usage: tuple[FeatureUsage, ...]
+
+
+class LmstatReport(_Pair):
+    """A report of ``lmstat``: the pair of ``status`` and ``usage``.
+
+    Attributes:
+        warnings: The lines that were not understood, or not used.
+        at: The local time of the report, or None.
+        is_serving: Whether there is a master whose vendor daemons are not all down.
+    """
+
+    warnings: tuple[LmstatWarning, ...] = ()
+    at: datetime | None = None
+    is_serving: bool = False
 
 
 def read_lmstat(source: Source) -> LmstatReport:
     r"""Read the output of ``lmutil lmstat -a``, of a triad or of a single server. Blocks.
 
     The ``detail`` of a server that is down says why. Start times are local times of the machine
-    where ``lmstat`` ran.
+    where ``lmstat`` ran. Of several reports about the same servers, the last one counts.
 
     Args:
         source: A path (``str`` or ``PathLike``), or the content itself (``bytes``).
@@ -96,214 +87,186 @@ def read_lmstat(source: Source) -> LmstatReport:
     ('27000@lic1', 'CAD', 5, 2)
     """
     raw, path, _ = read_source(source, _LMSTAT)
-    text = _WRAPPED_LIST.sub(",", _decode(raw))
-    servers: list[str] = []
-    vendors: list[str] = []
-    features: list[list[str]] = []
-    section = servers
-    for line in LINE_END.split(text):
-        if len(line) > _LINE_LIMIT:
-            continue
-        if _match_feature(line):
-            section = [line]
-            features.append(section)
-            continue
-        if "Vendor daemon status" in line:
-            section = vendors
-        elif "License server status" in line:
-            section = servers
-        section.append(line)
-    nodes = _read_nodes(servers)
-    date = _find_date(text)
-    today = (int(date[3]), int(date[1]), int(date[2])) if date else None
-    usage = tuple(_read_pool(lines, today) for lines in features)
-    if not (nodes or usage):
-        what = f"{path or _LMSTAT.content}: not the output of lmstat."
-        raise ConfigError(what, path=path, advice=_LMSTAT.save_as)
-    # Three independent servers have a list each.
-    is_triad = len(nodes) == 3 and sum(map(bool, map(_match_servers, servers))) == 1
-    return LmstatReport(status=_read_triad(nodes, vendors, is_triad=is_triad), usage=usage)
+    name = path or _LMSTAT.content
+    reader = _Reader(name)
+    for line in read_lines(_read_rows(raw, name)):
+        reader.add(line)
+    report = reader.finish()
+    if not (report.status.nodes or (report.usage and reader.has_heading)):
+        raise ConfigError(f"{name}: not the output of lmstat.", path=path, advice=_LMSTAT.save_as)
+    return report
 
 
-def _decode(raw: bytes) -> str:
-    # PowerShell's '>' writes UTF-16.
-    if raw[:2] in {b"\xff\xfe", b"\xfe\xff"}:
-        return raw.decode("utf-16", "replace")
-    text = raw.decode("utf-8-sig", "surrogateescape")
-    # Each client sends names in its own encoding. Bytes that are not UTF-8 are read as Latin-1.
-    return text.translate({0xDC00 + byte: byte for byte in range(128, 256)})
+def _read_rows(raw: bytes, name: str) -> list[str]:
+    step = 1 << 16
+    try:
+        text = list(decode((raw[at : at + step] for at in range(0, len(raw), step)), name))
+    except ConfigError as error:
+        error.advice = f"This is not the output of lmstat in one encoding. {error.advice}"
+        raise
+    if sum(map(count_line_ends, text)) > LINES_LIMIT:
+        raise error_at(name, LINES_LIMIT + 1, f"more than {LINES_LIMIT:,} lines", _LMSTAT.save_as)
+    return list(map(_clean, split_lines(text, name, limit=SIZE_LIMIT_BYTES)))
 
 
-# ----------------------------------------------------------------------------------------- servers
-
-_SILENT = "lmstat does not report it"
-
-
-def _read_nodes(lines: Iterable[str]) -> list[NodeStatus]:
-    nodes: list[NodeStatus] = []
-    for line in lines:
-        if (servers := _match_servers(line)) is not None:
-            nodes += map(_new_node, filter(None, servers[1].split(",")))
-        elif (failure := _match_failure(line)) is not None:
-            nodes = nodes or [_new_node("unknown")]
-            detail = printable(failure[1].strip())
-            nodes = [replace(one, detail=detail) if one.detail == _SILENT else one for one in nodes]
-        elif (found := _match_node(line)) is not None:
-            name, says = comparable_host(found[1]), found[2].strip()
-            waiting = [index for index, node in enumerate(nodes) if _is_silent(node, name)]
-            if not waiting and "license server" in says:
-                waiting = [len(nodes)]
-                nodes.append(_new_node(found[1]))
-            # Servers on one host have their lines in the order of the list.
-            for index in waiting[:1]:
-                nodes[index] = _with_state(nodes[index], says)
-    return nodes
+def _clean(row: str) -> str:
+    if not row.isascii():
+        row = _CURLY_NAME.sub(r'\1"\2"', row.translate(_PLAIN))
+    return (_MAIL_QUOTE.sub("", row) if row.startswith(">") else row).rstrip("\r\n")
 
 
-def _is_silent(node: NodeStatus, name: str) -> bool:
-    return node.detail == _SILENT and comparable_host(node.endpoint.host) == name
+class _Block:
+    """What one run of ``lmstat`` says about one triad or single server."""
+
+    def __init__(self, line: int, at: datetime | None) -> None:
+        self.line = line
+        self.at = at
+        self.servers = Servers()
+        self.section = "servers"
+        # By name and occurrence: two vendors may use one name.
+        self.features: dict[tuple[str, int], Feature] = {}
+        self.names: Counter[str] = Counter()
+
+    def is_as_recent_as(self, other: _Block) -> bool:
+        return not (self.at and other.at) or abs(self.at - other.at) <= timedelta(minutes=1)
 
 
-def _new_node(name: str) -> NodeStatus:
-    port, _, host = name.rpartition("@")
-    number = int(port) if port.isdecimal() else 0
-    endpoint = Endpoint(host=host.strip("[]"), port=number if 0 < number <= PORT_LIMIT else None)
-    return NodeStatus(endpoint=endpoint, state="unreachable", detail=_SILENT)
+class _Reader:
+    """Gives each line to its servers or its feature, or warns of it."""
 
+    def __init__(self, name: str) -> None:
+        self.has_heading = False
+        self._name = name
+        self._block = _Block(1, None)
+        self._blocks: dict[tuple[str, ...], _Block] = {}
+        self._server_count = 0
+        self._replaced_at = 0
+        self._feature: Feature | None = None
+        self._indent = 0  # of its heading
+        self._is_certain = False  # that no other feature has begun since
+        self._warnings: list[LmstatWarning] = []
+        self._warning_count = 0
 
-def _with_state(node: NodeStatus, says: str) -> NodeStatus:
-    idle = _match_idle(says)
-    if idle is not None:
-        return replace(node, state=idle[1], detail="")
-    up = _match_up(says)
-    if up is None:
-        return replace(node, detail=printable(says))
-    return replace(node, state="master" if up[1] else "standby", detail="", software=up[2] or "")
+    def add(self, line: Line) -> None:
+        self.has_heading |= line.is_whole and line.kind == "feature"
+        if line.found is None:
+            self._add_unknown(line)
+        elif line.kind in {"user", "reservation", "pool", "feature"}:
+            self._add_usage(line, line.found)
+        elif line.kind != "filler":
+            self._add_status(line, line.found)
+            if self._server_count + len(self._block.servers.nodes) > SERVERS_LIMIT:
+                raise error_at(self._name, line.number, f"more than {SERVERS_LIMIT:,} servers")
 
+    def finish(self) -> LmstatReport:
+        self._begin_block(0, self._block.at)
+        blocks = self._blocks.values()
+        nodes = tuple(node for block in blocks for node in block.servers.finish())
+        master = next((node for node in nodes if node.state == "master"), None)
+        usage = tuple(each.finish() for block in blocks for each in block.features.values())
+        if (more := self._warning_count - DIAGNOSTICS_LIMIT) > 0:
+            what = f"{more} more lines from here on are not understood"
+            self._warnings[-1] = self._warnings[-1]._replace(message=what)
+        if self._replaced_at:
+            what = "the last report begins here; earlier ones of the same servers are left out"
+            self._warnings.append(LmstatWarning(self._replaced_at, what))
+        report = LmstatReport(TriadStatus(nodes=nodes, master=master), usage)
+        report.warnings, report.at = tuple(sorted(self._warnings)), self._block.at
+        report.is_serving = any(block.servers.is_serving for block in blocks)
+        return report
 
-def _read_triad(nodes: list[NodeStatus], vendors: Iterable[str], *, is_triad: bool) -> TriadStatus:
-    """Return the servers with their roles. The master reports vendor daemons that are down."""
-    found = [match for match in map(_match_node, vendors) if match and match[2][:2] != "UP"]
-    detail = "; ".join(f"vendor daemon {match[1]}: {printable(match[2])}" for match in found)
-    roles = ROLES if is_triad else (None,) * len(nodes)
-    serving = next(
-        (role for role, node in zip(roles, nodes, strict=True) if _is_master(node)), None
-    )
-    has_master = any(map(_is_master, nodes))
-    complete = tuple(
-        replace(
-            node,
-            role=role,
-            quorum=has_master,
-            master=serving,
-            detail=detail if _is_master(node) else "",
-        )
-        if node.reachable
-        else node
-        for role, node in zip(roles, nodes, strict=True)
-    )
-    return TriadStatus(nodes=complete, master=next(filter(_is_master, complete), None))
+    def _warn(self, line: Line, what: str) -> None:
+        self._warning_count += 1
+        if len(self._warnings) <= DIAGNOSTICS_LIMIT:
+            self._warnings.append(LmstatWarning(line.number, f"{what}: {clip(line.text)}"))
 
+    def _add_unknown(self, line: Line) -> None:
+        self._warn(line, "not understood")
+        is_inside = line.indent > self._indent or _is_like_user(line.text)
+        if not is_inside or _is_like_heading(line.text):
+            self._is_certain = False
 
-def _is_master(node: NodeStatus) -> bool:
-    return node.state == "master"
+    def _add_usage(self, line: Line, found: re.Match[str]) -> None:
+        if not line.is_whole:
+            self._warn(line, "understood only in part")
+        if line.kind in {"feature", "pool"}:
+            self._select_feature(line, found.groupdict())
+            if "vendor" not in found.re.groupindex:
+                return
+        if self._feature is not None and self._is_certain:
+            self._feature.add(line.kind, found, self._block.at.date() if self._block.at else None)
+        else:
+            self._warn(line, "left out, since its feature is not known")
 
+    def _select_feature(self, line: Line, head: dict[str, str]) -> None:
+        block, last, name = self._block, self._feature, head["name"]
+        self._is_certain, block.section = True, "features"
+        if last is not None and last.name.lower() == name.lower():
+            is_part = "vendor" in head and not last.is_one_license
+            if is_part or line.kind == "pool":
+                return
+        if line.kind == "pool":
+            self._warn(line, "this feature has no heading with its seats")
+        block.names[name] += 1
+        self._feature = block.features[name, block.names[name]] = Feature(head)
+        self._indent = line.indent
 
-# ---------------------------------------------------------------------------------------- features
+    def _add_status(self, line: Line, found: re.Match[str]) -> None:
+        block = self._block
+        if line.kind == "date":
+            self._begin_block(line.number, self._read_time(line, found))
+        elif line.kind == "servers":
+            if block.servers.nodes or block.features:
+                self._begin_block(line.number, block.at)
+            self._block.servers.add_list(found[1])
+        elif line.kind == "vendors":
+            block.section, self._feature = "vendors", None
+        elif line.kind == "state":
+            self._add_state(line, found["name"], found["says"])
+        elif block.section != "servers":
+            self._add_unknown(line)
+        elif line.kind == "failure":
+            block.servers.add_failure(found[1])
+        else:
+            block.servers.add_list(found[1])
 
-_Date = tuple[int, int, int]
+    def _add_state(self, line: Line, name: str, says: str) -> None:
+        block = self._block
+        if block.section == "servers":
+            if not block.servers.add_state(name, says):
+                self._add_unknown(line)
+        # The next vendor daemon follows the features of the one before.
+        elif block.section == "vendors" or says.startswith("UP") or "vendor daemon" in says:
+            block.servers.add_daemon(name, says)
+            self._feature = None
+        else:
+            self._add_unknown(line)
 
+    def _read_time(self, line: Line, found: re.Match[str]) -> datetime | None:
+        month, day, year, hour, minute = (int(each or 0) for each in found.groups())
+        if not line.is_whole:
+            self._warn(line, "the time is not understood")
+        try:
+            return datetime(year, month, day, hour, minute)  # noqa: DTZ001 - lmstat names no zone
+        except ValueError:
+            self._warn(line, "the date is not month/day/year")
+            return None
 
-def _read_pool(lines: list[str], today: _Date | None) -> FeatureUsage:
-    """Read the lines of one feature. ``lmstat`` counts free seats that are reserved as in use."""
-    head = _match_feature(lines[0])
-    assert head is not None
-    total = _match_total(head[2])
-    licenses = list(filter(None, map(_match_pool, lines)))
-    about = max(licenses, key=lambda found: _parse_version(found[1]), default=None)
-    reservations = tuple(
-        Reservation(type=found[2], name=printable(found[3]), count=int(found[1]))
-        for found in map(_match_reservation, lines)
-        if found
-    )
-    reserved = sum(one.count for one in reservations)
-    users = [found for found in map(_match_user, lines) if found]
-    queue = tuple(_read_user(found, today) for found in users if found["queued"])
-    seats = [_read_user(found, today) for found in users if not found["queued"]]
-    # The oldest releases do not count them.
-    in_use = int(total[2]) - reserved if total and total[2] else sum(one.count for one in seats)
-    return FeatureUsage(
-        feature=printable(head[1]),
-        total=int(total[1]) if total else 0,
-        in_use=max(0, in_use),
-        reserved=reserved,
-        queued=len(queue),
-        holders=tuple(seat for seat in seats if not seat.linger_s),
-        lingering=tuple(seat for seat in seats if seat.linger_s),
-        queue=queue,
-        reservations=reservations,
-        version=_drop_unknown(about[1], "0.0") if about else "",
-        vendor=about[2] if about else "",
-        # As text, "permanent" comes after all dates.
-        expires=max((_read_expiry(found[3]) for found in licenses if found[3]), default=""),
-        note="" if total else clip(head[2]),
-    )
-
-
-def _parse_version(version: str) -> list[float]:
-    """Order versions as decimal numbers, so that 8.10 is 8.1."""
-    return [float(number) for number in re.findall(r"\d+(?:\.\d+)?", version)]
-
-
-def _read_expiry(text: str) -> str:
-    day = parse_date(text)
-    return "permanent" if day == NEVER else str(day or _drop_unknown(text, "unknown"))
-
-
-def _drop_unknown(text: str, unknown: str) -> str:
-    """Return ``text``, or nothing if it is what stands for an unknown value."""
-    return "" if text == unknown else printable(text)
-
-
-def _read_user(found: re.Match[str], today: _Date | None) -> SeatHolder:
-    count, pid, linger = (find(found["rest"]) for find in (_find_count, _find_pid, _find_linger))
-    user, host, display, app = (_drop_unknown(name, "-") for name in _read_names(found["who"]))
-    # Some vendors' daemons have the process id behind the display.
-    if number := _match_number(app):
-        pid, app = pid or number, ""
-    return SeatHolder(
-        id=found["handle"],
-        holder=Holder(
-            user=user, host=host, display=display, app=app, pid=int(pid[1]) if pid else 0
-        ),
-        count=int(count[1]) if count else 1,
-        since="" if found["queued"] else _read_start(found, today),
-        version=_drop_unknown(found["version"] or "", "0.0"),
-        linger_s=float(linger[1]) if linger else 0.0,
-        linger_total_s=float(linger[2] or 0) if linger else 0.0,
-    )
-
-
-def _read_names(who: str) -> tuple[str, str, str, str]:
-    """Return user, host, display and application, of which each may contain blanks.
-
-    The first word that looks like a display tells where a user's name ends.
-    """
-    words = who.replace('"', "").split()
-    at = next((at for at in range(1, len(words) - 1) if _is_display(words[at + 1], words[at])), 1)
-    host, display, *app = (*words[at:], "", "")
-    return " ".join(words[:at]), host, display, " ".join(app).strip()
-
-
-def _is_display(word: str, host: str) -> bool:
-    """Whether it is a terminal, a display of X11, or the host again, as on Windows."""
-    return f"{word}.".lower().startswith(("/dev/", ":", f"{host.lower()}.", f"{host.lower()}:"))
-
-
-def _read_start(found: re.Match[str], today: _Date | None) -> str:
-    """Return the start with its year: the last such day up to the date of the report."""
-    month, day, time = int(found["month"]), int(found["day"]), found["time"].rjust(5, "0")
-    if today is None:
-        return f"{month}/{day} {time}"
-    year = today[0] - ((month, day) > today[1:])
-    return f"{year}-{month:02}-{day:02}T{time}"
+    def _begin_block(self, line: int, at: datetime | None) -> None:
+        block, self._block, self._feature = self._block, _Block(line, at), None
+        if not (block.servers.nodes or block.features):
+            return
+        key = tuple(block.servers.listed)
+        last = next(reversed(self._blocks.values()), block)
+        # A run that reached no server names none, and is taken to be about the same ones.
+        if not (key and last.servers.listed) and not last.is_as_recent_as(block):
+            self._blocks, self._server_count, self._replaced_at = {}, 0, block.line
+        if earlier := self._blocks.pop(key, None):
+            self._server_count -= len(earlier.servers.nodes)
+            self._replaced_at = block.line
+            # A script may ask for one feature after the other.
+            if block.features and earlier.is_as_recent_as(block):
+                earlier.features.update(block.features)
+                block.features = earlier.features
+        self._blocks[key] = block
+        self._server_count += len(block.servers.nodes)

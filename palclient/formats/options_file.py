@@ -17,6 +17,7 @@ from palclient.formats.diagnostics import (
     Diagnostic,
     DiagnosticLog,
     Token,
+    Vocabulary,
     format_diagnostic,
     sorted_diagnostics,
     suggest,
@@ -290,7 +291,7 @@ def _read_fields(record: Record, log: DiagnosticLog) -> dict[str, Token] | None:
     """Return the arguments of a line by their names in `_FORMS`, or None if one is invalid."""
     keyword, tokens, first = record.keyword, record.rest, record.tokens[0]
     if keyword not in _FORMS:
-        advice = suggest(first.upper, _FORMS, _NO_EFFECT)
+        advice = "" if log.is_full else suggest(first.upper, _FORMS, _NO_EFFECT)
         if first.text.startswith((";", "//")):
             advice = "Start a comment with '#'."
         log.error(first, f"Unknown option {clip(first.text)}.", advice)
@@ -462,11 +463,12 @@ def check_options(
     known = {line.name for line in license_file.features}
     for package in license_file.packages:
         known |= {package.name, *(component.name for component in package.components)}
+    vocabulary = Vocabulary(known)
     reserved: Counter[str] = Counter()
     for rule in [*options.rules, *map(_as_rule, options.others)]:
         at, name = Token(line=rule.line), rule.feature
         if name is not None and name not in known:
-            advice = suggest(name, known, _NO_EFFECT)
+            advice = "" if log.is_full else suggest(name, vocabulary.near(name), _NO_EFFECT)
             log.warning(at, f"The license has no feature {clip(name)}.", advice)
         elif (
             name is not None

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import textwrap
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from hypothesis import example, given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from palclient import read_lmstat
@@ -128,3 +129,55 @@ def test_any_bytes_are_a_report_or_the_documented_error(content: bytes) -> None:
     except ConfigError:
         return
     assert status.nodes or usage
+
+
+# Each user is named after the feature.
+ROWS = [
+    row.format(name)
+    for name in ("mesh", "flow", "plot")
+    for row in (
+        "Users of {0}:  (Total of 20 licenses issued;  Total of 13 licenses in use)",
+        '  "{0}" v2.0, vendor: acme, expiry: 1-jan-2031',
+        "    {0}1 ws1 :0 (v2.0) (srv/27000 11), start Mon 3/2 8:00, 12 licenses",
+        "    {0}2 ws2 :0 (v2.0) (srv/27000 12), start Mon 3/2 8:30",
+    )
+]
+SERVER = "srv: license server UP (MASTER)"
+DAMAGES = [
+    str,
+    lambda row: row[:25],
+    lambda row: row.replace("Users of", "Benutzer von").replace("vendor", "Hersteller"),
+    lambda row: row.replace(":", ""),
+    lambda row: row + " x" * 1000,
+]
+
+
+@settings(derandomize=True)
+@given(
+    st.integers(32, 80),
+    st.sampled_from(
+        [textwrap.wrap, lambda row, n: [row[i : i + n] for i in range(0, len(row), n)]]
+    ),
+    st.sampled_from(["", "> "]),
+    st.sampled_from([" ", "\xa0"]),
+    st.sampled_from(["utf-8", "utf-16", "utf-16-le", "utf-32", "cp1252"]),
+)
+def test_a_wrapped_report_is_the_same_report(width, wrap, quote, blank, codec):
+    """From a mail or a narrow console."""
+    pieces = (piece for row in ROWS for piece in wrap(row, width))
+    text = "".join(f"{quote}{piece.replace(' ', blank)}\r\n" for piece in pieces)
+    report = read_lmstat(text.encode(codec))
+    assert (report, report.warnings) == (read_lmstat("\n".join(ROWS).encode()), ())
+
+
+@settings(derandomize=True, max_examples=200)
+@given(st.lists(st.sampled_from(DAMAGES), min_size=len(ROWS), max_size=len(ROWS)))
+def test_a_user_is_under_the_right_feature_or_in_a_warning(damages):
+    """Whichever lines are damaged."""
+    rows = [damage(row) for damage, row in zip(damages, ROWS, strict=True)]
+    report = read_lmstat("\n".join([SERVER, *rows]).encode())
+    users = {seat.holder.user: pool.feature for pool in report.usage for seat in pool.holders}
+    assert all(user[:-1] == feature for user, feature in users.items())
+    warned = {warning.line for warning in report.warnings}
+    for line, row in enumerate(ROWS, start=2):
+        assert "start" not in row or row.split()[0] in users or line in warned

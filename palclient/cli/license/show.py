@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from palclient.cli.arguments import file_name
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.license.lint import count_problems, encode_problem
-from palclient.cli.output import print_json, print_message, print_result, print_table
+from palclient.cli.output import as_argument, print_json, print_message, print_result, print_table
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.server_lines import compute_silence_s
 from palclient.models import ROLES
@@ -38,7 +38,7 @@ def run(options: argparse.Namespace) -> int:
     _print_features(license_file)
     if license_file.problems:
         counts = count_problems(license_file.problems)
-        print_message(f"{counts}: palclient license lint {options.file}")
+        print_message(f"{counts}: palclient license lint {as_argument(options.file)}")
     return ExitCode.OK
 
 

@@ -12,7 +12,6 @@ import re
 from dataclasses import dataclass
 from enum import Enum
 from functools import lru_cache
-from pathlib import Path
 
 from palclient.errors import ConfigError, explain
 from palclient.formats.license.feature_lines import FeatureLine, PackageLine
@@ -111,14 +110,16 @@ def read_key(path: str) -> SigningKey:
     require_cryptography()
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+    from cryptography.hazmat.primitives.serialization import (
+        load_der_private_key,
+        load_pem_private_key,
+    )
 
+    from palclient.formats.pem import is_der, read_pem
+
+    content = read_pem(path, "key")
     try:
-        private = load_pem_private_key(Path(path).read_bytes(), None)
-    except OSError as error:
-        raise ConfigError(
-            f"{path}: the key cannot be read: {explain(error)}.", path=path
-        ) from error
+        private = (load_der_private_key if is_der(content) else load_pem_private_key)(content, None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:  # TypeError: it has a password
         raise ConfigError(
             f"{path}: not a private key, or it has a password.", path=path, advice=_KEY_ADVICE

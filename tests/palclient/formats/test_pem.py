@@ -6,6 +6,7 @@ import pytest
 import trustme
 
 from palclient.errors import ConfigError
+from palclient.formats.license.signing import new_key, read_key, write_key
 from palclient.formats.pem import SIZE_LIMIT_BYTES, load_ca_file
 
 FORMS = {
@@ -47,3 +48,12 @@ def test_the_form_of_an_unusable_ca_file_is_named(tmp_path, content, cause):
     """An empty file must not stand for the certificates of the system."""
     with pytest.raises(ConfigError, match=cause):
         trusted(tmp_path, content)
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_a_key_that_was_saved_again_is_the_same_key(tmp_path, form):
+    """People pass it through editors, shells and mail."""
+    key, path = new_key(), tmp_path / "key"
+    write_key(str(path), key)
+    path.write_bytes(FORMS[form](path.read_text()))
+    assert read_key(str(path)).public == key.public

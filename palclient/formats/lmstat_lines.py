@@ -1,0 +1,137 @@
+"""The kinds of lines that ``lmstat`` prints, also after a mail or a console has wrapped them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+LINE_LIMIT = 2000  # characters
+_NARROWEST = 20  # characters of a line that may have been wrapped
+_PIECES = 4  # of one wrapped line
+
+_N = "[0-9]{1,18}"
+_CODE = r"\(-\d+,.*\)"
+_USER = (
+    rf"(?P<who>.+?) (?:\(v(?P<version>[^ ()]*)\) )?\([^ /]+/\S+ (?P<handle>{_N})\)"
+    r"(?:, start (?:(?P<weekday>\w+) )?(?P<month>\d\d?)/(?P<day>\d\d?)(?:/(?P<year>\d{4}))?"
+    r" (?P<time>\d\d?:\d\d)(?::\d\d)?|(?P<queued> queued for))"
+)
+_EXTRAS = rf"(?:,? {_N} licenses?|,? PID: {_N}| ?,? \(linger: {_N}(?: / {_N})?\))*"
+_POOL = (
+    r'"(?P<name>[^"]+)" v(?P<version>[^ ,]*), vendor: (?P<vendor>[^ ,]+)'
+    r"(?:, expiry: (?P<expiry>[^ (]+)(?: ?\(no expiration date\))?)?"
+)
+# The oldest releases count only the seats.
+_TOTAL = (
+    rf"\(Total of (?P<total>{_N}) \w+ (?:available|issued; Total of (?P<used>{_N})"
+    r" (?:floating non-reserved )?\w+ in use)(?:[;,][^()]*)?\)"
+)
+_USERS = r"Users of (?P<name>.+?) ?:"
+_FAILURE = r"(?:Error getting status[^:]*|lmgrd is not running): "
+_NAME = r"(?P<name>[^ /\\]+): "
+
+# Lines that are understood to their end.
+_WHOLE = (
+    ("user", rf"{_USER}(?P<rest>{_EXTRAS})"),
+    ("feature", rf"{_USERS} {_TOTAL}"),
+    ("feature", rf"{_USERS} licenses issued: (?P<total>{_N}),? licenses in use: (?P<used>{_N})"),
+    ("feature", rf"{_USERS} \((?!Total)(?P<note>[^()]+|.*{_CODE})\)"),
+    ("feature", rf"{_USERS} (?P<note>.*{_CODE})"),
+    ("feature", rf"Feature {_POOL} {_TOTAL}"),
+    ("pool", _POOL),
+    ("reservation", rf"({_N}) RESERVATIONs? for (\S+) ([^ ]+|[^()]+) \(\S+\)"),
+    ("date", r".*status on \w+ (\d\d?)/(\d\d?)/(\d{4}) (\d\d?):(\d\d)(?::\d\d)?"),
+    ("servers", r"License server status: ([^ ()]+(?:(?<=,) [^ ()]+)*)"),
+    ("vendors", r"Vendor daemon status(?: \(on \S+\))?:"),
+    ("failure", rf"{_FAILURE}(.*{_CODE})"),
+    ("state", rf"{_NAME}(?P<says>(?:license server )?UP(?: \(MASTER\))?(?: v\S+)?|.*{_CODE})"),
+    ("filler", r"-+|Feature usage info:|\[Detecting lmgrd processes\.*\]"),
+    ("filler", r"floating license|Users of features served by \S+"),
+    ("filler", r"\(Total of 0 users queued; Total of 0 licenses reserved\)"),
+)
+# Lines whose start is understood.
+_OPEN = (
+    ("user", rf"{_USER}(?P<rest>.*)"),
+    ("feature", rf"{_USERS} ?(?P<note>.*)"),
+    ("pool", rf"(?:Feature )?{_POOL}.*"),
+    ("reservation", rf"({_N}) RESERVATIONs? for (\S+) (.+?)(?: \(\S+\))?"),
+    ("date", r".*status on \w+ (\d\d?)/(\d\d?)/(\d{4})()().*"),
+    ("more servers", r"(\d+@\S+)"),
+    ("vendors", r"Vendor daemon status.*"),
+    ("failure", rf"{_FAILURE}(.+)"),
+    ("filler", r"lm(?:util|stat)\S* - .*|License file\(s\) on .*|(?:[A-Za-z]:\\|/).*:"),
+    ("filler", r"vendor_string:.*|(?:uncounted )?(?:floating|node-?locked) license\b.*"),
+    ("state", rf"{_NAME}(?P<says>.+)"),
+)
+_PATTERNS = [
+    (kind, re.compile(pattern).fullmatch, table is _WHOLE)
+    for table in (_WHOLE, _OPEN)
+    for kind, pattern in table
+]
+_is_start = re.compile(r'Users\b|Feature\b|"[^"]+" v|License server status').match
+
+
+class Line(NamedTuple):
+    """A line with single blanks. ``kind`` is empty and ``found`` None if it is not recognized."""
+
+    number: int
+    indent: int
+    text: str
+    kind: str = ""
+    found: re.Match[str] | None = None
+    is_whole: bool = False
+
+
+def read_lines(rows: Sequence[str]) -> Iterator[Line]:
+    """Yield the lines that are not empty. Rows are joined only if that gives a whole line."""
+    width = max(map(len, rows), default=0)
+    at = 0
+    while at < len(rows):
+        line, taken = _classify(at + 1, rows[at]), 1
+        if line.text:
+            line, taken = _unwrap(line, rows[at : at + _PIECES], width)
+            yield line
+        at += taken
+
+
+def _classify(number: int, row: str) -> Line:
+    if len(row) > LINE_LIMIT:
+        return Line(number, 0, row.strip())
+    text, indent = " ".join(row.split()), len(row) - len(row.lstrip())
+    for kind, match, is_whole in _PATTERNS if text else ():
+        if found := match(text):
+            return Line(number, indent, text, kind, found, is_whole)
+    return Line(number, indent, text)
+
+
+def _unwrap(first: Line, rows: Sequence[str], width: int) -> tuple[Line, int]:
+    """Return the longest whole line that begins with ``first``, and the number of its rows."""
+    best = first, 1
+    for count in range(2, len(rows) + 1):
+        if len(rows[count - 2]) < _NARROWEST or not _may_continue(first, rows[count - 1]):
+            break
+        # A mail breaks at a blank, a console at its last column.
+        is_full = all(len(row) == width for row in rows[: count - 1])
+        for glue in (" ", "") if is_full else (" ",):
+            line = _classify(first.number, glue.join(rows[:count]))
+            if line.is_whole and _fits(first, line):
+                best = line, count
+                break
+    return best
+
+
+def _may_continue(first: Line, row: str) -> bool:
+    if not row.strip() or row.startswith(("   ", "\t")):
+        return False
+    line = _classify(0, row)
+    # The end of a user's line looks like that of a user with a shorter name.
+    is_end = line.kind == "user" and not first.kind and line.indent < first.indent
+    return is_end or not (line.is_whole or _is_start(line.text))
+
+
+def _fits(first: Line, joined: Line) -> bool:
+    if first.kind:
+        return joined.kind == first.kind or first.text.startswith("Feature ")
+    # Any words may be a name. But a user is indented, and an unknown heading is not.
+    return joined.kind != "user" or first.indent > 0 or " (v" in first.text
