@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from palclient import logs
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, IniError, ServerNameError
 from palclient.flexnet_settings import Outranking as Outranking
@@ -11,6 +12,7 @@ from palclient.flexnet_settings import find_outranking as find_outranking
 from palclient.folders import is_frozen as is_frozen
 from palclient.formats.excerpt import clip, printable
 from palclient.formats.ini import IniDocument, IniWarning, explain_missing, read_ini
+from palclient.formats.ini_settings import find_ignored, list_unused
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.values import Value, quoted, replace
@@ -76,6 +78,7 @@ class Config(Value):
         size_bytes: The size of that file, as it was read.
         warnings: The warnings about that file.
         tls: Whether to use TLS.
+        ignored: A message for each TLS, CAFILE or PROXY without effect, with its file and line.
     """
 
     servername: ServerName
@@ -86,6 +89,21 @@ class Config(Value):
     size_bytes: int | None = None
     warnings: tuple[IniWarning, ...] = ()
     tls: TlsSettings = TlsSettings()
+    ignored: tuple[str, ...] = ()
+
+    def list_warnings(self) -> list[str]:
+        """Return ``warnings`` and ``ignored``, each with its file and line."""
+        own = (warning.at(self.path) for warning in self.warnings)
+        return list(dict.fromkeys((*own, *self.ignored)))
+
+    def report_ignored(self) -> None:
+        """Log each of ``ignored``; without a log handler, issue a ``RuntimeWarning``."""
+        for message in self.ignored:
+            logs.show_if_asked()
+            if not logs.write("warning", "%s", message):
+                from warnings import warn
+
+                warn(message, RuntimeWarning, stacklevel=2)
 
     def is_outdated(self) -> bool:
         """Return whether the file was changed or removed since it was read."""
@@ -129,8 +147,11 @@ def find_servername(
         ConfigError: No place sets SERVERNAME; the advice lists the places.
     """
     environment = environment or surroundings or get_environment()
-    config, document = _find(servers, ini, *check_search(app, ini_names), environment)
+    search = check_search(app, ini_names)
+    config, document = _find(servers, ini, *search, environment)
     tls = _read_tls_settings(environment, document)
+    if document is None and (servers is None or ini is not None):
+        config = replace(config, ignored=_list_bypassed(config, ini, search, environment))
     return replace(config, tls=tls) if tls.source or tls.ca_source else config
 
 
@@ -205,12 +226,29 @@ def _find(
     return _from_directories(app, tuple(ini_names), environment, trail)
 
 
+def _list_bypassed(
+    config: Config, ini: object, search: tuple[str, tuple[str, ...]], environment: Environment
+) -> tuple[str, ...]:
+    """Name the settings of the file that would count if SERVERNAME did not come from elsewhere."""
+    # An unusable file is no error here: the variable or the argument is the way around it.
+    try:
+        without = {_INI_VARIABLE: environment.environ.get(_INI_VARIABLE, "")}
+        _, document = _find(None, ini, *search, replace(environment, environ=without))
+    except ConfigError:
+        return ()
+    assert document is not None
+    return list_unused(document, f"SERVERNAME comes from {config.source}", environment.environ)
+
+
 def _read_tls_settings(environment: Environment, document: IniDocument | None) -> TlsSettings:
     """Return the settings of TLS: variables come before the INI file that has SERVERNAME."""
     wanted, source = _read_setting(_TLS_VARIABLE, "TLS", environment, document)
     ca_file, ca_source = _read_setting(_CA_VARIABLE, "CAFILE", environment, document)
     if wanted and wanted.lower() not in _YES | _NO:
-        raise ConfigError(f"TLS must be yes or no, got {printable(wanted)} ({source}).")
+        what = f"TLS must be yes or no, got {printable(wanted)}"
+        if document and source == document.path and (entry := document.find("TLS")):
+            raise ConfigError(f"{source}, line {entry.line}: {what}.", path=source, line=entry.line)
+        raise ConfigError(f"{what} ({source}).")
     if ca_file and document is not None and document.path and ca_source == document.path:
         # Relative to the INI file, so that both can be copied together.
         ca_file = os.path.join(os.path.dirname(document.path), ca_file)
@@ -284,6 +322,7 @@ def _from_directories(
     app: str, names: tuple[str, ...], environment: Environment, trail: list[SearchStep]
 ) -> SearchResult:
     skipped: IniError | None = None
+    ignored: list[str] = []
     for what, directory in _list_directories(app, environment, trail):
         for name in names:
             path = os.path.join(directory, name)
@@ -292,7 +331,9 @@ def _from_directories(
             if document is None:
                 continue
             if document.find() is not None:
-                return _from_document(document, place, trail)
+                config, _ = _from_document(document, place, trail)
+                return replace(config, ignored=(*ignored, *config.ignored)), document
+            ignored += list_unused(document, "the file has no SERVERNAME", environment.environ)
             skipped = skipped or explain_missing(document)
             trail.append(SearchStep(place=place, found="has no SERVERNAME"))
     if skipped is not None:
@@ -349,6 +390,7 @@ def _make_config(
     document: IniDocument | None = None,
 ) -> Config:
     last = SearchStep(place=source, found=f"SERVERNAME is {clip(value)}")
+    ignored = find_ignored(document) if document else ()
     return Config(
         servername=servername,
         source=source,
@@ -356,7 +398,8 @@ def _make_config(
         path=document.path if document else None,
         mtime_ns=document.mtime_ns if document else None,
         size_bytes=len(document.raw) if document else None,
-        warnings=document.warnings() if document else (),
+        warnings=(*document.warnings(), *ignored) if document else (),
+        ignored=tuple(each.at(document.path) for each in ignored) if document else (),
     )
 
 

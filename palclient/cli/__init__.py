@@ -10,6 +10,7 @@ import argparse
 import errno
 import os
 import sys
+import warnings
 from contextlib import suppress
 
 from palclient import __version__, errors, logs
@@ -21,6 +22,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
     from types import ModuleType
+    from typing import Any
 
 
 COMMANDS = ("demo", "exec", "borrow", "status", "doctor", "config", "redirect", "license", "triad")
@@ -131,7 +133,9 @@ def run_guarded(run: Callable[[argparse.Namespace], int], options: argparse.Name
     A traceback is logged, never printed: PALCLIENT_LOG=debug shows it.
     """
     try:
-        code = run(options)
+        with warnings.catch_warnings():
+            warnings.showwarning = _show_warning
+            code = run(options)
         # It is None if the parent process closed it.
         if sys.stdout is not None:
             sys.stdout.flush()
@@ -141,6 +145,11 @@ def run_guarded(run: Callable[[argparse.Namespace], int], options: argparse.Name
     except KeyboardInterrupt:
         print_message("Interrupted.")
         return ExitCode.INTERRUPTED
+    except MemoryError as error:
+        # Its frames still hold what was read.
+        error.__traceback__ = error.__context__ = None
+        print_message("Out of memory. Use a smaller input, or allow this process more memory.")
+        return ExitCode.FAILED
     except BrokenPipeError:
         # The reader of the output has closed it, as `head` does.
         _discard_output()
@@ -155,6 +164,10 @@ def run_guarded(run: Callable[[argparse.Namespace], int], options: argparse.Name
         # A person at a terminal can do nothing with a traceback; the log keeps it.
         return _report_internal(error)
     return code
+
+
+def _show_warning(message: Warning | str, *_: Any, **__: Any) -> None:
+    print_message(f"warning: {message}")
 
 
 def _discard_output() -> None:

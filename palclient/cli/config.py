@@ -78,8 +78,8 @@ def run(options: argparse.Namespace, *, environment: Environment | None = None) 
         print_json(_as_json(found, overridden, outranking))
         return ExitCode.OK
     _print_config(found)
-    for warning in found.warnings:
-        print_message(f"warning: {found.path}, line {warning.line}: {warning.message}")
+    for warning in found.list_warnings():
+        print_message(f"warning: {warning}")
     if overridden is not None:
         print_message(
             f"note: {overridden.path or overridden.source} sets SERVERNAME={overridden.servername},"
@@ -113,7 +113,7 @@ def _as_json(
         "trail": [{"place": step.place, "found": step.found} for step in found.trail],
         "tls": found.tls.wanted,
         "ca_file": found.tls.ca_file,
-        "warnings": [f"line {warning.line}: {warning.message}" for warning in found.warnings],
+        "warnings": [each.removeprefix(f"{found.path}, ") for each in found.list_warnings()],
         "overridden": overridden
         and {"path": overridden.path, "servername": str(overridden.servername)},
         "outranking": encode_outranking(outranking),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from collections.abc import Iterable
 from datetime import datetime
 from time import sleep
@@ -21,6 +20,7 @@ if TYPE_CHECKING:
     from palclient.client.client import Client
     from palclient.core.identity import IdentityFinding
     from palclient.flexnet_settings import Outranking
+    from palclient.formats.lmstat import LmstatReport
     from palclient.models import FeatureUsage, NodeStatus, SeatHolder, TriadStatus
 
 WATCH_S = 2.0
@@ -73,6 +73,7 @@ class Report(NamedTuple):
     source: str
     findings: tuple[IdentityFinding, ...] = ()
     outranking: tuple[Outranking, ...] = ()
+    saved: LmstatReport | None = None
 
 
 def run(options: argparse.Namespace) -> int:
@@ -122,19 +123,20 @@ def _show(report: Report, options: argparse.Namespace) -> int:
     if options.json:
         print_json(_as_json(report))
     elif options.lmstat:
-        at = datetime.now().astimezone()
+        at = report.saved.at if report.saved else datetime.now().astimezone()
         for line in lmstat.format_report(triad, tuple(report.usage), source=report.source, at=at):
             print_result(line)
     else:
         print_result(f"{'Report' if options.report else 'SERVERNAME'} from {report.source}")
-        _print_status(triad)
+        if triad.nodes:
+            _print_status(triad, is_saved=report.saved is not None)
         _print_usage(report.usage, is_in_parts=is_in_parts)
         for finding in report.findings:
             # The table has the state of each server.
             if finding.mismatch.value != "no-answer":
                 print_message(f"warning: {finding.message}")
         report_outranking(report.outranking)
-    if triad.master is not None:
+    if report.saved.is_serving if report.saved else triad.master is not None:
         return ExitCode.OK
     is_reached = any(node.reachable for node in triad.nodes)
     return ExitCode.NO_QUORUM if is_reached else ExitCode.UNREACHABLE
@@ -158,18 +160,25 @@ def _ask(client: Client, options: argparse.Namespace) -> Report:
 
 
 def _read(options: argparse.Namespace) -> Report:
-    from palclient.formats.lmstat import read_lmstat
+    from palclient.formats.lmstat import SIZE_LIMIT_BYTES, read_lmstat
+    from palclient.formats.source import STDIN, read_chunks
 
     if options.servers or options.ini or options.app or options.ini_name or options.watch:
         options.parser.error(
             "--from asks no server; omit --servers, --ini, --app, --ini-name and --watch"
         )
-    is_stdin = options.report == "-"
-    triad, usage = read_lmstat(sys.stdin.buffer.read() if is_stdin else options.report)
-    return Report(triad, usage, "standard input" if is_stdin else options.report)
+    name = source = options.report
+    if name == "-":
+        name, source = STDIN, b"".join(read_chunks(None, "output of lmstat", SIZE_LIMIT_BYTES))
+    saved = read_lmstat(source)
+    for line, what in saved.warnings:
+        print_message(f"warning: {name}, line {line}: {what}")
+    if not saved.status.nodes:
+        print_message(f"note: {name} names no server.")
+    return Report(saved.status, saved.usage, name, saved=saved)
 
 
-def _print_status(triad: TriadStatus) -> None:
+def _print_status(triad: TriadStatus, *, is_saved: bool) -> None:
     print_table(
         [
             (
@@ -187,10 +196,10 @@ def _print_status(triad: TriadStatus) -> None:
         line="  {:<28} {:<10} {}",
     )
     if triad.master is None:
-        print_result(_explain_no_master(triad))
+        print_result(_explain_no_master(triad, is_saved=is_saved))
 
 
-def _explain_no_master(triad: TriadStatus) -> str:
+def _explain_no_master(triad: TriadStatus, *, is_saved: bool) -> str:
     if sum(node.state == "master" for node in triad.nodes) > 1:
         return "Two servers claim to be master in one term: neither is trusted until a later term."
     named = next((node.master for node in triad.nodes if node.master is not None), None)
@@ -198,7 +207,7 @@ def _explain_no_master(triad: TriadStatus) -> str:
         return (
             f"The {named.value} of this triad is master, but cannot be reached through SERVERNAME."
         )
-    if len(triad.nodes) == 1 and not triad.nodes[0].reachable:
+    if len(triad.nodes) == 1 and (is_saved or not triad.nodes[0].reachable):
         return "No server serves licenses."
     reason = (
         "two of the three must be running and reach each other"

@@ -75,6 +75,7 @@ class BaseClient(Generic[Injected]):
             from palclient.config import find_servername
 
             config = find_servername(servers=servers, ini=ini, app=app, ini_names=ini_names)
+            config.report_ignored()
             return Session(
                 config,
                 retry,

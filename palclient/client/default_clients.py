@@ -46,6 +46,7 @@ def get_default(
     key = (str(servers), str(ini), app, ini_names, *map(os.environ.get, VARIABLES))
     with _default_mutex.lock:
         read_in, config = _default_configs.get(key, ("", None))
+        known = config
         if config is None or read_in != folder or config.is_outdated():
             config = find_servername(servers=servers, ini=ini, app=app, ini_names=ini_names)
             _default_configs[key] = folder, config
@@ -57,7 +58,10 @@ def get_default(
         if client is None or client.is_closed:
             client = kind(config.servername, tls=tls, publisher_keys=keys)
             _default_clients[name] = client
-        return client
+    # Not under the lock: it runs the application's log handlers.
+    if config is not known:
+        config.report_ignored()
+    return client
 
 
 def _get_working_directory() -> str:

@@ -56,6 +56,7 @@ CONFIGURATION = CheckKind(
     reasons={
         "invalid": _failure("Set SERVERNAME as the message says."),
         "ini-warning": _warning("Correct the INI file: other programs may read it differently."),
+        "lmstat-warning": _warning("Save the output of `lmstat` again, straight to a new file."),
     },
 )
 OUTRANKING = CheckKind(

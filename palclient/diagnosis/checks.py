@@ -23,6 +23,7 @@ _UNITS = ((86400, "days"), (3600, "h"), (60, "min"))
 # These reasons quote a file, a variable, a certificate or another program, with any names in them.
 _QUOTING = frozenset(
     "invalid ini-warning overridden hidden outranked not-trusted other-service not-signed error"
+    " lmstat-warning"
     " warning other-servers down vendor-daemon excluded denied overloaded no-answer no-seat".split()
 )
 
@@ -116,10 +117,8 @@ def _check_configuration(facts: Facts) -> Assessment:
     if facts.config is None:
         return "", [("invalid", "The configuration could not be read in time.")]
     config = facts.config
-    warnings = [
-        ("ini-warning", f"{config.path}, line {warning.line}: {warning.message}")
-        for warning in config.warnings
-    ]
+    warnings = [("ini-warning", warning) for warning in config.list_warnings()]
+    warnings += [("lmstat-warning", warning) for warning in facts.lmstat_warnings]
     return f"SERVERNAME={config.servername}, from {config.source}", warnings
 
 

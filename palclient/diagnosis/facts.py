@@ -26,6 +26,7 @@ class Facts(Value):
         status: what the servers answer in the protocol of palclient, or why they do not.
         is_signed: whether the servers must prove that they are licensed.
         flexnet: the servers as ``lmstat`` reports them, if they are FLEXnet's.
+        lmstat_warnings: the first lines of a saved report that were left out.
         reasons: why a server without a quorum says that it does not serve, by its endpoint.
         feature: the feature of which to take a seat.
         usage: the pools, as the master reports them.
@@ -45,6 +46,7 @@ class Facts(Value):
     status: TriadStatus | None = None
     is_signed: bool = False
     flexnet: TriadStatus | None = None
+    lmstat_warnings: tuple[str, ...] = ()
     reasons: dict[Endpoint, str] = {}  # noqa: RUF012 - never changed
     feature: str | None = None
     usage: tuple[FeatureUsage, ...] = ()

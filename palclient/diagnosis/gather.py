@@ -91,7 +91,9 @@ def _run(options: DoctorOptions, report: Callable[[Facts | Exception], None]) ->
 
 def _gather(options: DoctorOptions, report: OnFacts) -> Facts:
     path, lmstat = options.license_file, options.lmstat
-    flexnet, usage = (None, ()) if lmstat is None else read_lmstat(lmstat)
+    saved = None if lmstat is None else read_lmstat(lmstat)
+    flexnet, usage = saved or (None, ())
+    warnings = saved.warnings if saved else ()
     facts = Facts(
         at=datetime.now(UTC),
         outranking=find_outranking(),
@@ -99,6 +101,7 @@ def _gather(options: DoctorOptions, report: OnFacts) -> Facts:
         feature=options.feature,
         license_file=None if path is None else read_license_file(path),
         flexnet=flexnet,
+        lmstat_warnings=tuple(f"{lmstat}, line {line}: {what}" for line, what in warnings),
         usage=usage,
     )
     try:

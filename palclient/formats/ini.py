@@ -66,6 +66,10 @@ class IniWarning(Value):
     column: int
     message: str
 
+    def at(self, path: str | None) -> str:
+        """Return the message with its file and line."""
+        return f"{path}, line {self.line}: {self.message}"
+
 
 class IniDocument(Value):
     """The content of an INI file, and the path and the mtime of the file, or None.
@@ -148,6 +152,10 @@ class IniDocument(Value):
     def encode(self, text: str) -> bytes:
         """Return ``text`` in the encoding of the file."""
         return text.encode(_ENCODINGS[self.encoding][1])
+
+    def readable(self, part: str) -> str:
+        """Return a part of ``text`` as an editor shows it."""
+        return _decode(self.encoding, part)
 
     def locate(self, at: int) -> tuple[int, int]:
         """Return the line (from 1) and the offset in ``raw`` of the character ``text[at]``."""

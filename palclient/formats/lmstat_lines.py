@@ -13,7 +13,9 @@ _PIECES = 4  # of one wrapped line
 _N = "[0-9]{1,18}"
 _CODE = r"\(-\d+,.*\)"
 _USER = (
-    rf"(?P<who>.+?) (?:\(v(?P<version>[^ ()]*)\) )?\([^ /]+/\S+ (?P<handle>{_N})\)"
+    # A name never runs on over the version or the start of another user.
+    r"(?P<who>(?:(?! \(v[\d.]+\) \(|\), start ).)+?) "
+    rf"(?:\(v(?P<version>[^ ()]*)\) )?\([^ /]+/\S+ (?P<handle>{_N})\)"
     r"(?:, start (?:(?P<weekday>\w+) )?(?P<month>\d\d?)/(?P<day>\d\d?)(?:/(?P<year>\d{4}))?"
     r" (?P<time>\d\d?:\d\d)(?::\d\d)?|(?P<queued> queued for))"
 )
@@ -115,14 +117,14 @@ def _unwrap(first: Line, rows: Sequence[str], width: int) -> tuple[Line, int]:
         is_full = all(len(row) == width for row in rows[: count - 1])
         for glue in (" ", "") if is_full else (" ",):
             line = _classify(first.number, glue.join(rows[:count]))
-            if line.is_whole and _fits(first, line):
+            if line.is_whole and _fits(best[0], line):
                 best = line, count
                 break
     return best
 
 
 def _may_continue(first: Line, row: str) -> bool:
-    if not row.strip() or row.startswith(("   ", "\t")):
+    if not row.strip() or row[:3].isspace():
         return False
     line = _classify(0, row)
     # The end of a user's line looks like that of a user with a shorter name.
@@ -131,6 +133,8 @@ def _may_continue(first: Line, row: str) -> bool:
 
 
 def _fits(first: Line, joined: Line) -> bool:
+    if first.is_whole and first.found and joined.found and first.found.re is not joined.found.re:
+        return False
     if first.kind:
         return joined.kind == first.kind or first.text.startswith("Feature ")
     # Any words may be a name. But a user is indented, and an unknown heading is not.

@@ -38,7 +38,13 @@ def read_pem(path: str, what: str) -> bytes:
     Raises:
         ConfigError: The file, called ``what``, cannot be read or decoded, or is larger than 4 MiB.
     """
-    raw = b"".join(read_chunks(path, what, SIZE_LIMIT_BYTES))
+    try:
+        raw = b"".join(read_chunks(path, what, SIZE_LIMIT_BYTES))
+    except ConfigError as error:
+        if not isinstance(cause := error.__cause__, OSError):
+            raise
+        message = f"{path}: the {what} cannot be read: {explain(cause)}."
+        raise ConfigError(message, path=path) from cause
     if is_der(raw):
         return raw
     lines = split_lines(decode([raw], path), path, limit=SIZE_LIMIT_BYTES)

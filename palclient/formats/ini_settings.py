@@ -1,0 +1,125 @@
+"""Find lines of an INI file that were meant to secure or route connections, and have no effect.
+
+No message quotes a value: that of PROXY may have a password.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from itertools import islice
+
+from palclient.formats.excerpt import clip
+from palclient.formats.ini import IniDocument, IniWarning
+from palclient.formats.lexical import BLANKS, LINE_END
+
+KEYS = ("TLS", "CAFILE", "PROXY")
+_OFF = frozenset({"no", "false", "off", "0", "none"})
+_WARNINGS_LIMIT = 20
+
+# The letters of names that people guess.
+_GUESSES = {
+    "TLS": "(?:PALCLIENT|USE|ENABLE|REQUIRE|SET)?(?:TLS|TSL|SSL)(?:ENABLED?|REQUIRED)?",
+    "CAFILE": "(?:PALCLIENT|TLS|SSL|SET)?CA(?:FILES?|CERTS?|CERTFILE|BUNDLE|PATH)",
+    "PROXY": "(?:PALCLIENT|HTTPS?|SET)?PROXY(?:URL|SERVER)?",
+}
+_TRACES = ("TLS", "TSL", "SSL", "CA", "PROXY")
+_KEY = "(?ai)(TLS|CAFILE|PROXY)"
+
+
+def find_ignored(document: IniDocument) -> tuple[IniWarning, ...]:
+    """Return a warning for each of the first lines that fail to set TLS, CAFILE or PROXY."""
+    upper = document.text.upper()
+    if upper.isascii() and not any(trace in upper for trace in _TRACES):
+        return ()
+    return tuple(
+        IniWarning(line=line, column=1, message=f"This {key} is ignored: {why}.")
+        for line, key, why in sorted(islice(_scan(document), _WARNINGS_LIMIT))
+    )
+
+
+def list_unused(document: IniDocument, why: str, environ: Mapping[str, str]) -> tuple[str, ...]:
+    """Return messages for the settings of a file that is not used, unless variables set them."""
+    found = list(find_ignored(document))
+    for key in KEYS:
+        entry, variable = document.find(key), f"PALCLIENT_{key}"
+        if entry and entry.value and entry.value.lower() not in _OFF and not environ.get(variable):
+            what = f"This {key} is ignored: {why}. Set it beside SERVERNAME, or in {variable}."
+            found.append(IniWarning(line=entry.line, column=1, message=what))
+    return tuple(each.at(document.path) for each in found)
+
+
+def _scan(document: IniDocument) -> Iterator[tuple[int, str, str]]:
+    read = set()
+    for key in KEYS:
+        used = document.find(key)
+        for entry in document.entries(key):
+            read.add(entry.line)
+            if entry.shadowed_by:
+                yield entry.line, key, entry.shadowed_by
+            elif used is not None and entry.value != used.value:
+                yield entry.line, key, f"line {used.line} sets it in an earlier section"
+    tls, ca_file = document.find("TLS"), document.find("CAFILE")
+    if tls and ca_file and ca_file.value and tls.value.lower() in _OFF:
+        yield ca_file.line, "CAFILE", f"line {tls.line} turns TLS off, unless PALCLIENT_TLS is yes"
+    lines = LINE_END.split(document.text)
+    own = _find_own_section(document, lines)
+    for number, line in enumerate(lines, start=1):
+        if number in read or not line:
+            continue
+        miss = _explain(document.readable(line), may_guess=number in own) or _find_appended(
+            document, line
+        )
+        if miss is not None:
+            yield number, *miss
+
+
+def _find_own_section(document: IniDocument, lines: list[str]) -> range:
+    """Return the lines of the section of SERVERNAME. Elsewhere, SSL= is another program's."""
+    entry = document.find()
+    if entry is None:
+        return range(0)
+    heads = [at for at, line in enumerate(lines, start=1) if line.lstrip(BLANKS).startswith("[")]
+    end = min((at for at in heads if at > entry.line), default=len(lines) + 1)
+    return range(max(at for at in heads if at < entry.line), end)
+
+
+def _explain(line: str, *, may_guess: bool) -> tuple[str, str] | None:
+    """Return the key that ``line`` was meant to set, and why it does not."""
+    line = line.strip(BLANKS)
+    if re.match(r"(?i)[\s\ufeff]*(?:[;#]|//|rem\s)", line):
+        return None
+    if re.match(r"[\s\ufeff]*\[", line):
+        found = re.search(rf"{_KEY}\s*=", line.partition(";")[0])
+        return (found[1].upper(), "it is on the line of a section's name") if found else None
+    name, sign, value = line.partition("=")
+    if not sign or ":" in name:
+        word = re.match(r"(?a)\W*[\w-]*\W*", name)
+        name, sign = word[0] if word else "", ""
+    letters = re.sub("[^A-Z0-9]", "", _to_narrow(name).upper())
+    for key, guess in _GUESSES.items():
+        if letters == key or (may_guess and re.fullmatch(guess, letters)):
+            return key, _describe(name, key, has_sign=bool(sign))
+    # `echo TLS=yes >> file`, where the last line had no end.
+    found = re.search(r"(TLS(?==(?i:yes|true|on|1)$)|CAFILE(?==)|PROXY(?==))", value.split(";")[0])
+    return (found[1], "it is not at the start of its line") if found else None
+
+
+def _to_narrow(text: str) -> str:
+    """Replace the full-width letters of East Asian keyboards."""
+    return re.sub("[\uff21-\uff5a]", lambda letter: chr(ord(letter[0]) - 0xFEE0), text)
+
+
+def _describe(name: str, key: str, *, has_sign: bool) -> str:
+    if odd := re.search(r"[^\t -~]", name):
+        from unicodedata import name as name_of
+
+        return f"it has U+{ord(odd[0]):04X} ({name_of(odd[0], 'invisible').lower()}); retype it"
+    return f"write {key} for '{clip(name.strip())}'" if has_sign else f"it has no '=' after {key}"
+
+
+def _find_appended(document: IniDocument, line: str) -> tuple[str, str] | None:
+    if line.isascii() or not document.encoding.startswith("utf-16"):
+        return None
+    found = re.search(rf"{_KEY} *=", line.encode(document.encoding, "replace").decode("latin-1"))
+    return (found[1].upper(), "it is 8-bit text in a UTF-16 file") if found else None
