@@ -87,6 +87,8 @@ IMPURE_MODULES = frozenset(
 """Modules with access to sockets, threads, loops, processes, the clock or random numbers."""
 
 IMPURE_PARTS = (
+    "palclient.file_lock",
+    "palclient.platforms",
     "palclient.transport",
     "palclient.runtime",
     "palclient.redirect.worker_pool",
@@ -108,9 +110,6 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
             " get_errno get_last_error".split()
         ),
     },
-    "palclient.file_lock": {
-        "fcntl": frozenset({"LOCK_EX", "LOCK_NB", "flock"}),
-    },
     "palclient.file_in_use": {"time": frozenset({"sleep"})},
     # Parses an address without network access.
     "palclient.formats.lexical": {"socket": frozenset({"AF_INET6", "inet_pton"})},
@@ -125,6 +124,7 @@ STDLIB_ONLY = (
     "palclient.errors",
     "palclient.file_in_use",
     "palclient.file_lock",
+    "palclient.platforms",
     "palclient.formats",
     "palclient.models",
     "palclient.redirect",

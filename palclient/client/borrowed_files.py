@@ -12,8 +12,8 @@ from pathlib import Path
 
 from palclient.core.borrowing import Owner, SeatFile, read_seat_file
 from palclient.errors import ConfigError, explain
-from palclient.file_lock import try_lock
 from palclient.formats.license.machine import read_uuid_ids
+from palclient.platforms.files import try_lock
 from palclient.redirect.atomic_write import create_file, discard, replace_file
 
 TYPE_CHECKING = False

@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import BinaryIO
 
 from palclient.errors import ConfigError
-from palclient.file_lock import try_lock
+from palclient.platforms.files import try_lock
 from palclient.redirect.apply import clean_up
 from palclient.redirect.file_batches import Limits, NumberedChange, run_changes
 from palclient.redirect.job_limit import MAX_JOBS

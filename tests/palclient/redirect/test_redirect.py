@@ -20,8 +20,8 @@ import pytest
 from palclient import cli
 from palclient.cli.exit_codes import ExitCode
 from palclient.errors import ConfigError, ServerNameError
-from palclient.file_lock import try_lock
 from palclient.formats.servername import parse_servername
+from palclient.platforms.files import try_lock
 from palclient.redirect import run_history, spooled_plan
 from palclient.redirect.apply import apply_change, name_scratch
 from palclient.redirect.discovery import host_or_folder

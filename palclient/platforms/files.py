@@ -1,0 +1,106 @@
+"""Private files and folders, and locks.
+
+Private means mode 0600 or 0700. Windows ignores modes: there it means an access list that admits
+this user, administrators and the system.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from typing import BinaryIO
+
+# A lock of Windows keeps others from reading, so it is on a byte far behind the end.
+_LOCKED_BYTE = 1 << 40
+
+
+def open_private(path: str | os.PathLike[str], flags: int) -> int:
+    """Call ``os.open``; a file that this creates is private. Fits ``open(..., opener=)``."""
+    if sys.platform == "win32":
+        from palclient.platforms.windows.access_lists import create_private_file
+
+        if flags & os.O_CREAT:
+            try:
+                create_private_file(_as_text(path))
+            except FileExistsError:
+                if flags & os.O_EXCL:
+                    raise
+        flags = flags & ~(os.O_CREAT | os.O_EXCL) | os.O_BINARY
+    return os.open(path, flags, 0o600)
+
+
+def make_private_directory(path: str | os.PathLike[str]) -> None:
+    """Create a private folder, unless one exists. Missing parents get the usual permissions."""
+    path = os.path.abspath(path)
+    if os.path.isdir(path):
+        return
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    try:
+        if sys.platform == "win32":
+            from palclient.platforms.windows.access_lists import create_private_folder
+
+            create_private_folder(_as_text(path))
+        else:
+            os.mkdir(path, 0o700)
+    except FileExistsError:
+        if not os.path.isdir(path):
+            raise
+
+
+def restrict(path: str | os.PathLike[str], *, also: tuple[str, ...] = ()) -> None:
+    """Make an existing file or folder private. On Windows, admit the SIDs in ``also`` too."""
+    is_folder = os.path.isdir(path)
+    if sys.platform == "win32":
+        from palclient.platforms.windows import access_lists
+
+        access_lists.restrict(_as_text(path), is_folder=is_folder, also=also)
+    else:
+        os.chmod(path, 0o700 if is_folder else 0o600)
+
+
+def open_to_read(path: str) -> BinaryIO:
+    """Call ``open(path, "rb")``. On Windows a PermissionError has its cause in ``winerror``."""
+    try:
+        return open(path, "rb")
+    except PermissionError:
+        # The C runtime also says "Permission denied" if another program has the file open.
+        if sys.platform == "win32":
+            from palclient.platforms.windows import files
+
+            return open(files.open_to_read(path), "rb")
+        raise
+
+
+def try_lock(file: BinaryIO) -> bool | None:
+    """Lock a file until it is closed or the process ends. Others can still read it.
+
+    Returns:
+        Whether it is locked now; False if another process has locked it, None if the file system
+        has no locks.
+    """
+    try:
+        if sys.platform == "win32":
+            import msvcrt
+
+            at = file.tell()
+            file.seek(_LOCKED_BYTE)
+            try:
+                msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
+            finally:
+                file.seek(at)
+        else:
+            import fcntl
+
+            fcntl.flock(file.fileno(), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        return False if error.errno in {errno.EACCES, errno.EAGAIN, errno.EDEADLK} else None
+    return True
+
+
+def _as_text(path: str | os.PathLike[str]) -> str:
+    """Return a path for ctypes, which would cut it at a NUL."""
+    text = os.fspath(path)
+    if "\0" in text:
+        raise ValueError("embedded null character")
+    return text

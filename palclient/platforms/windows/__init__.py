@@ -1,0 +1,1 @@
+"""The Windows API through ctypes. Only `palclient.platforms` imports this."""

@@ -1,0 +1,53 @@
+"""Private files and folders, and locks."""
+
+import pytest
+
+from palclient.platforms.files import make_private_directory, open_private, restrict, try_lock
+from tests.systems import is_private
+
+
+def test_a_new_file_is_private_and_an_old_one_is_kept(tmp_path):
+    """The opener honors the modes of ``open``, and translates no line ends."""
+    path = tmp_path / "clé"
+    for mode in ("xb", "ab"):
+        with open(path, mode, opener=open_private) as file:
+            file.write(b"a\n")
+    with pytest.raises(FileExistsError), open(path, "xb", opener=open_private):
+        pass
+    assert path.read_bytes() == b"a\na\n"
+    assert is_private(path)
+
+
+def test_a_new_folder_is_private(tmp_path):
+    """A second call is harmless; a file in its place is an error."""
+    folder = tmp_path / "site" / "state"
+    make_private_directory(folder)
+    (folder / "file").touch()
+    make_private_directory(folder)
+    assert is_private(folder)
+    with pytest.raises(FileExistsError):
+        make_private_directory(folder / "file")
+
+
+def test_what_exists_can_be_restricted(tmp_path):
+    """Its owner still reads it."""
+    path = tmp_path / "state" / "file"
+    path.parent.mkdir()
+    path.write_text("kept")
+    for each in (path.parent, path):
+        restrict(each)
+        assert is_private(each)
+    assert path.read_text() == "kept"
+    with pytest.raises(FileNotFoundError):
+        restrict(tmp_path / "missing")
+
+
+def test_a_lock_lasts_until_the_file_is_closed(tmp_path):
+    """Meanwhile the file can be read."""
+    path = tmp_path / "journal"
+    path.write_bytes(b"text")
+    with open(path, "r+b") as second:
+        with open(path, "r+b") as first:
+            assert (try_lock(first), try_lock(second)) == (True, False)
+            assert second.read() == b"text"
+        assert try_lock(second)

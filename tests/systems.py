@@ -1,0 +1,39 @@
+"""Which system runs the tests, and marks for those that cannot run on it."""
+
+import ctypes
+import sys
+
+import pytest
+
+IS_WINDOWS = sys.platform == "win32"
+IS_WINE = IS_WINDOWS and hasattr(ctypes.WinDLL("ntdll"), "wine_get_version")
+
+windows_only = pytest.mark.skipif(not IS_WINDOWS, reason="needs Windows: make test-windows")
+
+
+def needs_posix(feature):
+    """Skip a test on Windows, which lacks this feature."""
+    return pytest.mark.skipif(IS_WINDOWS, reason=f"POSIX only: {feature}")
+
+
+def wine_gap(gap):
+    """Skip a test under Wine. It runs on Windows."""
+    return pytest.mark.skipif(IS_WINE, reason=f"gap of Wine: {gap}")
+
+
+def is_private(path):
+    """Whether nobody has access to ``path`` but this user, administrators and the system."""
+    if not IS_WINDOWS:
+        return path.stat().st_mode & 0o077 == 0
+    import win32security as security
+
+    token = security.OpenProcessToken(-1, security.TOKEN_QUERY)
+    user = security.ConvertSidToStringSid(
+        security.GetTokenInformation(token, security.TokenUser)[0]
+    )
+    descriptor = security.GetFileSecurity(str(path), security.DACL_SECURITY_INFORMATION)
+    entries = descriptor.GetSecurityDescriptorDacl()
+    admitted = {
+        security.ConvertSidToStringSid(entries.GetAce(i)[2]) for i in range(entries.GetAceCount())
+    }
+    return admitted <= {user, "S-1-5-18", "S-1-5-32-544"}

@@ -1,0 +1,89 @@
+#!/usr/bin/env bash
+# Python for Windows, from conda-forge, under Wine. For Linux on x86-64.
+#
+#   tools/wine.sh setup                 install what is missing
+#   tools/wine.sh python -m pytest ...  run a Windows program on the sources of this checkout
+#
+# WINE_HOME is the folder of the installation; several checkouts can share one.
+set -euo pipefail
+
+root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+home=${WINE_HOME:-$root/.venv-wine}
+python=$home/prefix/drive_c/Python
+packages=$python/Lib/site-packages
+
+export WINEPREFIX=$home/prefix WINEARCH=win64 WINEDEBUG=${WINEDEBUG:--all}
+export WINEPATH='C:\Python;C:\Python\Scripts;C:\Python\Library\bin'
+# No installers, debugger or menu entries; Microsoft's C runtime instead of Wine's.
+export WINEDLLOVERRIDES='mscoree=;mshtml=;winedbg.exe=;winemenubuilder.exe=;ucrtbase=n,b'
+export LC_ALL=C.UTF-8 # Wine decodes file names with it
+
+# Wine's background processes would keep the pipes of the first program open.
+boot() {
+    wineserver -p20 || true # fails if it runs already
+    wine cmd /c exit
+} </dev/null >/dev/null 2>&1
+
+run() {
+    boot
+    # Programs inherit the environment, in which these name files of Linux.
+    env -u TMPDIR -u SSL_CERT_FILE -u SSL_CERT_DIR -u PYTHONDONTWRITEBYTECODE \
+        PYTHONPATH="Z:${root//\//\\}" PYTHONPYCACHEPREFIX='C:\pycache' \
+        TCL_LIBRARY='C:\Python\Library\lib\tcl8.6' wine "$@"
+}
+
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+
+install_wine() {
+    if [[ $(id -u) != 0 ]] || ! command -v apt-get >/dev/null; then
+        fail 'Wine is missing. On Debian: apt install --no-install-recommends wine wine64'
+    fi
+    apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get install -qq -y -o DPkg::Lock::Timeout=300 \
+        --no-install-recommends wine wine64 >/dev/null
+}
+
+install_python() {
+    command -v micromamba >/dev/null ||
+        fail 'micromamba is missing; it fetches Python for Windows. See mamba.readthedocs.io.'
+    echo "Creating $home. This takes about two minutes."
+    rm -rf "$WINEPREFIX" "$home/installed"
+    mkdir -p "$WINEPREFIX"
+    {
+        wine wineboot --init &&
+            wine winecfg -v win10 &&
+            wine reg add 'HKCU\Software\Wine\Drivers' /v Graphics /d null /f && # needs no screen
+            wineserver --wait
+    } </dev/null >"$home/log" 2>&1 || fail "Wine did not start: see $home/log"
+    micromamba create --yes --quiet --prefix "$python" --platform win-64 \
+        --override-channels --channel conda-forge python=3.11
+    # micromamba lays out some packages for Linux, and lib would hide Lib.
+    rm -rf "${python:?}/lib" "${python:?}/bin"
+    touch "$home/created"
+}
+
+install_packages() {
+    rm -rf "$packages" "$home/installed"
+    "${PYTHON:-python3}" -m pip install --no-input --disable-pip-version-check -qq --no-compile \
+        --platform win_amd64 --python-version 3.11 --only-binary :all: --no-deps \
+        --target "$packages" --require-hashes -r "$root/requirements/wine.txt"
+    (cd "$root" && run python -m pip --isolated install -qq --no-index --no-deps \
+        --no-build-isolation --editable . </dev/null 2>&1 | cat)
+    wanted >"$home/installed"
+}
+
+wanted() {
+    cat "$root/requirements/wine.txt" "$root/pyproject.toml" | cksum
+}
+
+if [[ ${1:?Name a program, or say: setup} == setup ]]; then
+    command -v wine >/dev/null || install_wine
+    [[ -e $home/created ]] || install_python
+    wanted | cmp --silent - "$home/installed" || install_packages
+else
+    [[ -e $home/installed ]] || fail "Run this first: $0 setup"
+    run "$@"
+fi
