@@ -13,6 +13,7 @@ from zlib import crc32
 from palserver.model.json_fields import to_json
 
 FORMAT = 3
+FIRST_FORMAT = 1  # see `migration`; format 2 was never released
 
 
 class StateRefused(Exception):
@@ -50,13 +51,18 @@ def write_all(file: BinaryIO, content: bytes) -> None:
         raise OSError(errno.ENOSPC, reason, file.name)
 
 
-def refuse_foreign(fields: Mapping[str, object], path: Path, *, cluster: str) -> None:
-    """Raise StateRefused for the state of another cluster or of another version."""
-    if fields.get("format") != FORMAT:
+def refuse_unknown_format(fields: Mapping[str, object], path: Path) -> None:
+    """Raise StateRefused for a format that this version cannot read."""
+    if fields.get("format") not in (FIRST_FORMAT, FORMAT):
         raise StateRefused(
             f"The state in {path} has format {fields.get('format')!r}, of another version; this one"
-            f" reads format {FORMAT}."
+            f" reads format {FORMAT}. Use the version that wrote it, or another folder."
         )
+
+
+def refuse_foreign(fields: Mapping[str, object], path: Path, *, cluster: str) -> None:
+    """Raise StateRefused for the state of another cluster or of another version."""
+    refuse_unknown_format(fields, path)
     if fields.get("cluster") != cluster:
         raise StateRefused(
             f"The state in {path} belongs to cluster {fields.get('cluster')!r}; this node is one of"

@@ -16,7 +16,9 @@ from fakeserver.model.config import Settings
 from fakeserver.model.events import DiskImage, SaveBallot
 from fakeserver.model.table_log import LogEntry
 from fakeserver.runtime.clock import boot_name, is_same_boot
+from fakeserver.runtime.migration import migrate_table, read_format
 from fakeserver.runtime.state_lines import (
+    FIRST_FORMAT,
     FORMAT,
     StateRefused,
     encode_line,
@@ -84,8 +86,12 @@ class Storage:
         """
         self._files[CLAIM] = _claim(self._folder)
         self.ballot = ballot = self._load_ballot()
+        # Also without a ballot: the log of a newer version must not be started anew.
+        table_format = read_format(self._folder / TABLE)
         if ballot is None:
             return DiskImage()
+        if table_format == FIRST_FORMAT:
+            migrate_table(self._folder / TABLE, cluster=self._cluster)
         header, table, torn = self.table.load()
         rebooted = not is_same_boot(str(header.get("boot")), self._boot)
         unflushed = header.get("fsync") is not True

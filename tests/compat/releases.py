@@ -15,6 +15,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(__file__).with_name("programs")
+STORED = Path(__file__).with_name("stored")
 
 RELEASES = ("87c3004", "e0d88e9")
 """Oldest first. Both report version 0.1.0, so they are named by commit."""
