@@ -802,7 +802,7 @@ components:
       properties:
         id:
           type: string
-          description: Not shown to clients, since whoever knows it can return the seats.
+          description: An opaque name, not the checkout's id. It cannot return or renew seats.
         holder: {$ref: "#/components/schemas/Holder"}
         count: {$ref: "#/components/schemas/Count"}
         since: {$ref: "#/components/schemas/Date"}

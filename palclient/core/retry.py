@@ -63,11 +63,22 @@ class RetryPolicy(Value):
                 advice="Write wait=tenacity.wait_fixed(1). The argument timeout ends the attempts.",
             )
 
-    def delay_s(self, failures: int, random: RandomSource, *, elapsed_s: float = 0.0) -> float:
+    def delay_s(
+        self,
+        failures: int,
+        random: RandomSource | None = None,
+        luck: RandomSource | None = None,
+        *,
+        elapsed_s: float = 0.0,
+    ) -> float:
         """Return the delay before a node is asked again after ``failures`` (from 1) in a row.
 
-        ``elapsed_s`` is the age of the request. Raises ConfigError if ``wait`` fails.
+        ``elapsed_s`` is the age of the request. ``luck`` is the older name of ``random``; one of
+        them is required. Raises ConfigError if ``wait`` fails.
         """
+        random = random or luck
+        if random is None:
+            raise TypeError("delay_s() needs the argument random")
         if self.wait is None and (failures <= 1 or self.longest_s <= self.probe_s):
             base_s = self.probe_s
         else:
@@ -85,6 +96,8 @@ class RetryPolicy(Value):
     def relaxed(self) -> RetryPolicy:
         """Return the policy for requests that no caller waits for: a busy master has time."""
         return replace(self, stagger_s=max(self.stagger_s, self.probe_s))
+
+    unhurried = relaxed  # its name in 87c3004
 
 
 def _evaluate(wait: Callable[[RetryCallState], float], failures: int, elapsed_s: float) -> float:

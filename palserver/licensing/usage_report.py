@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Literal
 
 from palserver.licensing.allocation import SUITE_PREFIX
@@ -44,7 +45,7 @@ class UsageReport:
 
     Attributes:
         counts: The held seats, if the options file needs them.
-        shows_ids: Whether to include the ids of checkouts.
+        shows_ids: Whether to show the ids of checkouts, or an `opaque_id` for each.
     """
 
     config: NodeConfig
@@ -79,7 +80,7 @@ class UsageReport:
             if pool is None:
                 pool = pools[feature] = self._pool(feature, now)
             if part:
-                shown = {name: entry[name] for name in entry if self.shows_ids or name != "id"}
+                shown = entry if self.shows_ids else {**entry, "id": opaque_id(str(entry["id"]))}
                 pool[part].append(shown)
             # Pools without holders count as well, but the clients without pages get all of them.
             room -= 1 if part or after is not None else 0
@@ -168,6 +169,11 @@ class UsageReport:
             for rule, count in self.counts.rules.reservations(feature, held)
             if count
         ]
+
+
+def opaque_id(checkout_id: str) -> str:
+    """Return a name for a checkout that is the same at each server, and that no route accepts."""
+    return f"seat-{sha256(checkout_id.encode()).hexdigest()[:16]}"
 
 
 def _entry(checkout_id: str, asked: Checkout | Grant, since_s: float) -> dict[str, object]:

@@ -42,6 +42,13 @@ INTEGRATIONS = (
 )
 # Only the library calls these constructors; their arguments are private objects.
 NOT_CONSTRUCTED_BY_USERS = ("Lease", "AsyncLease", "FakeNode")
+# Where the releases differ, and the calls of both work.
+ALLOWED = {
+    "87c3004": (
+        *(("PARAMETER_CHANGED_DEFAULT", name) for name in ("jobs", "only_from", "hunk")),
+        ("PARAMETER_MOVED", "luck"),  # `random` has its place and meaning
+    )
+}
 
 
 @cache
@@ -56,9 +63,11 @@ def flags(source):
     return json.loads(source.run("flags"))
 
 
-def breaks(old, new):
+def breaks(old, new, allowed=()):
     """What griffe finds between two modules, one line each."""
     for each in griffe.find_breaking_changes(old, new):
+        if (each.kind.name, getattr(each.old_value, "name", "")) in allowed:
+            continue
         if not any(f".{name}.__init__" in each.obj.path for name in NOT_CONSTRUCTED_BY_USERS):
             values = (each.old_value, each.new_value)
             changed = [str(value) for value in values if isinstance(value, griffe.Parameter)]
@@ -70,13 +79,16 @@ def parsed(name, stub):
     return griffe.visit(name, Path("stub.py"), stub)
 
 
-@pytest.mark.parametrize("commit", RELEASES[1:])
+@pytest.mark.parametrize("commit", RELEASES)
 def test_the_python_api_of_a_release_is_kept(commit):
     """Names, members, parameters, defaults, and the base classes of errors."""
     old, new = stubs(released(commit)), stubs(TODAY)
     assert "def checkout(feature, *" in old["palclient"]
+    allowed = ALLOWED.get(commit, ())
     found = [
-        line for name in old for line in breaks(parsed(name, old[name]), parsed(name, new[name]))
+        line
+        for name in old
+        for line in breaks(parsed(name, old[name]), parsed(name, new[name]), allowed)
     ]
     assert not found, "\n".join(found)
 

@@ -68,3 +68,10 @@ def test_surroundings_replace_the_environment():
     )
     assert str(palclient.find_servername(surroundings=given).servername) == "1@a"
     assert [each.value for each in find_outranking(surroundings=given)] == ["1@b"]
+
+
+def test_a_retry_policy_has_its_older_names():
+    """By position and by keyword."""
+    policy = palclient.RetryPolicy(probe_s=2).unhurried()
+    assert policy.stagger_s == 2
+    assert policy.delay_s(1, lambda: 1) == policy.delay_s(1, luck=lambda: 1) == 2.5

@@ -190,7 +190,7 @@ def test_usage_shows_a_borrowed_seat_as_lingering() -> None:
     (seat,) = pools[0]["lingering"]
     assert (pools[0]["in_use"], pools[0]["holders"], seat["holder"]["user"]) == (1, [], "ann")
     assert 99 < seat["linger_s"] < seat["linger_total_s"] == 100
-    assert "id" not in seat
+    assert seat["id"].startswith("seat-")
 
 
 def test_borrow_is_read_from_the_license_file() -> None:
