@@ -16,7 +16,7 @@ $(shell test ! -e $(READY) || $(BIN)/python -c '' 2>/dev/null || rm -rf $(VENV))
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-all fast lint quick types fmt bench load compare prove soak pyz
 .PHONY: test-lowest test-newest test-pythons test-desktop test-frozen test-hosts test-page
-.PHONY: test-engines docs linkcheck release-check lock clean venv venv-demo
+.PHONY: test-compat test-engines docs linkcheck release-check lock clean venv venv-demo
 
 help:
 	@echo 'make demo      start three servers, kill the master, check that the seat is kept (15 s)'
@@ -28,6 +28,8 @@ help:
 	@echo 'make test-desktop, test-frozen'
 	@echo '               test programs with windows (Qt, Tk), and frozen ones (PyInstaller, ...)'
 	@echo 'make test-page use the page of the fake triad in Chromium, if it is installed'
+	@echo 'make test-compat'
+	@echo '               check that the programs and files of all releases still work (1 min)'
 	@echo 'make test-hosts'
 	@echo '               run the three servers on virtual hosts of their own (Linux, root; 5 min)'
 	@echo 'make test-engines'
@@ -96,6 +98,10 @@ fast: $(READY)
 
 test-all: lint docs
 	$(BIN)/python -m pytest
+
+# Takes the source of each release from the git history.
+test-compat: $(READY)
+	$(BIN)/python -m pytest -n 2 --dist loadscope tests/compat
 
 lint: quick types
 
