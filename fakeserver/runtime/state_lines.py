@@ -22,12 +22,7 @@ class StateRefused(Exception):
 
 def encode_line(value: object, *, width: int = 0) -> bytes:
     """Encode a line, with its JSON padded with spaces to ``width`` bytes."""
-    return with_checksum(to_json(value).ljust(width))
-
-
-def with_checksum(text: str) -> bytes:
-    """Return the line for a JSON text; `checked` reads it back."""
-    content = text.encode("ascii")
+    content = to_json(value).ljust(width).encode("ascii")
     return b"%08x %b\n" % (crc32(content), content)
 
 
