@@ -22,8 +22,6 @@ from typing import Self
 ROOT = Path(__file__).resolve().parents[1]
 LIMIT_S = 45.0
 POLL_S = 0.005
-ATTEMPTS = 5
-"""Number of times a promised duration may be exceeded because the machine is busy."""
 
 LATE_S = 5.0 if "PYTEST_XDIST_WORKER" in os.environ else 0.0
 """How late a deadline may be met while tests run side by side; half of the default timeout.

@@ -7,7 +7,7 @@ import os
 import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
-from signal import SIG_IGN, SIGINT, default_int_handler, getsignal, signal
+from signal import SIG_IGN, SIGINT, Signals, default_int_handler, getsignal, signal
 
 import pytest
 
@@ -21,6 +21,8 @@ WAITING = 3
 
 YOUNG_OBJECTS = 20_000
 """New objects between two garbage collections; Python's default is 700 or 2,000."""
+
+HAS_FAILED = pytest.StashKey[bool]()
 
 
 @pytest.hookimpl(optionalhook=True)  # `make test-engines` has no xdist
@@ -45,7 +47,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Make the results independent of the machine's load, and of how the suite was started."""
+    """Make the results independent of the machine's load."""
     # `make test-engines` has no hypothesis.
     if config.pluginmanager.hasplugin("hypothesispytest"):
         from hypothesis import HealthCheck, settings
@@ -53,9 +55,6 @@ def pytest_configure(config: pytest.Config) -> None:
         slow = [HealthCheck.too_slow]
         settings.register_profile("untimed", deadline=None, suppress_health_check=slow)
         settings.load_profile("untimed")
-    # A background job ignores Ctrl-C, and the programs that the tests interrupt would inherit that.
-    if getsignal(SIGINT) is SIG_IGN:
-        signal(SIGINT, default_int_handler)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -67,6 +66,33 @@ def pytest_runtest_call() -> Generator[None, None, None]:
     finally:
         after = signal(SIGINT, before)
     assert after is before, "The handler of SIGINT was not restored."
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _default_signals_for_children() -> None:
+    """Undo what nohup and background jobs ignore: children inherit that, but no handler."""
+    for number in Signals:
+        if number.name in {"SIGHUP", "SIGINT", "SIGQUIT"} and getsignal(number) is SIG_IGN:
+            signal(number, default_int_handler if number is SIGINT else lambda *_: None)
+
+
+def pytest_exception_interact(node: pytest.Item, report: pytest.TestReport) -> None:
+    """Note a failure for the teardown."""
+    if report.when == "call":
+        node.stash[HAS_FAILED] = True
+
+
+@pytest.hookimpl(wrapper=True, trylast=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
+    """End the shared fixtures after a failure, which may have left seats or faults in a triad."""
+    is_clean = False
+    try:
+        yield
+        is_clean = HAS_FAILED not in item.stash
+    finally:
+        if not is_clean:
+            # As after the last test; pytest has no public call for it.
+            item.session._setupstate.teardown_exact(None)
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -160,10 +160,10 @@ def test_a_turn_returns_the_time_until_the_next_timer() -> None:
         assert loop.take_turn() == 0.0
         assert calls == ["soon"]
         assert loop.take_turn() is None
-        loop.call_later(60.0, calls.append, "later")
+        later = loop.call_later(60.0, calls.append, "later")
         idle_s = loop.take_turn()
         assert idle_s is not None
-        assert 59.0 < idle_s <= 60.0
+        assert later.when() - loop.time() <= idle_s <= 60.0
         loop.call_at(loop.time() - 1.0, calls.append, "overdue")
         loop.take_turn()
         assert calls == ["soon", "overdue"]

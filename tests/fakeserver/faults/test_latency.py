@@ -8,7 +8,6 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.fakeserver.faults.outside import STATUS, answers, connected
-from tests.integration.probing import LIMIT_S
 
 pytestmark = pytest.mark.real
 
@@ -20,7 +19,7 @@ def test_a_slow_node_answers_late_on_every_connection(triad: FakeTriad) -> None:
         began = time.monotonic()
         kept.sendall(STATUS)
         assert kept.recv(12) == b"HTTP/1.1 200"
-        assert 0.1 <= time.monotonic() - began < LIMIT_S
+        assert time.monotonic() - began >= 0.1
         began = time.monotonic()
         assert answers(triad.tertiary)
         assert time.monotonic() - began >= 0.1

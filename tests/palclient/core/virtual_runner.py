@@ -118,7 +118,10 @@ class VirtualRunner:
 
         Returns its result or raises its error.
         """
-        task = self.spawn(flow)
+        return self.finish(self.spawn(flow))
+
+    def finish(self, task: VirtualTask[Result]) -> Result:
+        """The same for a flow that has begun."""
         for _ in range(STEP_LIMIT):
             if task.is_done:
                 break

@@ -1,0 +1,62 @@
+"""A result depends neither on an earlier failure nor on how the suite was started."""
+
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.children import LIMIT_S, clean_environment
+
+SHARING = """
+import pytest
+
+@pytest.fixture(scope="module")
+def seats():
+    return []
+
+def test_leaves_a_seat(seats):
+    seats.append("left")
+    assert False
+
+def test_finds_none(seats):
+    assert not seats
+    seats.append("kept")
+
+def test_shares_again(seats):
+    assert seats == ["kept"]
+"""
+HANGUP = """
+import signal, subprocess
+
+def test_only_a_child_ends():
+    assert subprocess.run(["sh", "-c", "kill -HUP $$"]).returncode == -signal.SIGHUP
+    signal.raise_signal(signal.SIGHUP)
+"""
+
+
+def run_suite(folder, source, *through):
+    """Run tests with the hooks of this suite; return the output."""
+    (folder / "test_inner.py").write_text(source)
+    return subprocess.run(
+        [*through, sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest"],
+        cwd=folder,
+        env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}),
+        capture_output=True,
+        text=True,
+        timeout=LIMIT_S,
+        check=False,
+    ).stdout
+
+
+def test_shared_fixtures_are_new_after_a_failure(tmp_path):
+    """One failure causes no other."""
+    assert "1 failed, 2 passed" in run_suite(tmp_path, SHARING)
+
+
+@pytest.mark.skipif(
+    sys.platform == "win32" or not shutil.which("nohup"), reason="needs SIGHUP of POSIX"
+)
+def test_children_do_not_inherit_nohup(tmp_path):
+    """The suite itself still survives a hangup."""
+    assert "1 passed" in run_suite(tmp_path, HANGUP, "nohup")
