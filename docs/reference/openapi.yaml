@@ -660,6 +660,12 @@ components:
               maximum: 86400
             granted_at: {$ref: "#/components/schemas/Date"}
             nonce: {$ref: "#/components/schemas/Word"}
+            license_expires:
+              description: The last valid day of the seats' license line, or `permanent`.
+              type: string
+            vendor_string:
+              description: The VENDOR_STRING of that line.
+              type: string
             waited_s:
               description: The time from receipt to service, in seconds.
               $ref: "#/components/schemas/Duration"
@@ -792,6 +798,9 @@ components:
               count: {$ref: "#/components/schemas/Count"}
         version: {type: string}
         vendor: {type: string}
+        overdraft:
+          description: The seats of `total` that OVERDRAFT adds.
+          $ref: "#/components/schemas/Count"
         expires:
           description: The last valid day, or `permanent`.
           type: string

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 from traceback import extract_tb
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from tests.proof.simulation.nodes import VirtualNode
     from tests.proof.simulation.world import World
 
-from tests.proof.simulation.nodes import may_serve, taken_seats
+from tests.proof.simulation.nodes import may_serve, taken_seats, users_of_seats
 
 CLOCK_MARGIN = 0.02  # of the protocol: a client counts its lease 2 % short
 SLOWEST_S = 10.0  # a request to borrow may be served so late
@@ -64,6 +65,7 @@ class Checks:
     ttl_s: float
     calm_s: float  # everything must work this long after the last fault
     violations: list[Violation] = field(default_factory=list)
+    users_share: bool = False  # DUP_GROUP=U
     grants: int = 0
     masters: int = 0
     last_fault_at: float = 0.0
@@ -113,9 +115,20 @@ class Checks:
         """
         self.deadlines_hold(client)
         held = sum([each.valid_seats() for each in self.clients if each.records or each.borrowed])
+        if held > self.pool and self.users_share:
+            held = self._shared_seats()
         if held > self.pool:
             who = [client.name for client in self.clients if client.valid_seats()]
             self.fail("over-issue", f"{held} of {self.pool} seats are held, by {who}")
+
+    def _shared_seats(self) -> int:
+        """Count the largest valid lease of each user."""
+        largest = Counter[str]()
+        for client in self.clients:
+            for record in () if client.is_dead else client.records.values():
+                if record.is_valid(client.local_now):
+                    largest |= {client.user: record.grant.count}
+        return largest.total()
 
     def on_answer(self, client: VirtualClient, call: Call, answer: Answered) -> None:
         """Compute the latest deadline that an answer justifies.
@@ -232,6 +245,9 @@ class Checks:
         seq: Any = answer.body["seq"]
         if answer.status == 201:
             self.grants += 1
+            users = users_of_seats(node) if self.users_share and node.node else []
+            if len(users) > len(set(users)):
+                self.fail("exactly once", f"{node.name} counts a user twice: {users}")
             if lease_id in self._returned:
                 self.fail("exactly once", f"{node.name} grants {lease_id}, which was returned")
             if seq <= self._seq:
@@ -254,7 +270,7 @@ class Checks:
         the first one denied it. Each of these costs a seat for one lease time.
         """
         lease_id = members["id"]
-        client = next(client for client in self.clients if client.name == members["holder"]["user"])
+        client = next(client for client in self.clients if client.name == members["holder"]["host"])
         is_known = (
             lease_id in client.leases.ids()
             or lease_id in client.under_way
@@ -344,7 +360,7 @@ class Checks:
                 ),
                 count,
             )
-            if count != asked:
+            if count != asked and (count or not self.users_share):
                 self.fail("exactly once", f"{lease_id} holds {count} seats and asked for {asked}")
 
 

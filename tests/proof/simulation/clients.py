@@ -68,7 +68,7 @@ class VirtualClient:
         reacquire: bool = True,
     ) -> None:
         self.number = number
-        self.name = f"client{number}"
+        self.name = self.user = f"client{number}"
         self.world = world
         self.nodes = nodes
         self.clock = clock
@@ -123,7 +123,7 @@ class VirtualClient:
         """Request seats; ``on_done`` receives the checkout id and the result."""
         self.ids += 1
         lease_id = f"00000000-0000-4000-8000-{self.number:06x}{self.ids:06x}"
-        holder = Holder(user=self.name, host=self.name)
+        holder = Holder(user=self.user, host=self.name)
         request = CheckoutRequest(
             id=lease_id, feature=feature, version="0", count=count, holder=holder, nonce=lease_id
         )
@@ -194,7 +194,7 @@ class VirtualClient:
             feature=feature,
             version="0",
             count=1,
-            holder=Holder(user=self.name, host=self.name),
+            holder=Holder(user=self.user, host=self.name),
             nonce=self.owner.nonce(seat_id),
         )
         sent_at = self.wall_s

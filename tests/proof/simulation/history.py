@@ -14,6 +14,7 @@ from functools import partial
 from palclient import values
 from palclient.errors import PalError
 from palclient.models import Endpoint, ServerName
+from palserver.model.license_lines import LicensedLine
 from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role
 from palserver.model.timing import failover_s, smallest_ttl_s
@@ -127,9 +128,11 @@ class History:
         ]
         calm_s = -1.0 if profile.spares_leases else 2 * failover_s(HEARTBEAT_S) + self.ttl_s
         self.checks = Checks(world, profile.seats, self.nodes, self.clients, self.ttl_s, calm_s)
+        self.checks.users_share = profile.windows > 1
         for node in self.nodes:
             node.after_turn = self.checks.after_node
         for client in self.clients:
+            client.user = self.clients[client.number // profile.windows].name
             self._watch(client)
         self.servername = servername
         self._set_network(stormy=False)
@@ -187,11 +190,13 @@ class History:
         )
 
     def _config(self, role: Role) -> NodeConfig:
+        shared = LicensedLine(version="1", seats=self.profile.seats, shared_by=("user",))
         return NodeConfig(
             role=role,
             triad=("27000@primary", "27000@secondary", "27000@tertiary"),
             cluster=CLUSTER,
             features={FEATURE: self.profile.seats},
+            lines={FEATURE: (shared,)} if self.profile.windows > 1 else {},
             heartbeat_s=HEARTBEAT_S,
             ttl_s=self.ttl_s,
             primary_is_master=self.primary_is_master,

@@ -35,6 +35,7 @@ from palclient.transport import signed
 from palserver.licensing import allocation, service
 from palserver.licensing.queue import WaitQueue
 from palserver.licensing.service import LicenseService
+from palserver.licensing.sharing import Groups
 from palserver.model import seats, timing
 from palserver.model.node_config import REPLICATED
 from palserver.model.parking import ParkedRequests
@@ -417,6 +418,17 @@ def _nothing_written() -> Iterator[None]:
         self.out[:] = [each for each in self.out if not isinstance(each, AppendRecords)]
 
     with patch.object(DurableState, "add", add):
+        yield
+
+
+@contextmanager
+def _groups_forgotten() -> Iterator[None]:
+    def without_owners(table: Table) -> Groups:
+        groups = Groups(table)
+        groups._owners.clear()
+        return groups
+
+    with patch.object(service, "Groups", without_owners):
         yield
 
 
@@ -877,6 +889,16 @@ _ALL = (
         rule="B6 a borrowed seat is still borrowed at the next master",
         off=_borrowed_replicated_as_leases,
         directed="disks in turn",
+    ),
+    Mutation(
+        rule="shared seats stay taken until the last window closes",
+        off=_attribute(Groups, "handed_over", lambda *_: ()),
+        profiles=("shared",),
+    ),
+    Mutation(
+        rule="the next master knows who shares seats",
+        off=_groups_forgotten,
+        profiles=("shared",),
     ),
     Mutation(
         rule="renewals are so early that a failover fits into the rest",

@@ -39,6 +39,7 @@ from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.node.node import Node
 from fakeserver.runtime import driver
 from palserver.licensing.queue import is_place
+from palserver.licensing.sharing import is_guest
 from palserver.model import seats
 from palserver.model.node_config import NodeConfig
 from palserver.model.requests import Checkout, ClientCall
@@ -451,15 +452,21 @@ def may_serve(node: VirtualNode) -> bool:
     return replica.state in SERVING and node.local_now < replica.lease_until
 
 
+def users_of_seats(node: VirtualNode) -> list[str]:
+    """Return the user of each checkout that has seats of its own."""
+    table = node.node._replica.durable.table
+    return [table.holding(key).grant.holder["user"] for key, n in taken_seats(node).items() if n]
+
+
 def taken_seats(node: VirtualNode) -> dict[str, int]:
     """Return the number of seats that the node counts for each checkout id.
 
-    A queue place is a record of the same table and counts no seat.
+    A queue place is a record of the same table and counts no seat; nor does a group's guest.
     """
     assert node.node is not None
     table = node.node._replica.durable.table
     return {
-        seat.grant.id: len(table.seats_of(seat.grant.id))
+        seat.grant.id: 0 if is_guest(seat) else len(table.seats_of(seat.grant.id))
         for seat in table.held()
         if seat.grant is not None and not is_place(seat)
     }

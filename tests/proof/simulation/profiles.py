@@ -13,7 +13,8 @@ class Profile:
     of concurrent checkouts per client. ``spares_leases``: no fault of this profile may cost a
     lease. ``borrows`` is the share of the checkouts that borrow a seat, ``two_seats`` that of the
     others that take ``most_seats`` in the place of one. ``is_signed``: clients have the publisher's
-    key. With ``flush_s``, each record is flushed, which takes up to so many seconds.
+    key. With ``flush_s``, each record is flushed, which takes up to so many seconds. With
+    ``windows`` above one, so many clients have the same user, and the license has DUP_GROUP=U.
     """
 
     name: str = "mixed"
@@ -54,6 +55,7 @@ class Profile:
     borrows: float = 0.0
     is_signed: bool = False
     flush_s: float = 0.0
+    windows: int = 1
 
 
 PROFILES = {
@@ -143,6 +145,8 @@ PROFILES = {
             fault_s=(0.05, 5.0),
             think_s=1.0,
         ),
+        # Seats pass between the windows of a user while masters change.
+        Profile(name="shared", windows=2, clients=6, two_seats=0.3, kill=6, think_s=1.0),
         Profile(name="full", clients=8, seats=1, hold_s=8.0, think_s=0.2, two_seats=0.0),
         Profile(name="frozen", freeze=12, client_sleep=4, faults=10, fault_s=(1.0, 12.0)),
         Profile(

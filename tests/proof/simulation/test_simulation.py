@@ -79,6 +79,8 @@ QUICK_MUTATIONS = (
     "E3 no `seq` is used twice",
     "a refusal says when the request may still take effect",
     "first come, first served",
+    "shared seats stay taken until the last window closes",
+    "the next master knows who shares seats",
     "the wait queue survives a failover",
     "a parked request is dropped with its client",
     "a place in the wait queue can be given up",
