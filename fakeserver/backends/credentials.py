@@ -15,6 +15,7 @@ from fakeserver.model.config import Credentials, Settings
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.authentication import issued_file
 from palclient.errors import ConfigError
+from palclient.platforms.files import open_private
 from palserver.model.roles import Role
 
 if TYPE_CHECKING:
@@ -173,7 +174,7 @@ def _read_or_create(path: Path) -> str:
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
         new = path.with_name(f"{path.name}.{secrets.token_hex(8)}")
-        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+        with open(new, "x", opener=open_private) as file:
             file.write(secrets.token_hex(16))
         # Another node may have been quicker. A link never replaces its file.
         with suppress(FileExistsError):
@@ -224,6 +225,5 @@ def _certificates(
 
 
 def _write_certificate(certificate: trustme.LeafCert, path: Path) -> None:
-    # Create the file first, so that other users can never read the private key.
-    path.touch(mode=0o600)
-    certificate.private_key_and_cert_chain_pem.write_to_path(path)
+    with open(path, "wb", opener=open_private) as file:
+        file.write(certificate.private_key_and_cert_chain_pem.bytes())

@@ -11,6 +11,7 @@ import asyncio
 import logging
 import selectors
 import socket
+import sys
 import threading
 import time
 from collections import deque
@@ -71,7 +72,7 @@ class StepSelector(selectors.DefaultSelector):
 
     def watched(self) -> list[tuple[int, int]]:
         """Return the descriptors and event masks that the scheduler must wait for."""
-        if CAN_NEST_SELECTORS:
+        if sys.platform != "win32" and CAN_NEST_SELECTORS:
             return [(self.fileno(), selectors.EVENT_READ)]
         return [(key.fd, key.events) for key in self.get_map().values()]
 

@@ -2,7 +2,7 @@
 
 Each node reads a pipe from its parent, and exits when the pipe is closed. A frozen process
 (SIGSTOP) reads nothing. On Linux the kernel kills it when its parent ends. Other POSIX systems use
-a small process, the reaper. Windows cannot freeze processes.
+a small process, the reaper. On Windows each node is in a job object that ends with its parent.
 """
 
 from __future__ import annotations

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import select
-import signal
 import socket
 import subprocess
 import sys
@@ -23,6 +21,8 @@ from fakeserver.backends.parent_death import Reaper, SpawnerThread, has_changed,
 from fakeserver.http.ports import Port
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
+from palclient.platforms.console import is_closed_pipe, wait_readable
+from palclient.platforms.processes import set_frozen, start_dependent
 from palserver.model.addresses import named
 
 if TYPE_CHECKING:
@@ -32,9 +32,6 @@ START_LIMIT_S = 20.0  # imports take 0.3 s; twenty triads may start at once on a
 STOP_LIMIT_S = 5.0  # added to the failover time, within which a handover succeeds or is given up
 COMMAND_LIMIT_S = 10.0  # a command takes a millisecond, but many triads may run on a small machine
 SIGNAL_LIMIT_S = 5.0  # the kernel needs microseconds, unless the machine is out of memory
-
-# The equivalent of a new session on Windows.
-OWN_GROUP: int = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)
 
 STDERR = "stderr.txt"
 
@@ -155,15 +152,13 @@ class SubprocessNode:
     def _spawn(self, stderr: int, listener: socket.socket | None) -> subprocess.Popen[bytes]:
         descriptor = None if listener is None else listener.fileno()
         program = BOOT.format(path=module_search_path(), listener=descriptor)
-        return subprocess.Popen(
+        return start_dependent(
             [interpreter(), "-c", program, self.settings.role],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=stderr,
             pass_fds=() if descriptor is None else (descriptor,),
             env=node_environment(),
-            start_new_session=True,  # Ctrl-C in the terminal must reach only the user's program
-            creationflags=OWN_GROUP,
         )
 
     def wait_ready(self) -> None:
@@ -230,7 +225,7 @@ class SubprocessNode:
             if process is None or process.stdout is None:
                 raise failure(self.settings, "is down.")
             descriptor = process.stdout.fileno()
-            if not _has_more(descriptor, max(deadline - time.monotonic(), 0.0)):
+            if not wait_readable(descriptor, max(deadline - time.monotonic(), 0.0)):
                 raise failure(self.settings, "did not reply to a command in time.")
             chunk = os.read(descriptor, 65536)
             if not chunk:
@@ -269,26 +264,24 @@ class SubprocessNode:
         self._release()
 
     def pause(self) -> None:
-        """Send SIGSTOP. On return, the process is frozen."""
+        """Freeze the process. On return, it is frozen."""
         if not self.is_paused:
-            self._signal("SIGSTOP", "WSTOPPED")
+            self._set_frozen(is_frozen=True)
             self._is_paused = True
 
     def resume(self) -> None:
-        """Send SIGCONT, after ``pause``."""
+        """Let the process continue after ``pause``."""
         if self.is_paused:
-            self._signal("SIGCONT", "WCONTINUED")
+            self._set_frozen(is_frozen=False)
             self._is_paused = False
 
-    def _signal(self, name: str, flag: str) -> None:
-        if not hasattr(signal, name):
-            raise NotImplementedError(f"{name}: this platform cannot freeze a process")
+    def _set_frozen(self, *, is_frozen: bool) -> None:
         process = self._process
         if process is None or not self.is_running:
             raise failure(self.settings, "is down; only a running node can be frozen.")
-        process.send_signal(getattr(signal, name))
+        set_frozen(process, is_frozen=is_frozen)
         if sys.platform == "linux":  # macOS has no waitid before Python 3.13
-            self._wait_changed(process, getattr(os, flag))
+            self._wait_changed(process, os.WSTOPPED if is_frozen else os.WCONTINUED)
 
     @staticmethod
     def _wait_changed(process: subprocess.Popen[bytes] | Forked, flag: int) -> None:
@@ -310,8 +303,10 @@ class SubprocessNode:
         try:
             process.stdin.write(line.encode("utf-8") + b"\n")
             process.stdin.flush()
-        except BrokenPipeError:
-            pass  # the process has ended; the caller notices that when it waits
+        except OSError as error:
+            # If the process has ended, the caller notices that when it waits.
+            if not is_closed_pipe(error):
+                raise
 
     def _release(self) -> None:
         process, self._process = self._process, None
@@ -324,15 +319,5 @@ class SubprocessNode:
         with self._lock:
             for pipe in (process.stdin, process.stdout):
                 if pipe is not None:
-                    with suppress(BrokenPipeError):  # a last command that the node did not read
+                    with suppress(OSError):  # a last command that the node did not read
                         pipe.close()
-
-
-def _has_more(pipe: int, limit_s: float) -> bool:
-    """Wait up to ``limit_s`` seconds for data or the end of a pipe. Always true on Windows."""
-    if sys.platform != "win32":
-        waiting = select.poll()  # select() fails for descriptors above 1023
-        waiting.register(pipe, select.POLLIN)
-        if not waiting.poll(limit_s * 1000):
-            return False
-    return True

@@ -60,7 +60,7 @@ class Listener:
         self._refusal = refusal
         self._tls = tls
         self._loop = asyncio.get_running_loop()
-        self._server: asyncio.Server | None = None
+        self._acceptor: asyncio.Task[None] | None = None
         # One for each connection that is not ready for requests yet, oldest first.
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._reserve: int | None = None
@@ -73,21 +73,19 @@ class Listener:
         try:
             self._loop.add_reader(self._socket.fileno(), self._accept)
         except NotImplementedError:  # Windows, where descriptors do not run out
-            self._server = await self._loop.create_server(
-                lambda: self._create(False), sock=self._socket, backlog=BACKLOG, ssl=self._tls()
-            )
+            self._acceptor = self._loop.create_task(self._accept_until_closed())
         else:
             self._reserve = os.open(os.devnull, os.O_RDONLY)
 
     def pause(self) -> None:
         """Accept nothing more. Connections wait until the port is closed."""
+        if self._acceptor is not None:
+            self._acceptor.cancel()
         with suppress(NotImplementedError):
             self._loop.remove_reader(self._socket.fileno())
 
     def close(self) -> None:
         """Close the port. Accepted connections stay open."""
-        if self._server is not None:
-            self._server.close()
         self.pause()
         self._socket.close()
         self._release_reserve()
@@ -111,9 +109,18 @@ class Listener:
                     self._refuse_one()
                 return
             is_refused = _is_scarce(connection) and not self._free_descriptor()
-            task = self._loop.create_task(self._connect(connection, is_refused=is_refused))
-            self._tasks[task] = None
-            task.add_done_callback(lambda done: self._tasks.pop(done, None))
+            self._start(connection, is_refused=is_refused)
+
+    async def _accept_until_closed(self) -> None:
+        # asyncio's own server would keep one TLS context, which faults replace at any time.
+        while True:
+            connection, _ = await self._loop.sock_accept(self._socket)
+            self._start(connection, is_refused=False)
+
+    def _start(self, connection: socket.socket, *, is_refused: bool) -> None:
+        task = self._loop.create_task(self._connect(connection, is_refused=is_refused))
+        self._tasks[task] = None
+        task.add_done_callback(lambda done: self._tasks.pop(done, None))
 
     def _free_descriptor(self) -> bool:
         """Close an idle connection, or else the oldest of many TLS handshakes. False if neither."""

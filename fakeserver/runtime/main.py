@@ -66,6 +66,7 @@ def run_node(
     from fakeserver.http.listener import raise_descriptor_limit
     from fakeserver.http.ports import bound
     from fakeserver.runtime.serve import run
+    from palclient.platforms.loops import new_server_loop
 
     raise_descriptor_limit()
 
@@ -85,9 +86,9 @@ def run_node(
         print(ready_line, flush=True)
 
     try:
-        with _few_collections():
+        with _few_collections(), asyncio.Runner(loop_factory=new_server_loop) as runner:
             listener = listener or bound(*settings.address)
-            end = asyncio.run(
+            end = runner.run(
                 run(settings, listener, faults=faults, when_open=connect, when_ready=ready)
             )
     except FakeTriadError as refused:

@@ -31,7 +31,7 @@ def test_a_pipe_is_not_closed_while_another_thread_reads_a_reply(
         release.join(0.2)
         return True
 
-    monkeypatch.setattr(subprocess_node, "_has_more", has_more)
+    monkeypatch.setattr(subprocess_node, "wait_readable", has_more)
     os.write(writer, b'{"number": 1, "settled": true}\n')
     os.close(writer)
     assert node.receive(1)["settled"] is True
