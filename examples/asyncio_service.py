@@ -36,9 +36,12 @@ async def serve(
 
 async def main(servers: str | None = None, port: int = 0) -> None:
     """Serve until SIGTERM or Ctrl-C; the seat is returned at the end of the block."""
-    ended = asyncio.Event()
+    ended, loop = asyncio.Event(), asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, ended.set)
+        try:
+            loop.add_signal_handler(number, ended.set)
+        except NotImplementedError:  # Windows
+            signal.signal(number, lambda *_: loop.call_soon_threadsafe(ended.set))
     async with AsyncClient(servers) as client, client.checkout(FEATURE) as lease:
         server = await asyncio.start_server(lambda *ends: serve(lease, *ends), "127.0.0.1", port)
         print("serving on port", server.sockets[0].getsockname()[1], flush=True)

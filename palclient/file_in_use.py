@@ -5,9 +5,12 @@ from __future__ import annotations
 import errno
 from time import sleep
 
+from palclient.platforms.files import open_to_read
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from typing import BinaryIO
 
     from tenacity import Retrying
 
@@ -15,8 +18,8 @@ if TYPE_CHECKING:
 PAUSES_S = (0.05, 0.1, 0.2, 0.4, 0.75, 1.0)
 
 _HELD_ERRNOS = frozenset({errno.EBUSY, errno.ETXTBSY})
-# Access denied, sharing violation, lock violation, unable to remove the replaced file.
-_HELD_WINERRORS = frozenset({5, 32, 33, 1175})
+# Access denied, sharing violation, lock violation, and the three steps of ReplaceFileW.
+_HELD_WINERRORS = frozenset({5, 32, 33, 1175, 1176, 1177})
 
 
 def is_held(error: BaseException) -> bool:
@@ -37,3 +40,18 @@ def retry_while_held(wait: Callable[[float], None] = sleep) -> Retrying:
         sleep=wait,
         reraise=True,
     )
+
+
+def open_when_free(path: str) -> BinaryIO:
+    """Open a file to read it. Blocks for up to 2.5 s while another program has it to itself."""
+    try:
+        return open_to_read(path)
+    except OSError as error:
+        if not is_unshared(error):
+            raise
+    return retry_while_held()(open_to_read, path)
+
+
+def is_unshared(error: BaseException) -> bool:
+    """Whether Windows says that another program has opened the file without sharing it."""
+    return getattr(error, "winerror", None) in {32, 33}

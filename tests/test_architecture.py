@@ -87,7 +87,6 @@ IMPURE_MODULES = frozenset(
 """Modules with access to sockets, threads, loops, processes, the clock or random numbers."""
 
 IMPURE_PARTS = (
-    "palclient.file_lock",
     "palclient.platforms",
     "palclient.transport",
     "palclient.runtime",
@@ -105,10 +104,6 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
     "palclient.redirect.atomic_write": {
         # The default for the pauses of ``file_in_use``.
         "time": frozenset({"sleep"}),
-        "ctypes": frozenset(
-            "CDLL WinDLL WinError c_int c_uint32 c_void_p c_wchar_p"
-            " get_errno get_last_error".split()
-        ),
     },
     "palclient.file_in_use": {"time": frozenset({"sleep"})},
     # Parses an address without network access.
@@ -123,7 +118,6 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
 STDLIB_ONLY = (
     "palclient.errors",
     "palclient.file_in_use",
-    "palclient.file_lock",
     "palclient.platforms",
     "palclient.formats",
     "palclient.models",

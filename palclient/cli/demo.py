@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import signal
 import sys
 import tempfile
 from collections.abc import Callable
@@ -141,12 +140,8 @@ def _run_steps(timeline: Timeline, triad: FakeTriad, ini: Path) -> None:
             seat.check(master="primary")
             seat.lose_primary("primary killed (SIGKILL): the secondary serves", primary.kill)
             seat.regain_primary(f"primary restarted: {again}", primary.restart)
-            if hasattr(signal, "SIGSTOP"):
-                seat.lose_primary("primary frozen (SIGSTOP): the secondary serves", primary.pause)
-                seat.regain_primary(f"primary thawed: {again}", primary.resume)
-            else:
-                seat.lose_primary("primary killed again: the secondary serves", primary.kill)
-                seat.regain_primary(f"primary restarted: {again}", primary.restart)
+            seat.lose_primary("primary frozen (SIGSTOP): the secondary serves", primary.pause)
+            seat.regain_primary(f"primary thawed: {again}", primary.resume)
             began_s = monotonic()
         timeline.add_step("seat returned", monotonic() - began_s)
         in_use = client.usage()[0].in_use

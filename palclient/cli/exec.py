@@ -17,6 +17,8 @@ from palclient.cli.arguments import add_server_arguments, number_of_seconds
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_message
 from palclient.events import Lost, Reacquired
+from palclient.platforms.console import call_at_session_end
+from palclient.platforms.processes import ProcessTree, end_tree, get_exit_status, start_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
 # Also those by which batch systems announce the end of a job.
 FORWARDED = ("SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGXCPU", "SIGALRM")
 FROM_TERMINAL = ("SIGINT", "SIGQUIT", "SIGBREAK")  # a terminal sends these to the command as well
-GRACE_S = 10.0  # between SIGTERM and SIGKILL
+GRACE_S = 10.0  # between the request to end and the kill
 SLICE_S = 0.2  # the longest delay of a signal that does not interrupt the main thread
 REAP_S = 1.0  # how often process 1 of a container looks for ended processes
 
@@ -87,10 +89,12 @@ def run(options: argparse.Namespace) -> int:
     Return 1 if the command was ended because the seat was lost.
     """
     from palclient.client.client import Client
+    from palclient.runtime.process_exit import close_all
 
+    call_at_session_end(close_all)
     must_stop = options.on_loss == "stop"
     with (
-        ChildProcess(options.command) as command,
+        ChildProcess(options.command, may_stop=must_stop) as command,
         Client(
             options.servers,
             ini=options.ini,
@@ -130,11 +134,12 @@ class ChildProcess:
     """A child process that gets the signals sent to this process.
 
     Use it as a context manager. Until the child is started, a signal ends this process in an
-    orderly way, so that seats are returned.
+    orderly way, so that seats are returned. `stop` needs ``may_stop``.
     """
 
-    def __init__(self, words: list[str]) -> None:
+    def __init__(self, words: list[str], *, may_stop: bool = False) -> None:
         self._words = words
+        self._may_stop = may_stop
         self._process: subprocess.Popen[bytes] | None = None
         self._stopped = threading.Event()
         self._previous: dict[int, Any] = {}
@@ -159,7 +164,8 @@ class ChildProcess:
             return ExitCode.FAILED
         self._early = []
         try:
-            self._process = subprocess.Popen(self._words)
+            tree = ProcessTree(self._words) if self._may_stop else None
+            self._process = tree.root if tree else start_command(self._words)
         except OSError as error:
             print_message(f"palclient: {self._words[0]}: {error.strerror}")
             is_missing = isinstance(error, FileNotFoundError)
@@ -171,27 +177,16 @@ class ChildProcess:
             threading.Thread(
                 target=reap_orphans, args=(self._process.pid,), name="palclient-reaper", daemon=True
             ).start()
-        if self._stopped.is_set():
-            # While the child was being started, `stop` did not see it.
-            self.stop()
-        code = _wait_for(self._process)
-        if self._stopped.is_set():
+        _wait_for(self._process, self._stopped)
+        if tree and self._stopped.is_set():
+            end_tree(tree, GRACE_S)
+            self._process.wait()
             return ExitCode.FAILED
-        return code if code >= 0 else ExitCode.SIGNALED - code
+        return get_exit_status(self._process.wait())
 
     def stop(self) -> None:
-        """Terminate the child, and kill it if it still runs `GRACE_S` seconds later.
-
-        Blocks until the child has ended. May be called from any thread.
-        """
+        """Make `run` end the child and all that it has started. May be called from any thread."""
         self._stopped.set()
-        if self._process is None:
-            return
-        self._process.terminate()
-        try:
-            self._process.wait(GRACE_S)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
 
     def _forward(self, number: int, _frame: FrameType | None) -> None:
         if self._early is None:
@@ -204,13 +199,12 @@ class ChildProcess:
             self._process.send_signal(number)
 
 
-def _wait_for(process: subprocess.Popen[bytes]) -> int:
-    """Return the exit code. Waits in slices, since Python runs signal handlers only in between."""
+def _wait_for(process: subprocess.Popen[bytes], stopped: threading.Event) -> None:
+    """Wait for either, in slices: Python runs signal handlers only in between."""
     waiter = threading.Thread(target=process.wait, name="palclient-command", daemon=True)
     waiter.start()
-    while waiter.is_alive():
+    while waiter.is_alive() and not stopped.is_set():
         waiter.join(SLICE_S)
-    return process.wait()
 
 
 def reap_orphans(child: int) -> None:
@@ -218,7 +212,9 @@ def reap_orphans(child: int) -> None:
 
     Else they stay in the process table, which has a limit.
     """
-    while sys.platform == "linux":
+    if sys.platform != "linux":
+        return
+    while True:
         time.sleep(REAP_S)
         # WNOWAIT leaves the child itself to the thread that waits for it.
         looking = os.WEXITED | os.WNOHANG | os.WNOWAIT

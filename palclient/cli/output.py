@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, TextIO
 from palclient.cli.exit_codes import ExitCode, get_exit_code
 from palclient.errors import PalError
 from palclient.formats.excerpt import printable
+from palclient.platforms.console import enable_escapes, is_closed_pipe
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -35,8 +36,13 @@ _COUNTER_COLUMNS = 50  # that a counter overwrites
 
 
 def is_terminal(stream: TextIO | None) -> bool:
-    """Whether ``stream`` is a terminal that can overwrite a line."""
-    return stream is not None and stream.isatty() and os.environ.get("TERM") != "dumb"
+    """Whether ``stream`` is a terminal that can overwrite a line. Prepares it for that."""
+    return (
+        stream is not None
+        and stream.isatty()
+        and os.environ.get("TERM") != "dumb"
+        and enable_escapes(stream)
+    )
 
 
 def has_color(stream: TextIO | None) -> bool:
@@ -243,8 +249,14 @@ def _open_console(stream: TextIO | None) -> Console | None:
 
 def _print(text: str, stream: TextIO | None, end: str = "\n") -> None:
     # A stream is None if the parent process closed it.
-    if stream is not None:
+    if stream is None:
+        return
+    try:
         print(_make_encodable(_with_options(text), stream), end=end, file=stream, flush=bool(end))
+    except OSError as error:
+        if is_closed_pipe(error):
+            raise BrokenPipeError from error
+        raise
 
 
 def _with_options(text: str) -> str:

@@ -7,6 +7,7 @@ import re
 import socket
 import sys
 from collections.abc import Collection
+from contextlib import suppress
 
 from palclient.core.checkout import WaitLimits
 from palclient.core.json_fields import MAX_INTEGER
@@ -249,12 +250,12 @@ def describe_process() -> Holder:
 
 def _get_account() -> str:
     """Return the name of this user's account. Services and containers have no variable for it."""
-    try:
+    if sys.platform != "win32":
         import pwd
 
-        return pwd.getpwuid(os.getuid()).pw_name
-    except (ImportError, KeyError):  # Windows; an account without a name
-        return UNKNOWN
+        with suppress(KeyError):  # an account without a name
+            return pwd.getpwuid(os.getuid()).pw_name
+    return UNKNOWN
 
 
 def _sanitize(text: str) -> str:

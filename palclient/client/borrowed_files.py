@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import getpass
-import os
 import platform
-import sys
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 from palclient.core.borrowing import Owner, SeatFile, read_seat_file
 from palclient.errors import ConfigError, explain
+from palclient.file_in_use import open_when_free
 from palclient.formats.license.machine import read_uuid_ids
-from palclient.platforms.files import try_lock
+from palclient.platforms.files import make_private_directory, try_lock
+from palclient.platforms.machine import read_machine_id, read_user_id
 from palclient.redirect.atomic_write import create_file, discard, replace_file
 
 TYPE_CHECKING = False
@@ -33,26 +31,19 @@ def get_directory() -> Path:
     return user_state_path("palclient", appauthor=False) / "borrowed"
 
 
-def get_owner() -> Owner:
-    """Return this computer and this user."""
-    user = str(os.getuid()) if sys.platform != "win32" else getpass.getuser().lower()
-    return Owner(machine=_read_machine_id(), user=user)
+def get_owner(seat: SeatFile | None = None) -> Owner:
+    """Return this computer and this user; for a borrowed seat, by the id that it was bound to."""
+    owner = Owner(machine=read_machine_id() or _read_address(), user=read_user_id())
+    if seat is not None and seat.foreign(owner):
+        # Version 0.1.0 found no machine id on macOS, nor with a 32-bit Python on Windows.
+        former = Owner(machine=_read_address(), user=owner.user)
+        if not seat.foreign(former):
+            return former
+    return owner
 
 
-def _read_machine_id() -> str:
-    """Return the id of this computer: its machine id, or else its first network address."""
-    if sys.platform == "win32":
-        import winreg
-
-        with (
-            suppress(OSError),
-            winreg.OpenKey(winreg.HKEY_LOCAL_MACHINE, r"SOFTWARE\Microsoft\Cryptography") as key,
-        ):
-            return str(winreg.QueryValueEx(key, "MachineGuid")[0])
-    with suppress(OSError):
-        found = Path("/etc/machine-id").read_text("ascii").strip()
-        if found:
-            return found
+def _read_address() -> str:
+    """Return the first network address of this computer, or else its name."""
     return next((each.hostid.lower() for each in read_uuid_ids()), platform.node())
 
 
@@ -67,7 +58,7 @@ class StoredSeat:
     def write(self, content: SeatFile) -> None:
         """Write the file atomically. Raises ConfigError."""
         try:
-            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_private_directory(self.path.parent)
             write = replace_file if self.path.exists() else create_file
             write(str(self.path), content.encode())
         except OSError as error:
@@ -119,7 +110,7 @@ def read_seats() -> Iterator[StoredSeat]:
     """Yield the borrowed seats of this user, by file name."""
     for path in sorted(get_directory().glob("*.json"))[:MAX_FILES]:
         try:
-            with open(path, "rb") as file:
+            with open_when_free(str(path)) as file:
                 content = file.read(MAX_BYTES + 1)
         except OSError as error:
             yield StoredSeat(path, f"it cannot be read: {error.strerror}")

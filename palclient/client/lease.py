@@ -8,6 +8,7 @@ from palclient.client.arguments import (
     check_timeout,
 )
 from palclient.client.lease_view import BaseLease
+from palclient.platforms import MAX_WAIT_S
 from palclient.runtime.thread_loop import LONG_SLICE_S
 from palclient.runtime.threads import run
 from palclient.transport import monotonic
@@ -27,7 +28,7 @@ class Lease(BaseLease):
         with self._session.changing:
             while self.valid and (now := monotonic()) < until:
                 left_s = min(until, self._record.valid_until) - now
-                self._session.changed.wait(min(max(0.001, left_s), LONG_SLICE_S))
+                self._session.changed.wait(min(max(0.001, left_s), LONG_SLICE_S, MAX_WAIT_S))
         return not self.valid
 
     def checkin(self, *, wait: bool = True) -> None:

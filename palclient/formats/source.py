@@ -7,6 +7,7 @@ import stat
 import sys
 
 from palclient.errors import ConfigError, explain
+from palclient.file_in_use import is_unshared, open_when_free
 from palclient.formats.lexical import LINE_END
 from palclient.values import Value
 
@@ -50,7 +51,9 @@ def read_source(source: Source, kind: FileKind) -> tuple[bytes, str | None, int 
             raw, status = _read(path, kind.limit_bytes)
         except (OSError, ValueError) as error:  # ValueError: a NUL in the path
             advice = "Check the path and the file's permissions."
-            if not os.path.isabs(path):
+            if is_unshared(error):
+                advice = "Close the program that has the file open, and try again."
+            elif not os.path.isabs(path):
                 advice += " The path is relative to the working directory of the program."
             message = f"{path}: cannot be read: {explain(error)}."
             raise kind.error(message, path=path, advice=advice) from error
@@ -65,7 +68,7 @@ def _read(path: str, limit_bytes: int) -> tuple[bytes, os.stat_result]:
     # Look before opening: a named pipe would block.
     if not stat.S_ISREG(os.stat(path).st_mode):
         raise OSError(None, "it is a directory or a device, not a file")
-    with open(path, "rb") as file:
+    with open_when_free(path) as file:
         return read_limited(file, limit_bytes)
 
 
@@ -94,7 +97,7 @@ def read_chunks(
         raise ConfigError(f"{name}: cannot read the {what}: it is closed.", path=name)
     try:
         if path is not None:
-            with open(path, "rb") as file:
+            with open_when_free(path) as file:
                 size = os.fstat(file.fileno()).st_size
                 if size <= limit_bytes:
                     size = yield from _read_up_to(file, limit_bytes, chunk_bytes)

@@ -3,3 +3,8 @@
 Belongs here: calls into Windows and macOS, each with its counterpart on other systems.
 Does not: anything about licenses, or an import from outside the standard library.
 """
+
+import sys
+
+MAX_WAIT_S = 0.2 if sys.platform == "win32" else float("inf")
+"""The longest wait for a lock on the caller's thread: on Windows, Ctrl-C does not end one."""

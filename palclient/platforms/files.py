@@ -1,4 +1,4 @@
-"""Private files and folders, and locks.
+"""Private files and folders, locks, and the replacement of a file.
 
 Private means mode 0600 or 0700. Windows ignores modes: there it means an access list that admits
 this user, administrators and the system.
@@ -9,10 +9,16 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from typing import BinaryIO
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import BinaryIO
 
 # A lock of Windows keeps others from reading, so it is on a byte far behind the end.
 _LOCKED_BYTE = 1 << 40
+# From file systems without extended attributes.
+_NO_ATTRIBUTES = frozenset({errno.ENOTSUP, errno.ENODATA, errno.EINVAL})
+_ACCESS_LIST = "system.posix_acl_access"
 
 
 def open_private(path: str | os.PathLike[str], flags: int) -> int:
@@ -96,6 +102,41 @@ def try_lock(file: BinaryIO) -> bool | None:
     except OSError as error:
         return False if error.errno in {errno.EACCES, errno.EAGAIN, errno.EDEADLK} else None
     return True
+
+
+def swap_file(new: str, target: str, backup: str, *, keep_access_list: bool) -> None:
+    """Put ``new`` in the place of ``target``.
+
+    Windows copies the attributes, and leaves the old file as ``backup``, also after some errors.
+    """
+    if sys.platform == "win32":
+        from palclient.platforms.windows import files
+
+        files.replace(new, target, backup, keep_access_list=keep_access_list)
+    else:
+        os.replace(new, target)
+
+
+def copy_attributes(source: str, descriptor: int) -> None:
+    """Copy the access list and the extended attributes of a file, on Linux and macOS."""
+    if sys.platform == "darwin":
+        from palclient.platforms import macos
+
+        macos.copy_attributes(source, descriptor)
+    elif sys.platform == "linux":
+        try:
+            names = os.listxattr(source)
+        except OSError as error:
+            if error.errno in _NO_ATTRIBUTES:
+                return
+            raise
+        for name in names:
+            try:
+                os.setxattr(descriptor, name, os.getxattr(source, name))
+            except OSError:
+                # This user may be unable to set others, such as security labels.
+                if name == _ACCESS_LIST:
+                    raise
 
 
 def _as_text(path: str | os.PathLike[str]) -> str:

@@ -26,6 +26,15 @@ def read_machine_id() -> str:
     return ""
 
 
+def read_user_id() -> str:
+    """Return the number of this user, or on Windows the name."""
+    if sys.platform == "win32":
+        import getpass
+
+        return getpass.getuser().lower()
+    return str(os.getuid())
+
+
 def read_adapters() -> dict[str, tuple[str, bool]]:
     """Return the name of each network adapter, and whether it is physical, on Windows and macOS.
 

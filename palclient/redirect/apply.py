@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from palclient.file_in_use import open_when_free, retry_while_held
 from palclient.formats.ini import SIZE_LIMIT_BYTES, read_ini
 from palclient.formats.source import read_limited
 from palclient.redirect.atomic_write import (
@@ -13,8 +14,8 @@ from palclient.redirect.atomic_write import (
     SCRATCH_PREFIX,
     WriteOptions,
     check_owner,
+    clean_up_scratch,
     create_file,
-    discard,
     refuse_unwritable,
     replace_file,
 )
@@ -140,7 +141,8 @@ def report_interrupted(change: FileChange) -> FileOutcome:
 
 def remove_scratch(change: FileChange, run: str) -> None:
     """Remove the scratch file that a killed run may have left."""
-    discard(os.path.join(os.path.dirname(change.target), name_scratch(change, run)))
+    scratch = os.path.join(os.path.dirname(change.target), name_scratch(change, run))
+    clean_up_scratch(scratch, change.target)
 
 
 def clean_up(change: FileChange, run: str) -> bool | None:
@@ -196,8 +198,10 @@ def _replace(
         )
     # Undoing removes a file that the run has created.
     refuse_unwritable(change.target)
-    check_unchanged()
-    os.unlink(change.target)
+    for attempt in retry_while_held():
+        with attempt:
+            check_unchanged()
+            os.unlink(change.target)
     return ()
 
 
@@ -210,7 +214,7 @@ class _CancelledError(Exception):
 
 
 def _read(path: str) -> tuple[bytes, tuple[int, ...]]:
-    with open(path, "rb") as file:
+    with open_when_free(path) as file:
         raw, status = read_limited(file, SIZE_LIMIT_BYTES)
         return raw, _fingerprint(status)
 

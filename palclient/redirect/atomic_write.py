@@ -3,8 +3,9 @@
 The new content is written to a scratch file in the same folder, which gets the mode, owner and
 access list of the old file, is flushed to the disk, and renamed.
 
-On Windows ``ReplaceFileW`` does the last step and keeps access list, attributes and streams. The
-code for Windows and macOS follows their documentation and was never run there, only in Wine.
+On Windows ``ReplaceFileW`` does the last step and keeps access list, attributes and streams. It
+renames the old file and then the new one; `clean_up_scratch` repairs what an error or a kill
+between the two has left.
 """
 
 from __future__ import annotations
@@ -19,15 +20,14 @@ from dataclasses import dataclass
 from time import sleep
 
 from palclient.file_in_use import retry_while_held
+from palclient.platforms.files import copy_attributes, swap_file
 
 SCRATCH_PREFIX = ".palclient-"
+_BACKUP_SUFFIX = ".old"
 
 _ACCESS_DENIED = 5
 _UNABLE_TO_MOVE_REPLACEMENT = frozenset({1176, 1177})
 _NEW_ACCESS_LIST = "its access list may be that of a new file in this folder"
-# From file systems without extended attributes.
-_NO_ATTRIBUTES = frozenset({errno.ENOTSUP, errno.ENODATA, errno.EINVAL})
-_ACCESS_LIST = "system.posix_acl_access"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,10 +89,25 @@ def replace_file(
         if options.preserve_mtime:
             os.utime(temporary, ns=(status.st_atime_ns, status.st_mtime_ns))
         changed += _swap_when_free(temporary, target, content, before_swap, swap=swap, wait=wait)
-    except BaseException:
-        discard(temporary)
-        raise
+    finally:
+        clean_up_scratch(temporary, target)
     return tuple(changed)
+
+
+def clean_up_scratch(temporary: str, target: str) -> None:
+    """Remove a scratch file, and put ``target`` back if its replacement got only half way."""
+    _settle_backup(temporary, target)
+    discard(temporary)
+
+
+def _settle_backup(temporary: str, target: str) -> None:
+    backup = temporary + _BACKUP_SUFFIX
+    if os.path.lexists(backup):
+        if os.path.lexists(target):
+            discard(backup)
+        else:
+            with suppress(OSError):
+                os.rename(backup, target)
 
 
 def _swap_when_free(
@@ -114,6 +129,7 @@ def _swap_when_free(
         try:
             (swap or _swap)(temporary, target)
         except OSError as error:
+            _settle_backup(temporary, target)
             code = getattr(error, "winerror", None)
             if code in _UNABLE_TO_MOVE_REPLACEMENT and not os.path.lexists(target):
                 _finish_swap(temporary, target, content)
@@ -129,13 +145,17 @@ def _swap_when_free(
 
 
 def _finish_swap(temporary: str, target: str, content: bytes) -> None:
-    """Create ``target`` after ReplaceFileW has removed it and then failed."""
+    """Create ``target`` after ReplaceFileW has moved it away for good and then failed."""
     try:
         os.replace(temporary, target)
     except OSError:
         # A virus scanner may hold the scratch file open.
-        _write_new(target, content, 0o666)
-        discard(temporary)
+        try:
+            _write_new(target, content, 0o666)
+        except OSError as error:
+            discard(target)
+            reason = f"{error.strerror}; if the file is missing, it is {temporary}{_BACKUP_SUFFIX}"
+            raise OSError(error.errno, reason, target) from error
 
 
 def create_file(path: str, content: bytes, *, scratch: str | None = None) -> None:
@@ -229,22 +249,15 @@ def _rename_to_new(temporary: str, path: str) -> None:
     os.rename(temporary, path)
 
 
+def _swap(temporary: str, target: str) -> None:
+    swap_file(temporary, target, temporary + _BACKUP_SUFFIX, keep_access_list=True)
+
+
+def _swap_without_access_list(temporary: str, target: str) -> None:
+    swap_file(temporary, target, temporary + _BACKUP_SUFFIX, keep_access_list=False)
+
+
 if sys.platform == "win32":
-    # From Microsoft's page on ReplaceFileW.
-    _IGNORE_MERGE_ERRORS, _IGNORE_ACL_ERRORS = 2, 4
-
-    def _swap_without_access_list(temporary: str, target: str) -> None:
-        _swap(temporary, target, _IGNORE_MERGE_ERRORS | _IGNORE_ACL_ERRORS)
-
-    def _swap(temporary: str, target: str, flags: int = 0) -> None:
-        import ctypes
-
-        replace = ctypes.WinDLL("kernel32", use_last_error=True).ReplaceFileW
-        name, pointer = ctypes.c_wchar_p, ctypes.c_void_p
-        replace.argtypes = [name, name, name, ctypes.c_uint32, pointer, pointer]
-        replace.restype = ctypes.c_int
-        if not replace(target, temporary, None, flags, None, None):
-            raise ctypes.WinError(ctypes.get_last_error())
 
     def _copy_metadata(target: str, descriptor: int, options: WriteOptions) -> Iterator[str]:
         """Do nothing: ReplaceFileW does it."""
@@ -252,11 +265,6 @@ if sys.platform == "win32":
         yield from ()
 
 else:
-
-    def _swap(temporary: str, target: str) -> None:
-        os.replace(temporary, target)
-
-    _swap_without_access_list = _swap
 
     def _copy_metadata(target: str, descriptor: int, options: WriteOptions) -> Iterator[str]:
         """Copy owner, mode and access list, in this order; yield what could not be copied.
@@ -273,47 +281,4 @@ else:
                     raise PermissionError(errno.EPERM, reason, target) from error
                 yield f"its group is now {given.st_gid}, not {wanted.st_gid}"
         os.fchmod(descriptor, stat.S_IMODE(wanted.st_mode))
-        _copy_attributes(target, descriptor)
-
-
-if sys.platform == "linux":
-
-    def _copy_attributes(target: str, descriptor: int) -> None:
-        """Copy extended attributes; only the access list must succeed.
-
-        This user may be unable to set others, such as security labels.
-        """
-        try:
-            names = os.listxattr(target)
-        except OSError as error:
-            if error.errno in _NO_ATTRIBUTES:
-                return
-            raise
-        for name in names:
-            try:
-                os.setxattr(descriptor, name, os.getxattr(target, name))
-            except OSError:
-                if name == _ACCESS_LIST:
-                    raise
-
-elif sys.platform == "darwin":
-    _COPYFILE_ACL_AND_XATTR = 0b101
-
-    def _copy_attributes(target: str, descriptor: int) -> None:
-        """Copy the access list and extended attributes with copyfile(3)."""
-        import ctypes
-
-        libc = ctypes.CDLL(None, use_errno=True)
-        source = os.open(target, os.O_RDONLY)
-        try:
-            flags = ctypes.c_uint32(_COPYFILE_ACL_AND_XATTR)
-            if libc.fcopyfile(source, descriptor, None, flags) != 0:
-                number = ctypes.get_errno()
-                raise OSError(number, os.strerror(number), target)
-        finally:
-            os.close(source)
-
-else:
-
-    def _copy_attributes(target: str, descriptor: int) -> None:
-        """Do nothing: this system's access lists are unknown."""
+        copy_attributes(target, descriptor)

@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import BinaryIO
 
 from palclient.errors import ConfigError
-from palclient.platforms.files import try_lock
+from palclient.platforms.files import make_private_directory, try_lock
 from palclient.redirect.apply import clean_up
 from palclient.redirect.file_batches import Limits, NumberedChange, run_changes
 from palclient.redirect.job_limit import MAX_JOBS
@@ -60,7 +60,7 @@ def remember_run(journal: str, run: str) -> None:
     pointer = f"{os.path.splitext(choose_path(run))[0]}.path"
     # A run must not fail because of this.
     with suppress(OSError, ValueError):
-        os.makedirs(os.path.dirname(pointer), mode=0o700, exist_ok=True)
+        make_private_directory(os.path.dirname(pointer))
         with open(pointer, "xb") as file:
             file.write(os.fsencode(os.path.abspath(journal)))
 

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from palclient.errors import ConfigError, explain
-from palclient.file_lock import try_lock
+from palclient.platforms.files import make_private_directory, open_private, try_lock
 from palclient.redirect.results import FileChange, FileOutcome, Splice, Status, intern
 from palclient.redirect.spool import Items, Spool, View
 
@@ -193,9 +193,12 @@ def _open_journal(path: str) -> tuple[BinaryIO, bool]:
     """Open a journal and lock it; return whether it is new, too."""
     flags = os.O_RDWR | getattr(os, "O_BINARY", 0)
     try:
-        os.makedirs(os.path.dirname(path) or ".", mode=0o700, exist_ok=True)
+        if Path(path).parent == get_directory():
+            make_private_directory(get_directory())
+        # Another folder is not private: the site's INI may come into it.
+        os.makedirs(os.path.dirname(path) or ".", exist_ok=True)
         try:
-            descriptor, is_new = os.open(path, flags | os.O_CREAT | os.O_EXCL, 0o600), True
+            descriptor, is_new = open_private(path, flags | os.O_CREAT | os.O_EXCL), True
         except FileExistsError:
             if not os.path.isfile(path):
                 raise

@@ -13,16 +13,17 @@ import signal
 import socket
 import sys
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
 
 from palclient.errors import ConfigError
+from palclient.platforms.console import call_at_session_end
+from palclient.platforms.main_thread import end_by, is_main_thread_idle, send_to_main_thread
 from palclient.runtime.process_exit import EXITS_S, close_all
 from palclient.transport.system import new_lock
 
-# Windows has no SIGHUP; it sends SIGBREAK when a console window is closed.
+# Windows has no SIGHUP; its SIGBREAK is Ctrl-Break.
 NAMES = ("SIGTERM", "SIGHUP", "SIGBREAK", "SIGINT")
 WAIT_S = EXITS_S + 0.5
 # A main thread that runs Python code calls the handler within microseconds.
@@ -34,7 +35,9 @@ Handler = Callable[[int, FrameType | None], object]
 
 
 def install_signal_handlers() -> None:
-    """Return all seats on SIGTERM and SIGHUP (Windows: SIGTERM and SIGBREAK).
+    """Return all seats on SIGTERM and SIGHUP.
+
+    On Windows also on Ctrl-Break, when the console is closed, at logoff and at shutdown.
 
     Afterwards the previous handler runs, or the signal ends the process. This also works while the
     main thread is idle in the event loop of Qt or Tk. There SIGINT (Ctrl-C) also ends the process,
@@ -64,6 +67,7 @@ def install_signal_handlers() -> None:
         signal.signal(number, handlers[number])
     if handlers:
         _reports.start()
+    call_at_session_end(close_all)
 
 
 class ReturnFirst:
@@ -105,13 +109,15 @@ class ReturnFirst:
         if not is_interrupt:
             self._begin(number)
         while not _reports.is_handled_within(IDLE_AFTER_S):
-            # A long computation in C: KeyboardInterrupt is raised at its end, perhaps just now.
-            if is_interrupt and (not _is_main_thread_idle() or _reports.is_handled_within(0)):
+            # A wait or computation in C: KeyboardInterrupt is raised at its end, perhaps just now.
+            if is_interrupt and (not is_main_thread_idle() or _reports.is_handled_within(0)):
+                if _reports.has_more():  # such as Ctrl-Break, after a Ctrl-C without effect
+                    return
                 continue
             self._begin(number)
             self._returned.wait(WAIT_S)
             if self._before is None or is_interrupt:
-                _end_by(number)
+                end_by(number)
             return
 
     def _begin(self, number: int) -> None:
@@ -125,7 +131,7 @@ class ReturnFirst:
         close_all()
         self._returned.set()
         if self._is_awaited:
-            _send_to_main_thread(number)
+            send_to_main_thread(number)
 
 
 class SignalReports:
@@ -173,6 +179,12 @@ class SignalReports:
     def is_handled_within(self, limit_s: float) -> bool:
         """Wait until a handler has run since the signal thread read its last reports."""
         return self._handled.wait(limit_s)
+
+    def has_more(self) -> bool:
+        """Whether a signal has come that nobody has read yet."""
+        with suppress(BlockingIOError):
+            return any(reader.recv(1, socket.MSG_PEEK) for reader in self._sockets[:1])
+        return False
 
     def _run(self, reader: socket.socket) -> None:
         """Pass each signal to its handler until the process ends."""
@@ -222,37 +234,3 @@ class SignalReports:
 
 
 _reports = SignalReports()
-
-
-def _is_main_thread_idle() -> bool:
-    """Return whether the main thread uses no CPU time, nor waits for any; True where unknown."""
-    ident, number = threading.main_thread().ident, threading.main_thread().native_id
-    if sys.platform not in {"linux", "freebsd"} or ident is None:
-        return True
-    clock = time.pthread_getcpuclockid(ident)
-    before = time.clock_gettime(clock)
-    threading.Event().wait(IDLE_AFTER_S / 4)
-    is_resting = time.clock_gettime(clock) - before < IDLE_AFTER_S / 40
-    # On a busy machine a thread that computes may get no CPU time for long.
-    with suppress(OSError), open(f"/proc/self/task/{number}/stat", "rb") as file:
-        # The state follows the name in brackets; R is running, or ready to run.
-        is_resting = is_resting and file.read().rpartition(b")")[2].split()[0] != b"R"
-    return is_resting
-
-
-def _end_by(number: int) -> None:
-    """End the process with this signal, from a thread that cannot set Python handlers."""
-    if sys.platform != "win32":
-        import ctypes
-
-        ctypes.CDLL(None).signal(number, None)  # None: SIG_DFL
-    os.kill(os.getpid(), number)
-
-
-def _send_to_main_thread(number: int) -> None:
-    """Send a signal to the main thread, to run its handler and to interrupt a wait."""
-    ident = threading.main_thread().ident
-    if sys.platform == "win32" or ident is None:
-        signal.raise_signal(number)
-    else:
-        signal.pthread_kill(ident, number)

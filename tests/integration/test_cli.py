@@ -545,13 +545,6 @@ def test_the_demo_keeps_every_promise(tmp_path: Path) -> None:
     assert times[-1] < 15_000
 
 
-@pytest.mark.slow
-def test_the_demo_runs_where_no_process_can_be_frozen() -> None:
-    """docs/install.md: it is the first command on Windows, too."""
-    with Child(f"import signal; vars(signal).pop('SIGSTOP', None)\n{MAIN}", "demo") as child:
-        assert child.end() == 0
-
-
 ENDS = (
     {signal.SIGINT: 130, signal.SIGTERM: -signal.SIGTERM, signal.SIGKILL: -signal.SIGKILL}
     if sys.platform != "win32"

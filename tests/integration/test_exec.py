@@ -264,12 +264,14 @@ def test_a_seat_that_is_lost_while_the_command_starts_ends_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """``--on-loss stop``: the listener runs on another thread, and finds no process yet."""
-    command = ChildProcess([sys.executable, "-c", f"import time; time.sleep({LIMIT_S})"])
+    command = ChildProcess(
+        [sys.executable, "-c", f"import time; time.sleep({LIMIT_S})"], may_stop=True
+    )
     started: list[subprocess.Popen[bytes]] = []
     popen = subprocess.Popen
 
-    def start(words: list[str]) -> subprocess.Popen[bytes]:
-        started.append(popen(words))
+    def start(words: list[str], **options) -> subprocess.Popen[bytes]:
+        started.append(popen(words, **options))
         command.stop()
         return started[0]
 

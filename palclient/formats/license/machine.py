@@ -7,6 +7,7 @@ import sys
 import uuid
 from pathlib import Path
 
+from palclient.platforms.machine import SHARED_ADDRESSES, read_adapters
 from palclient.values import Value
 
 NETWORK = Path("/sys/class/net")
@@ -35,10 +36,14 @@ def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:
     On Linux they are those of all network adapters, whether in use or not: built-in ones before
     those on USB, as these are unplugged. Bridges, tunnels and other interfaces without an adapter
     do not count. A container has only interfaces of that kind; there, those count that lead out of
-    it. Other systems report one address.
+    it. Windows and macOS report all adapters, physical ones first.
     """
     if sys.platform != "linux" and network is NETWORK:
-        return read_uuid_ids()
+        listed = tuple(
+            MachineId(hostid=hostid, interface=name, lasting=is_physical)
+            for hostid, (name, is_physical) in read_adapters().items()
+        )
+        return listed or tuple(own for own in read_uuid_ids() if own.hostid not in SHARED_ADDRESSES)
     interfaces = [path for path in network.glob("*") if _is_ethernet(path)]
     adapters = [path for path in interfaces if (path / "device").exists()]
     chosen = adapters or [path for path in interfaces if _leads_out(path)] or interfaces

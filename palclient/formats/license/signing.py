@@ -7,7 +7,6 @@ vendor can check a vendor's own signatures.
 from __future__ import annotations
 
 import json
-import os
 import re
 from dataclasses import dataclass
 from enum import Enum
@@ -17,6 +16,7 @@ from palclient.errors import ConfigError, explain
 from palclient.formats.license.feature_lines import FeatureLine, PackageLine
 from palclient.formats.license.hostid import normalize_hostid
 from palclient.formats.license.model import LicenseFile
+from palclient.platforms.files import open_private
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -90,7 +90,7 @@ def write_key(path: str, key: SigningKey) -> None:
 
     content = key.private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     try:
-        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        with open(path, "xb", opener=open_private) as file:
             file.write(content)
     except OSError as error:
         raise ConfigError(

@@ -11,6 +11,7 @@ from typing import Any
 assert sys.platform == "win32"
 
 INVALID_HANDLE = HANDLE(-1).value
+_SHARING_VIOLATION = 32
 
 
 def declare(name: str, result: Any, *arguments: Any) -> Callable[..., Any]:
@@ -27,7 +28,13 @@ def check(result: int | None, path: str | None = None) -> int:
     """Return the result of a call, or raise its OSError if the result means failure."""
     if not result or result == INVALID_HANDLE:
         code = ctypes.get_last_error()
-        raise OSError(None, ctypes.FormatError(code).rstrip(". \r\n"), path, code)
+        text = ctypes.FormatError(code).rstrip(". \r\n")
+        raise OSError(
+            None,
+            "it is in use by another program" if code == _SHARING_VIOLATION else text,
+            path,
+            code,
+        )
     return result
 
 

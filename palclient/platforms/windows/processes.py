@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -12,6 +13,8 @@ assert sys.platform == "win32"
 
 from palclient.platforms.windows.commands import build_command_line
 from palclient.platforms.windows.jobs import Job
+
+_PYTHON: str = getattr(sys, "_base_executable", sys.executable)
 
 # Only a process group can be sent Ctrl-Break, but a new group ignores Ctrl-C. This program
 # leads the group, and turns Ctrl-C on again for the command.
@@ -40,7 +43,11 @@ def get_exit_status(code: int) -> int:
 
 def start_dependent(command: list[str], **options: Any) -> subprocess.Popen[bytes]:
     """Start a process that Ctrl-C does not reach, and that `set_frozen` can freeze."""
-    # In a virtual environment python.exe is a launcher, and Python is its child.
+    # In a virtual environment python.exe is a launcher, whose child could outlive our wait.
+    # multiprocessing avoids it in the same way.
+    if command[0] == sys.executable != _PYTHON:
+        command = [_PYTHON, *command[1:]]
+        options["env"] = {**options.get("env", os.environ), "__PYVENV_LAUNCHER__": sys.executable}
     return Job(
         command, ends_with_us=True, creationflags=subprocess.CREATE_NEW_PROCESS_GROUP, **options
     )
@@ -58,8 +65,7 @@ class ProcessTree:
         line = build_command_line(words)
         self._has_leader = not (hasattr(sys, "frozen") or "__compiled__" in globals())
         if self._has_leader:
-            python = getattr(sys, "_base_executable", sys.executable)
-            leader = [python, "-I", "-S", "-c", _LEADER, words[0], line]
+            leader = [_PYTHON, "-I", "-S", "-c", _LEADER, words[0], line]
             self.root = Job(leader, creationflags=subprocess.CREATE_NEW_PROCESS_GROUP)
         else:
             self.root = Job(line)

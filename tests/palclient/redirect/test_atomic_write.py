@@ -7,6 +7,7 @@ import os
 import stat
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -196,6 +197,39 @@ def test_a_file_that_windows_has_removed_and_not_replaced_is_not_lost(
     told = replace_file(str(path), b"new", swap=remove_only)
     assert (path.read_bytes(), names(tmp_path)) == (b"new", ["x.ini"])
     assert told == ("its access list may be that of a new file in this folder",)
+
+
+@pytest.mark.parametrize("code", [1176, 1177])
+@pytest.mark.parametrize("failures, content", [(2, b"new"), (99, b"old")])
+def test_a_replacement_that_fails_half_way_is_taken_back(
+    tmp_path, monkeypatch, code, failures, content
+):
+    """R4: the stand-in leaves the files as Microsoft's page on ReplaceFileW says."""
+    path, waited = ini(tmp_path), []
+
+    def swap_file(new, target, backup, **_):
+        is_failing = len(waited) < failures
+        if code == 1177 or not is_failing:
+            Path(target).rename(backup)
+        if is_failing:
+            error = OSError(errno.EINVAL, "unable to move the replacement")
+            error.winerror = code
+            raise error
+        Path(new).rename(target)
+
+    monkeypatch.setattr(atomic_write, "swap_file", swap_file)
+    with pytest.raises(OSError, match="unable") if content == b"old" else nullcontext():
+        assert replace_file(str(path), b"new", wait=waited.append) == ()
+    assert (path.read_bytes(), names(tmp_path)) == (content, ["x.ini"])
+
+
+def test_a_file_is_put_back_after_a_kill_between_the_two_renames(tmp_path):
+    """R4: the next run cleans up."""
+    path = ini(tmp_path)
+    path.rename(tmp_path / "scratch.old")
+    (tmp_path / "scratch").write_bytes(b"new")
+    atomic_write.clean_up_scratch(str(tmp_path / "scratch"), str(path))
+    assert (path.read_bytes(), names(tmp_path)) == (b"old", ["x.ini"])
 
 
 def test_a_file_that_stays_in_use_is_unchanged(tmp_path: Path) -> None:

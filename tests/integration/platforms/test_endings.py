@@ -1,0 +1,110 @@
+"""Ctrl-C, a closed console and logoff."""
+
+import sys
+
+import pytest
+
+from fakeserver import FakeTriad
+from tests import windows_events as events
+from tests.children import LIMIT_S, Child
+from tests.systems import windows_only
+
+pytestmark = pytest.mark.real
+
+HOLD = """
+import hashlib, sys, threading, time, palclient
+palclient.install_signal_handlers()
+lease = palclient.checkout("X", servers=sys.argv[1], timeout=45)
+{before}
+try:
+    threading.Timer(0.2, print, ["ready"]).start()
+    while True:
+        {wait}
+except KeyboardInterrupt:
+    print("interrupted", lease.valid)
+"""
+AS_MACOS = """
+from palclient.platforms import main_thread
+main_thread.sys = type(sys)("sys")
+vars(main_thread.sys).update(vars(sys), platform=sys.platform.replace("linux", "darwin"))
+"""
+
+
+@pytest.fixture
+def triad():
+    """A triad whose seats do not expire during a test."""
+    with FakeTriad(features={"X": 1}, ttl_s=600, in_process=True) as triad:
+        triad.wait_until_serving(LIMIT_S)
+        yield triad
+
+
+def in_use(triad):
+    """Return the seats in use."""
+    return triad.usage()["features"][0]["in_use"]
+
+
+def hold(triad, wait="threading.Event().wait()", before=""):
+    """Start a program that holds the seat."""
+    return Child(HOLD.format(wait=wait, before=before), triad.servername)
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        pytest.param("threading.Event().wait(2)", marks=windows_only),
+        pytest.param("lease.wait_lost()", marks=windows_only),
+        pytest.param("palclient.checkout('X', servers=sys.argv[1], wait=600)", marks=windows_only),
+        "hashlib.pbkdf2_hmac('sha512', b'', b'', 1_500_000)",
+    ],
+)
+def test_ctrl_c_raises_in_a_wait_and_in_a_call_of_c(triad, wait):
+    """The seat is held until the program has ended in its own way."""
+    with hold(triad, wait, AS_MACOS) as child:
+        child.wait_for("ready")
+        events.interrupt(child.process)
+        assert (child.end(), child.said[-1], child.complained) == (0, "interrupted True", "")
+    assert in_use(triad) == 0
+
+
+@windows_only
+def test_ctrl_c_ends_an_idle_event_loop(triad):
+    """The stand-in for Qt's ``exec`` never returns to Python."""
+    before = "import ctypes, types; app = types.SimpleNamespace(exec=ctypes.windll.kernel32.Sleep)"
+    with hold(triad, "app.exec(-1)", before) as child:
+        child.wait_for("ready")
+        events.interrupt(child.process)
+        assert child.end() != 0
+    assert in_use(triad) == 0
+
+
+@windows_only
+def test_ctrl_break_ends_a_wait_that_ctrl_c_cannot(triad):
+    """Python for Windows does not interrupt the wait for a lock."""
+    with hold(triad) as child:
+        child.wait_for("ready")
+        events.interrupt(child.process)
+        events.send_console_event(child.pid, events.CTRL_BREAK)
+        assert child.end() != 0
+    assert in_use(triad) == 0
+
+
+@windows_only
+@pytest.mark.parametrize("is_exec", [False, True])
+@pytest.mark.parametrize("event", [events.CLOSE, events.SHUTDOWN, "logoff"])
+def test_the_seat_is_returned_before_windows_ends_the_process(triad, event, is_exec):
+    """Windows does so as soon as the handlers have returned. A cancelled logoff changes nothing."""
+    command = ["--", sys.executable, "-c", "import sys; print('ready'); sys.stdin.read()"]
+    own = ["exec", "X", "--servers", triad.servername, *command]
+    with (
+        Child("palclient", *own, module=True) if is_exec else hold(triad) as child,
+        child.process.stdin,
+    ):
+        child.wait_for("ready")
+        events.log_off(child.pid, is_cancelled=True)
+        assert in_use(triad) == 1
+        if event == "logoff":
+            events.log_off(child.pid)
+        else:
+            events.send_console_event(child.pid, event)
+        child.process.kill()
+    assert in_use(triad) == 0
