@@ -26,8 +26,7 @@ from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
 from palclient.runtime import threads
 from palclient.runtime.event_loop import LoopRun, require_loop, run
 from palclient.runtime.loop_event_dispatch import LoopEventDispatcher
-from palclient.runtime.loop_transport import LoopTransport
-from palclient.transport import AnyTransport, monotonic
+from palclient.transport import AnyTransport, Transport, monotonic
 from palclient.transport.httpx_adapter import AsyncHttpxTransport, check_transport
 
 if TYPE_CHECKING:
@@ -53,7 +52,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         self, injected: AsyncTransport | AsyncHttpxClient | None
     ) -> Callable[[Trust | None], AnyTransport]:
         if injected is None:
-            return LoopTransport
+            return lambda trust: Transport(trust=trust)
         return partial(AsyncHttpxTransport, check_transport(injected, is_async=True))
 
     def checkout(

@@ -31,9 +31,9 @@ from palclient.models import Counters, FeatureUsage, TriadStatus
 from palclient.runtime import process_exit
 from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
 from palclient.runtime.parent_check import new_parent_check
-from palclient.runtime.renewal_thread import RenewalThread, start_thread
+from palclient.runtime.renewal_thread import RenewalThread
 from palclient.transport import AnyTransport, monotonic
-from palclient.transport.system import new_lock
+from palclient.transport.system import new_lock, start_thread
 from palclient.values import replace
 
 if TYPE_CHECKING:

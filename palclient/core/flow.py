@@ -43,6 +43,8 @@ class Outcome(Enum):
     NOT_SIGNED = "not signed"
     NOT_HTTP = "not HTTP"
     NOT_OURS = "not ours"
+    NO_PROXY = "proxy unreachable"
+    GATEWAY = "gateway error"
 
 
 class HttpRequest(Value):
@@ -109,7 +111,8 @@ class Failed(Value):
     ``sent`` is False only if no byte of the request can have left. ``detail`` is the system's text.
     ``was_idle``: the connection had been idle before, and may have been dead. ``connected``: there
     was a connection, even if nothing was sent because of TLS. ``lacks_feature``: the server proved
-    that its license has no line for the feature of a checkout.
+    that its license has no line for the feature of a checkout. ``retry_after_s``: the pause that a
+    gateway has asked for.
     """
 
     call_id: int
@@ -120,6 +123,7 @@ class Failed(Value):
     was_idle: bool = False
     connected: bool = False
     lacks_feature: bool = False
+    retry_after_s: float = 0.0
 
 
 class Woke(Value):

@@ -6,7 +6,6 @@ in how they wait.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Generic, Protocol
 
 from palclient import logs
@@ -18,9 +17,6 @@ if TYPE_CHECKING:
 
 
 NEVER = float("inf")
-NOTHING: frozenset[int] = frozenset()
-# Stands for the wakeup in a set of ready descriptors.
-NUDGED = -1
 
 
 class CanCall(Protocol):
@@ -44,14 +40,13 @@ class FlowRun(Generic[Result]):
     """A flow, its open calls and its next wake-up. Only ``wake`` may be called from any thread.
 
     The driver calls ``begin`` once, then ``advance`` repeatedly. When that returns False, it waits
-    until a descriptor of ``exchanges`` is ready, ``wakeup`` is nudged, or ``due``. At the end of
-    the flow, each of these methods raises StopIteration with the result, or the flow's error.
+    until ``wakeup`` is nudged, or ``due``. At the end of the flow, each of these methods raises
+    StopIteration with the result, or the flow's error.
     """
 
     __slots__ = (
         "_exchanges",
         "_flow",
-        "_is_nudged",
         "_is_woken",
         "_transport",
         "_wake_at",
@@ -65,8 +60,6 @@ class FlowRun(Generic[Result]):
         self._exchanges: dict[int, AnyExchange] = {}
         self._wake_at: float | None = None
         self._is_woken = False
-        # Stays set until all calls have seen the nudge: several of them may have ended.
-        self._is_nudged = False
 
     def wake(self) -> None:
         """Resume the flow with ``Woke`` soon, even before ``due``. From any thread."""
@@ -77,15 +70,10 @@ class FlowRun(Generic[Result]):
         """Run the first step of the flow."""
         self._execute(next(self._flow))
 
-    def advance(self, now: float, ready: Collection[int]) -> bool:
-        """Pass the first event to the flow. Returns whether there was one.
-
-        Args:
-            now: The time of the client's clock, in seconds.
-            ready: The descriptors that are ready; -1 if the wakeup was nudged.
-        """
+    def advance(self, now: float) -> bool:
+        """Pass the first event to the flow. Returns whether there was one."""
         try:
-            event = self._poll_event(now, ready)
+            event = self._poll_event(now)
         except BaseException as error:  # noqa: BLE001 - the flow raises it again
             self.throw(error)
             return True
@@ -102,17 +90,12 @@ class FlowRun(Generic[Result]):
     @property
     def due(self) -> float:
         """The latest time for the next call of ``advance``."""
-        if self._is_nudged:
+        if self._is_woken:
             return 0.0
         due = NEVER if self._wake_at is None else self._wake_at
         for exchange in self._exchanges.values():
             due = min(due, exchange.due)
         return due
-
-    @property
-    def exchanges(self) -> Iterable[AnyExchange]:
-        """The open calls."""
-        return self._exchanges.values()
 
     def close(self) -> None:
         """Cancel the open calls and close the flow."""
@@ -130,19 +113,15 @@ class FlowRun(Generic[Result]):
             self._exchanges[call.id] = self._transport.exchange(call, self._wakeup)
         self._wake_at = step.wake_at
 
-    def _poll_event(self, now: float, ready: Collection[int]) -> Event | None:
-        """Advance the calls that are ready or due, until one of them ends."""
-        # A nudge may be meant for any call, such as one that waits for a host name.
-        self._is_nudged |= NUDGED in ready
+    def _poll_event(self, now: float) -> Event | None:
+        """Advance the calls that are due, until one of them ends."""
         for call_id, exchange in self._exchanges.items():
-            if self._is_nudged or now >= exchange.due or exchange.fd in ready:
+            if now >= exchange.due:
                 ended = exchange.advance(now)
                 if ended is not None:
                     del self._exchanges[call_id]
-                    if not exchange.is_delegated:
-                        log_end(exchange.call, ended)
+                    log_end(exchange.call, ended)
                     return ended
-        self._is_nudged = False
         if self._is_woken or (self._wake_at is not None and now >= self._wake_at):
             self._is_woken = False
             return Woke(now=now)

@@ -11,7 +11,6 @@ import sys
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from tenacity import RetryCallState, Retrying
 
@@ -28,7 +27,7 @@ from palclient.runtime.event_dispatch import EventDispatcher
 from palclient.runtime.flow_run import FlowRun
 from palclient.runtime.thread_loop import Loop
 from palclient.transport import AnyTransport, monotonic
-from palclient.transport.system import new_lock
+from palclient.transport.system import find_gevent, new_lock, start_thread
 
 NO_THREAD = "Raise the limit of threads or processes of this user (ulimit -u), or end some of them."
 
@@ -114,7 +113,7 @@ class RenewalThread:
         # Another thread may be started before this one has ended.
         self._thread_id = own_id = threading.get_ident()
         records = EventDispatcher()
-        if _find_gevent() is None:
+        if find_gevent() is None:
             # A log handler may block: its pipe is full, or the application holds its lock.
             logs.forwarders[own_id] = lambda handle, record: records.deliver([handle], record)
         try:
@@ -237,22 +236,3 @@ def check_interpreter() -> None:
         # Otherwise the system has no thread left just now: see ``RenewalThread.start``.
         if "interpreter" in str(error):
             raise PalError(f"Seats cannot be kept here: {error}.", advice=NO_DAEMON) from error
-
-
-def start_thread(target: Callable[[], None], name: str) -> None:
-    """Start a daemon thread. Raises RuntimeError if the system has no thread left.
-
-    gevent replaces threads by greenlets, which do not run while the application computes. This
-    function starts a native thread anyway.
-    """
-    gevent = _find_gevent()
-    if gevent is not None:
-        gevent.get_original("_thread", "start_new_thread")(target, ())
-    else:
-        threading.Thread(target=target, name=name, daemon=True).start()
-
-
-def _find_gevent() -> Any:
-    """Return ``gevent.monkey`` if it has replaced the threads of the process, else None."""
-    gevent = sys.modules.get("gevent.monkey")
-    return gevent if gevent is not None and gevent.is_module_patched("threading") else None

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable
 from typing import Any
 
 from palclient import logs
 from palclient.core.flow import Flow, Result
 from palclient.errors import ClientClosed
-from palclient.runtime.flow_run import NEVER, NOTHING, CanCall, FlowRun
-from palclient.runtime.threads import SLICE_S, Wakeup, wait
+from palclient.runtime.flow_run import NEVER, CanCall, FlowRun
 from palclient.transport.system import monotonic, new_lock
+from palclient.transport.wakeup import SocketWakeup
+from palclient.transport.workers import is_urgent
 
 # The longest wait: timers do not count the time that the machine sleeps.
 LONG_SLICE_S = 5.0
@@ -37,7 +37,7 @@ class Loop:
         self._transport = transport
         self._clock = clock
         self._on_late = on_late
-        self._wakeup = Wakeup()
+        self._wakeup = SocketWakeup()
         self._lock = new_lock()
         self._submitted: list[tuple[FlowRun[Any], OnDone]] = []
         self._tasks: dict[FlowRun[Any], OnDone] = {}
@@ -60,12 +60,6 @@ class Loop:
         self._wakeup.nudge()
         return task
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether no flow is running or submitted."""
-        with self._lock:
-            return not (self._tasks or self._submitted)
-
     def stop(self) -> None:
         """End ``run`` soon."""
         with self._lock:
@@ -80,13 +74,12 @@ class Loop:
 
     def run(self) -> None:
         """Run the submitted flows until ``stop``; the remaining ones end with ClientClosed."""
-        ready: Collection[int] = NOTHING
+        is_urgent.set(True)
         try:
             while self._admit():
-                now = self._clock()
                 for task in list(self._tasks):
-                    self._turn(task, now, ready)
-                ready = self._wait()
+                    self._turn(task, self._clock())
+                self._wait()
         finally:
             self.stop()
             self._abandon()
@@ -94,10 +87,6 @@ class Loop:
 
     def _admit(self) -> bool:
         """Start the submitted flows. Returns False after ``stop``."""
-        if self._wakeup.fd < 0:
-            # While no descriptor is left, the waits are short instead.
-            with suppress(OSError):
-                self._wakeup.open()
         with self._lock:
             submitted, self._submitted = self._submitted, []
             if self._is_stopped:
@@ -108,9 +97,9 @@ class Loop:
             self._step(task, task.begin)
         return True
 
-    def _turn(self, task: FlowRun[Any], now: float, ready: Collection[int]) -> None:
+    def _turn(self, task: FlowRun[Any], now: float) -> None:
         """Pass one event to a flow, if there is one; then the other flows continue."""
-        self._step(task, lambda: task.advance(now, ready))
+        self._step(task, lambda: task.advance(now))
 
     def _step(self, task: FlowRun[Any], step: Callable[[], object]) -> None:
         try:
@@ -130,20 +119,15 @@ class Loop:
         for task in list(self._tasks):
             self._end(task, None, ClientClosed("the client was closed during the call"))
 
-    def _wait(self) -> Collection[int]:
+    def _wait(self) -> None:
         """Wait until a flow can continue."""
         before = self._clock()
         timeout_s = max(0.0, min((task.due for task in self._tasks), default=NEVER) - before)
-        timeout_s = min(timeout_s, SLICE_S if self._wakeup.fd < 0 else LONG_SLICE_S)
-        ready = wait(
-            [exchange for task in self._tasks for exchange in task.exchanges],
-            self._wakeup,
-            timeout_s,
-        )
+        timeout_s = min(timeout_s, LONG_SLICE_S)
+        self._wakeup.wait(timeout_s)
         late_s = self._clock() - before - timeout_s
         if late_s > LATE_S and self._on_late is not None:
             self._on_late(late_s)
-        return ready
 
 
 def _call_on_done(on_done: OnDone, result: Any, error: BaseException | None) -> None:

@@ -1,7 +1,7 @@
-"""HTTP/1.1 calls over non-blocking sockets, and adapters for other transports.
+"""Calls through httpx: over palclient's own connections, or a transport of the application.
 
-Belongs here: connections, host names, the form of HTTP messages, errors of the system.
-Does not: what a request asks (`core`), threads and event loops (`runtime`).
+Belongs here: connections, proxies, host names, the threads that wait for them, errors of the
+system. Does not: what a request asks (`core`), running flows (`runtime`).
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ from __future__ import annotations
 from typing import Protocol
 
 from palclient.core.flow import Answered, Call, Failed
-from palclient.transport.exchange import Exchange, Transport
+from palclient.transport.exchange import Transport
 from palclient.transport.system import Nudged, monotonic
 
-__all__ = ["AnyExchange", "AnyTransport", "Exchange", "Transport", "monotonic"]
+__all__ = ["AnyExchange", "AnyTransport", "Transport", "monotonic"]
 
 
 class AnyExchange(Protocol):
-    """A call in progress; see ``Exchange``."""
+    """A call in progress; see ``RemoteExchange``."""
 
     @property
     def call(self) -> Call:
@@ -25,18 +25,6 @@ class AnyExchange(Protocol):
     @property
     def due(self) -> float:
         """The latest time for the next call of ``advance``."""
-
-    @property
-    def fd(self) -> int:
-        """The descriptor to wait for; -1 to wait for the wakeup only."""
-
-    @property
-    def is_writing(self) -> bool:
-        """Whether to wait until ``fd`` is writable, not readable."""
-
-    @property
-    def is_delegated(self) -> bool:
-        """Whether another runner of palclient runs the call and logs its end."""
 
     def advance(self, now: float) -> Answered | Failed | None:
         """Do what is possible without blocking. Returns the end of the call, or None."""

@@ -1,186 +1,157 @@
-"""Connect to an endpoint, in the manner of RFC 8305.
+"""Connect to a host that may have several addresses, in the manner of RFC 8305.
 
-The addresses of a host are tried as soon as they are known, first the one that connected last, or
-that was tried last if none did.
-While one does not answer, the next is tried beside it, a few at a time. So a dead address costs
-little time, however many there are.
+The addresses are tried as soon as they are known, first the one that connected last, or that was
+tried last if none did. While one does not answer, the next is tried beside it, on another thread.
+So a dead address costs little time, however many there are.
 """
 
 from __future__ import annotations
 
 import socket
+from contextlib import suppress
+from functools import partial
+from math import inf
 
 from palclient.core.flow import Outcome
-from palclient.transport.resolver import AddressSearch
-from palclient.transport.system import IN_PROGRESS, TransportError, describe_errno
-from palclient.values import Value
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from palclient.transport.pool import ConnectionPool, PooledConnection
-    from palclient.transport.resolver import Address, Resolver
-    from palclient.transport.system import NodeKey, Nudged
+from palclient.transport.library import httpcore
+from palclient.transport.resolver import Address, AddressSearch, Resolver
+from palclient.transport.system import (
+    NodeKey,
+    TransportError,
+    convert_connect_error,
+    find_os_error,
+    monotonic,
+    new_native_lock,
+    start_worker,
+)
+from palclient.transport.wakeup import new_wakeup
 
 # The delay before the next address is tried; shorter if many addresses remain.
 NEXT_S = 0.25
-# The maximum number of concurrent connection attempts.
+# An attempt ends when this many later ones have begun.
 MAX_TRIES = 4
-# A runner waits for one descriptor: the others are polled at this interval.
-CHECK_S = 0.02
-
-
-class ConnectAttempt(Value):
-    """An attempt to connect to one address, which began at ``began``."""
-
-    address: Address
-    connection: PooledConnection
-    began: float
 
 
 class Dial:
-    """One attempt to connect to a host.
+    """One attempt to connect to a host, until ``by``."""
 
-    Wait until ``fd`` is writable, the wakeup is nudged, or ``due``; then call ``advance``.
-    """
-
-    def __init__(
-        self,
-        key: NodeKey,
-        connections: ConnectionPool,
-        resolver: Resolver,
-        wakeup: Nudged,
-        *,
-        now: float,
-        by: float,
-    ) -> None:
-        self.fd = -1
-        self.due = by
-        self._host, self._port = self._key = key
-        self._connections = connections
+    def __init__(self, key: NodeKey, resolver: Resolver, *, by: float) -> None:
+        self._host, self._port = key
         self._resolver = resolver
-        self._search = AddressSearch(self._host, resolver, wakeup, now=now)
-        self._began = now
         self._by = by
-        self._next_at = now
-        self._tried: set[Address] = set()
-        self._tries: list[ConnectAttempt] = []
-        self._errors: list[TransportError] = []
+        self._began = self._next_at = monotonic()
+        self._wakeup = new_wakeup()
+        self._search = AddressSearch(self._host, resolver, self._wakeup, now=self._began)
+        self._lock = new_native_lock()
+        # When each address was tried, and why it failed.
+        self._tried: dict[Address, float] = {}
+        self._errors: dict[Address, TransportError] = {}
+        self._stream: httpcore.NetworkStream | None = None
+        self._is_over = False
 
-    def advance(self, now: float) -> PooledConnection | None:
-        """Do what is possible without blocking.
-
-        Returns the connection, or None to wait and call again. Raises TransportError when no
-        address is left, or the time is over.
-        """
-        connected = self._find_connected() or self._try_next(now)
-        if connected is not None:
-            self._tries.remove(connected)
-            self.cancel()
-            self._resolver.prefer(self._host, connected.address)
-            return connected.connection
-        if now >= self._by or (self._search.is_over and not self._tries):
-            raise self._make_error(now)
-        return None
-
-    def cancel(self) -> None:
-        """Stop the look-up and close the sockets."""
-        self._search.cancel()
-        for each in self._tries:
-            self._connections.close(each.connection)
-        self._tries.clear()
-
-    def _find_connected(self) -> ConnectAttempt | None:
-        """Return an attempt that succeeded, and end those that failed."""
-        for each in tuple(self._tries):
-            sock = each.connection.sock
-            code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-            if code:
-                self._end(each, *describe_errno(code))
-            elif is_connected(sock):
-                if not is_self_connected(sock):
-                    return each
-                self._end(each, Outcome.REFUSED, "nobody listens there")
-        return None
-
-    def _try_next(self, now: float) -> ConnectAttempt | None:
-        """Try the next addresses that are due. Returns an attempt that succeeded at once."""
-        untried = [each for each in self._search.addresses(now) if each not in self._tried]
-        while untried and (now >= self._next_at or not self._tries):
-            if len(self._tries) == MAX_TRIES:
-                self._end(
-                    self._tries[0], Outcome.TIMED_OUT, describe_timeout(now - self._tries[0].began)
-                )
-            self._next_at = now + min(NEXT_S, max(0.0, self._by - now) / len(untried))
-            self._begin(untried.pop(0), now)
-            connected = self._find_connected()
-            if connected is not None:
-                return connected
-        self.fd = self._tries[-1].connection.fd if self._tries else -1
-        dues = [self._by]
-        if untried:
-            dues.append(self._next_at)
-        elif not self._search.is_over and now < self._search.late_at:
-            dues.append(self._search.late_at)
-        if len(self._tries) > 1:
-            dues.append(now + CHECK_S)
-        self.due = min(dues)
-        return None
-
-    def _begin(self, address: Address, now: float) -> None:
-        """Begin to connect to one address."""
-        self._tried.add(address)
-        family, (ip, _, *rest) = address
+    def connect(self) -> httpcore.NetworkStream:
+        """Block until an address connects. Raises TransportError if none does in time."""
         try:
-            connection = self._connections.open(self._key, family)
-        except OSError as error:
-            # No descriptor is left, or this machine does not support the address family.
-            self._note_failure(address, *describe_errno(error.errno or 0))
-            return
-        self._tries.append(ConnectAttempt(address=address, connection=connection, began=now))
-        code = connection.sock.connect_ex((ip, self._port, *rest))
-        if code and code not in IN_PROGRESS:
-            self._end(self._tries[-1], *describe_errno(code))
+            while self._stream is None and not self._is_over and (now := monotonic()) < self._by:
+                self._try_next(now)
+        finally:
+            with self._lock:
+                self._is_over = True
+            self._search.cancel()
+            self._wakeup.close()
+        if self._stream is None:
+            raise self.time_out(monotonic() - self._began)
+        return self._stream
 
-    def _end(self, tried: ConnectAttempt, outcome: Outcome, detail: str) -> None:
-        """End an attempt that failed."""
-        self._note_failure(tried.address, outcome, detail)
-        self._connections.close(tried.connection)
-        self._tries.remove(tried)
+    def abort(self) -> None:
+        """Try no other address. An attempt that has begun is left to its timeout."""
+        self._is_over = True
+        self._wakeup.nudge()
 
-    def _note_failure(self, address: Address, outcome: Outcome, detail: str) -> None:
-        self._errors.append(TransportError(outcome, f"{address[1][0]}: {detail}"))
-
-    def _make_error(self, now: float) -> TransportError:
+    def time_out(self, waited_s: float) -> TransportError:
         """Return one error for all addresses; a refusal determines its outcome."""
-        if self._tries:
-            # The last address had the least time, perhaps too little: try it first next time.
-            self._resolver.prefer(self._host, self._tries[-1].address)
-        for each in tuple(self._tries):
-            self._end(each, Outcome.TIMED_OUT, describe_timeout(now - each.began))
         self._resolver.expire(self._host)
-        if not self._errors:
-            if self._search.is_over:
+        now = monotonic()
+        errors = {
+            address: self._errors.get(address) or _describe_timeout(now - began)
+            for address, began in self._tried.copy().items()
+        }
+        if not errors:
+            if self._search.is_over and self._search.error:
                 return TransportError(Outcome.NAME_UNKNOWN, f"{self._host}: {self._search.error}")
-            waited = f"the name {self._host} was not resolved within {now - self._began:.3g} s"
+            waited = f"the name {self._host} was not resolved within {waited_s:.3g} s"
             return TransportError(Outcome.TIMED_OUT, waited)
-        shown = next(
-            (error for error in self._errors if error.outcome is Outcome.REFUSED), self._errors[-1]
+        silent = [each for each, error in errors.items() if error.outcome is Outcome.TIMED_OUT]
+        if silent:
+            # The last address had the least time, perhaps too little: try it first next time.
+            self._resolver.prefer(self._host, silent[-1])
+        is_refused = any(error.outcome is Outcome.REFUSED for error in errors.values())
+        return TransportError(
+            Outcome.REFUSED if is_refused else errors[(silent or list(errors))[-1]].outcome,
+            "; ".join(f"{address[1][0]}: {error.detail}" for address, error in errors.items()),
         )
-        return TransportError(shown.outcome, "; ".join(error.detail for error in self._errors))
+
+    def _try_next(self, now: float) -> None:
+        """Try the next address if it is due, or wait."""
+        search = self._search
+        untried = [each for each in search.addresses(now) if each not in self._tried]
+        is_trying = len(self._errors) < len(self._tried)
+        if untried and (now >= self._next_at or not is_trying):
+            is_alone = search.is_over and len(untried) == 1 and not is_trying
+            self._begin(untried, now, is_alone=is_alone)
+        elif search.is_over and not is_trying:
+            self._is_over = True
+        elif untried:
+            self._wakeup.wait(self._next_at - now)
+        else:
+            self._wakeup.wait(min(self._by, search.late_at if now < search.late_at else inf) - now)
+
+    def _begin(self, untried: list[Address], now: float, *, is_alone: bool) -> None:
+        address, left_s = untried[0], self._by - now
+        step_s = min(NEXT_S, left_s / len(untried))
+        self._tried[address], self._next_at = now, now + step_s
+        if not is_alone:
+            limit_s = MAX_TRIES * step_s if len(untried) > MAX_TRIES else left_s
+            with suppress(RuntimeError):  # no thread is left
+                start_worker(partial(self._attempt, address, limit_s), "palclient-connect")
+                return
+        self._attempt(address, left_s / len(untried))
+
+    def _attempt(self, address: Address, limit_s: float) -> None:
+        try:
+            stream = _connect(address, self._port, limit_s)
+        except TransportError as error:
+            self._errors[address] = error
+        else:
+            with self._lock:
+                is_wanted = self._stream is None and not self._is_over
+                if is_wanted:
+                    self._resolver.prefer(self._host, address)
+                    self._stream = stream
+            if not is_wanted:
+                stream.close()
+        self._wakeup.nudge()
 
 
-def describe_timeout(after_s: float) -> str:
-    """Describe an address that did not answer."""
-    return f"no answer to the connection request within {after_s:.3g} s"
-
-
-def is_connected(sock: socket.socket) -> bool:
-    """Return whether the connection is established."""
+def _connect(address: Address, port: int, limit_s: float) -> httpcore.NetworkStream:
+    _, (ip, _, *rest) = address
+    if rest and rest[-1] and "%" not in ip:
+        ip = f"{ip}%{rest[-1]}"  # the zone of a link-local address
     try:
-        sock.getpeername()
-    except OSError:
-        return False
-    return True
+        stream = httpcore.SyncBackend().connect_tcp(ip, port, limit_s)
+    except httpcore.ConnectTimeout:
+        raise _describe_timeout(limit_s) from None
+    except Exception as error:  # noqa: BLE001 - also what an audit hook or a test's guard raises
+        raise convert_connect_error(find_os_error(error) or OSError(str(error))) from None
+    if is_self_connected(stream.get_extra_info("socket")):
+        stream.close()
+        raise TransportError(Outcome.REFUSED, "nobody listens there")
+    return stream
+
+
+def _describe_timeout(after_s: float) -> TransportError:
+    detail = f"no answer to the connection request within {after_s:.3g} s"
+    return TransportError(Outcome.TIMED_OUT, detail)
 
 
 def is_self_connected(sock: socket.socket) -> bool:
@@ -189,4 +160,7 @@ def is_self_connected(sock: socket.socket) -> bool:
     On loopback a connection to a free port of the ephemeral range can get that port as its source.
     It then connects to itself, and would keep the node from binding the port.
     """
-    return bool(sock.getpeername() == sock.getsockname())
+    try:
+        return bool(sock.getpeername() == sock.getsockname())
+    except OSError:
+        return False  # the peer has reset it

@@ -1,38 +1,39 @@
-"""Send calls through an httpx transport or client that the user supplies.
+"""Send calls through an httpx transport or client: palclient's own, or the user's.
 
-``HttpxTransport`` takes blocking ones and runs each call on a thread; ``AsyncHttpxTransport`` takes
+``HttpxTransport`` takes blocking ones and runs each call on a worker; ``AsyncHttpxTransport`` takes
 those of asyncio and runs each call in a task. An exception that is neither ``httpx.TransportError``
 nor ``OSError`` is a defect of the supplied transport, and is raised unchanged.
 
-httpx2, which continues httpx, has the same classes under the same names. The application has
-already imported the library, so both are looked up among the imported modules.
+httpx2, which continues httpx, has the same classes under the same names. Whoever made the
+transport has imported its library, so both are looked up among the imported modules.
 """
 
 from __future__ import annotations
 
 import sys
-import threading
+from collections.abc import Iterable
 from contextlib import aclosing, closing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from palclient.core.flow import Answered, Call, Failed, Outcome
+from palclient.core.flow import Call, Outcome
+from palclient.core.gateways import PROXY_MEANINGS
 from palclient.errors import ConfigError
-from palclient.transport.exchange import format_authority, list_headers
-from palclient.transport.remote_exchange import Cancel, End, OnEnd, RemoteExchange
+from palclient.transport.messages import accept_response, encode_call, read_headers, reject_gateway
+from palclient.transport.remote_exchange import End, Received, RemoteExchange
 from palclient.transport.system import (
     TransportError,
     add_bounded,
     classify_errno,
     convert_os_error,
+    find_os_error,
     monotonic,
 )
+from palclient.transport.workers import Workers
 
 if TYPE_CHECKING:
     import asyncio
     from concurrent.futures import Future
-
-    import httpx
 
     from palclient.transport.system import Nudged
     from palclient.transport.tls import Trust
@@ -109,7 +110,12 @@ class BaseAdapter:
         library = find_library(transport, is_async=self._is_async)
         self._request = library.Request
         self._owned: Any = None
+        self._has_user_agent = False
         if isinstance(transport, (library.Client, library.AsyncClient)):
+            # With its default headers and cookies.
+            self._request = transport.build_request
+            agent = transport.headers.get("User-Agent", "python-httpx")
+            self._has_user_agent = not agent.startswith("python-httpx")
             self._call = partial(transport.send, stream=True, follow_redirects=False)
         elif self._is_async:
             self._owned, self._call = transport, transport.handle_async_request
@@ -123,7 +129,7 @@ class BaseAdapter:
 
     def exchange(self, call: Call, wakeup: Nudged) -> RemoteExchange:
         """Create a call; the first ``advance`` sends it."""
-        return RemoteExchange(call, wakeup, self._send)
+        return RemoteExchange(call, wakeup, self._start)
 
     def drop_connections(self) -> None:
         """Do nothing: the connections belong to the user."""
@@ -131,8 +137,22 @@ class BaseAdapter:
     def forget(self) -> None:
         """Do nothing: the connections belong to the user."""
 
-    def _send(self, call: Call, sent_at: float, on_end: OnEnd) -> Cancel:
+    def _start(self, exchange: RemoteExchange) -> None:
         raise NotImplementedError
+
+    def _note_start(self, exchange: RemoteExchange) -> None:
+        """Assume that the request leaves now. Raises TransportError if the call is cancelled."""
+        exchange.sent, exchange.sent_at = True, monotonic()
+        if exchange.is_cancelled:
+            raise TransportError(Outcome.TIMED_OUT, "cancelled")
+
+    def _build_request(self, exchange: RemoteExchange) -> Any:
+        arguments = encode_call(exchange, self._scheme)
+        if self._has_user_agent:
+            del arguments["headers"]["User-Agent"]
+        request = self._request(**arguments)
+        self._note_start(exchange)
+        return request
 
 
 class HttpxTransport(BaseAdapter):
@@ -142,31 +162,38 @@ class HttpxTransport(BaseAdapter):
     an ``httpx.Client`` is not, since its owner may use it elsewhere.
     """
 
+    def __init__(self, transport: Any, trust: Trust | None = None) -> None:
+        super().__init__(transport, trust)
+        self._workers = Workers()
+
     def close(self) -> None:
-        """Close the supplied transport."""
+        """End the idle workers, and close the supplied transport."""
+        self._workers.close()
         if self._owned is not None:
             self._owned.close()
 
-    def _send(self, call: Call, sent_at: float, on_end: OnEnd) -> Cancel:
-        """Run the call on a daemon thread, since the transport cannot be interrupted."""
+    def forget(self) -> None:
+        """In a forked child: forget the workers of the parent."""
+        self._workers.forget()
 
-        def ask() -> None:
-            try:
-                end: End = self._fetch(call, sent_at)
-            except BaseException as error:  # noqa: BLE001 - the caller gets it
-                end = convert_error(call, error)
-            on_end(end)
+    def _start(self, exchange: RemoteExchange) -> None:
+        self._workers.submit(exchange, partial(self._fetch, exchange))
 
-        threading.Thread(target=ask, name="palclient-call", daemon=True).start()
-        return lambda: None
+    def _fetch(self, exchange: RemoteExchange) -> End:
+        try:
+            with closing(self._call(self._build_request(exchange))) as response:
+                headers, body = read_headers(response), bytearray()
+                for data in self._read_body(response):
+                    add_bounded(body, data)
+                    if exchange.is_cancelled:
+                        break
+            return accept_response(exchange, response.status_code, headers, bytes(body))
+        except BaseException as error:  # noqa: BLE001 - the caller gets it
+            return convert_error(exchange, error)
 
-    def _fetch(self, call: Call, sent_at: float) -> Answered:
-        response = self._call(self._request(**encode_call(call, sent_at, self._scheme)))
-        body = bytearray()
-        with closing(response):
-            for data in response.iter_bytes():
-                add_bounded(body, data)
-        return make_answer(call, response, bytes(body), sent_at)
+    def _read_body(self, response: Any) -> Iterable[bytes]:
+        body: Iterable[bytes] = response.iter_bytes()
+        return body
 
 
 class AsyncHttpxTransport(BaseAdapter):
@@ -187,7 +214,7 @@ class AsyncHttpxTransport(BaseAdapter):
         if self._owned is not None:
             await self._owned.aclose()
 
-    def _send(self, call: Call, sent_at: float, on_end: OnEnd) -> Cancel:
+    def _start(self, exchange: RemoteExchange) -> None:
         """Run the call in a task of the running loop, or of the loop that was used last."""
         import asyncio
 
@@ -199,83 +226,60 @@ class AsyncHttpxTransport(BaseAdapter):
                 raise RuntimeError(NO_LOOP) from None
             loop = self._loop
 
-        def ended(task: Future[Answered]) -> None:
+        def ended(task: Future[Received]) -> None:
             if task.cancelled():
-                on_end(make_failure(call, TransportError(Outcome.UNREACHABLE, NO_LOOP)))
+                exchange.finish(TransportError(Outcome.UNREACHABLE, NO_LOOP))
             else:
                 error = task.exception()
-                on_end(task.result() if error is None else convert_error(call, error))
+                exchange.finish(task.result() if error is None else convert_error(exchange, error))
 
-        coroutine = self._fetch(call, sent_at)
+        coroutine = self._fetch(exchange)
         try:
             task = asyncio.run_coroutine_threadsafe(coroutine, loop)
         except RuntimeError:
             # The loop was closed after the check above.
             coroutine.close()
             raise
+        exchange.enter(TaskStage(task))
         task.add_done_callback(ended)
-        return task.cancel
 
-    async def _fetch(self, call: Call, sent_at: float) -> Answered:
-        response = await self._call(self._request(**encode_call(call, sent_at, self._scheme)))
-        body = bytearray()
-        async with aclosing(response):
+    async def _fetch(self, exchange: RemoteExchange) -> Received:
+        async with aclosing(await self._call(self._build_request(exchange))) as response:
+            headers, body = read_headers(response), bytearray()
             async for data in response.aiter_bytes():
                 add_bounded(body, data)
-        return make_answer(call, response, bytes(body), sent_at)
+        return accept_response(exchange, response.status_code, headers, bytes(body))
 
 
-def encode_call(call: Call, now: float, scheme: str) -> dict[str, Any]:
-    """Return the arguments of an httpx request for the call, with its deadlines as timeouts."""
-    left_s = {
-        "connect": call.connect_by - now,
-        "pool": call.connect_by - now,
-        "read": call.answer_by - now,
-        "write": call.answer_by - now,
-    }
-    return {
-        "method": call.request.method,
-        "url": f"{scheme}://{format_authority(call)}{call.request.target}",
-        "headers": list_headers(call),
-        "content": call.request.body,
-        "extensions": {"timeout": left_s},
-    }
+class TaskStage:
+    """A call that waits for a task; see ``Stage``."""
+
+    def __init__(self, task: Future[Received]) -> None:
+        self._task = task
+
+    def abort(self) -> None:
+        """Cancel the task."""
+        self._task.cancel()
+
+    def time_out(self, waited_s: float) -> TransportError:
+        """Return the error for the deadline."""
+        return TransportError(Outcome.TIMED_OUT, f"no answer within {waited_s:.3g} s")
 
 
-def make_answer(call: Call, response: httpx.Response, body: bytes, sent_at: float) -> Answered:
-    """Return the end of a call that was answered."""
-    content_type = response.headers.get("content-type", "")
-    return Answered(
-        call_id=call.id,
-        now=monotonic(),
-        sent_at=sent_at,
-        status=response.status_code,
-        content_type=content_type,
-        body=body,
-        signature=response.headers.get("palclient-signature", ""),
-    )
-
-
-def convert_error(call: Call, error: BaseException) -> End:
-    """Return the end of a call that raised ``error``; non-network errors pass through."""
-    if isinstance(error, _get_types("TransportError")):
-        is_unsent = isinstance(error, _get_types("ConnectError", "ConnectTimeout", "PoolTimeout"))
-        failure = TransportError(_classify(error), str(error) or type(error).__name__)
-        return make_failure(call, failure, sent=not is_unsent)
-    if isinstance(error, OSError):
-        return make_failure(call, convert_os_error(error))
-    return make_failure(call, error) if isinstance(error, TransportError) else error
-
-
-def make_failure(call: Call, error: TransportError, *, sent: bool = True) -> Failed:
-    """Return the end of a call that failed with this error."""
-    return Failed(
-        call_id=call.id,
-        now=monotonic(),
-        outcome=error.outcome,
-        sent=sent,
-        detail=error.detail,
-    )
+def convert_error(exchange: RemoteExchange, error: BaseException) -> BaseException:
+    """Return a TransportError for an error of the network; others pass through."""
+    detail = str(error) or type(error).__name__
+    if isinstance(error, _get_types("ConnectError", "ConnectTimeout", "PoolTimeout", "ProxyError")):
+        exchange.sent = False
+    if isinstance(error, _get_types("ProxyError")) and detail[:3].isdecimal():
+        status = int(detail[:3])
+        return reject_gateway(status, {}, PROXY_MEANINGS.get(status, "the proxy refused CONNECT"))
+    if isinstance(error, _get_types("TransportError", "InvalidURL", "DecodingError")):
+        return TransportError(_classify(error), detail)
+    if isinstance(error, TransportError):
+        # A copy, since the traceback would keep the connections from being collected.
+        return TransportError(error.outcome, error.detail, retry_after_s=error.retry_after_s)
+    return convert_os_error(error) if isinstance(error, OSError) else error
 
 
 def _get_types(*names: str) -> tuple[type[BaseException], ...]:
@@ -285,13 +289,12 @@ def _get_types(*names: str) -> tuple[type[BaseException], ...]:
 
 def _classify(error: BaseException) -> Outcome:
     """Return the outcome for an error of httpx, from the system's error number if it has one."""
-    cause: BaseException | None = error
-    # Bounded, since a chain of causes may contain a cycle.
-    for _ in range(8):
-        if isinstance(cause, OSError) and cause.errno:
-            return classify_errno(cause.errno)
-        cause = cause.__cause__ or cause.__context__ if cause is not None else None
+    cause = find_os_error(error)
+    if cause is not None and cause.errno:
+        return classify_errno(cause.errno)
     by_class = (
+        (_get_types("InvalidURL"), Outcome.NAME_UNKNOWN),
+        (_get_types("DecodingError"), Outcome.NOT_OURS),
         (_get_types("TimeoutException"), Outcome.TIMED_OUT),
         (_get_types("RemoteProtocolError"), Outcome.CUT_SHORT),
         (_get_types("ReadError", "WriteError"), Outcome.RESET),

@@ -2,69 +2,21 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Sequence
-from contextlib import suppress
-from weakref import WeakSet
+from typing import TYPE_CHECKING
 
-from palclient.transport.system import (
-    NodeKey,
-    close_socket,
-    get_unpatched,
-    new_lock,
-    socket_creation,
-)
+from palclient.transport.system import NodeKey, get_socket_owner, new_native_lock
+
+if TYPE_CHECKING:
+    from palclient.transport.connection import Connection
 
 # The highest number of threads on one client in the benchmarks.
 IDLE_PER_NODE = 32
 # Some cloud networks silently drop connections that were idle for 240 s.
 IDLE_LIMIT_S = 200.0
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from palclient.transport.tls import TlsStream
 
-KEEP_ALIVE = [
-    (getattr(socket, name), seconds)
-    for name, seconds in (("TCP_KEEPIDLE", 60), ("TCP_KEEPINTVL", 15))
-    if hasattr(socket, name)
-]
-"""Probes of idle connections, in seconds: firewalls drop connections without traffic."""
-
-
-class PooledConnection:
-    """A socket to a node, with the pool's bookkeeping."""
-
-    __slots__ = ("__weakref__", "fd", "generation", "idle_since", "key", "reused", "sock", "tls")
-
-    def __init__(self, key: NodeKey, family: int, generation: int) -> None:
-        self.sock: socket.socket = get_unpatched("socket")(family, socket.SOCK_STREAM)
-        self.fd = self.sock.fileno()
-        self.key = key
-        self.generation = generation
-        self.reused = False
-        self.idle_since = 0.0
-        self.tls: TlsStream | None = None
-        self.sock.setblocking(False)
-        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        # Python may know options that the system does not, as in Wine 8.
-        with suppress(OSError):
-            for option, value in KEEP_ALIVE:
-                self.sock.setsockopt(socket.IPPROTO_TCP, option, value)
-
-    def is_quiet(self) -> bool:
-        """Return whether the connection is open and no unexpected bytes arrived while idle."""
-        try:
-            self.sock.recv(1, socket.MSG_PEEK)
-        except BlockingIOError:
-            return True
-        except OSError:
-            return False
-        return False
-
-
-def take_expired(stack: list[PooledConnection], now: float) -> Sequence[PooledConnection]:
+def take_expired(stack: list[Connection], now: float) -> Sequence[Connection]:
     """Remove and return the connections that were idle for too long."""
     if not stack or now - stack[0].idle_since < IDLE_LIMIT_S:
         return ()
@@ -83,27 +35,25 @@ class ConnectionPool:
     """
 
     def __init__(self) -> None:
-        self._lock = new_lock()
+        self._lock = new_native_lock()
         self._generation = 0
         self._max_idle = IDLE_PER_NODE
-        self._idle: dict[NodeKey, list[PooledConnection]] = {}
+        # By node, and by the thread that may use them.
+        self._idle: dict[tuple[NodeKey, int], list[Connection]] = {}
         # Stands for the last request that went out.
         self.last_sent = object()
-        # Weak, so that a connection whose reference KeyboardInterrupt drops is closed.
-        self._all: WeakSet[PooledConnection] = WeakSet()
+        self._all: set[Connection] = set()
 
-    def open(self, key: NodeKey, family: int) -> PooledConnection:
-        """Create a socket that is not connected yet."""
-        with socket_creation:
-            connection = PooledConnection(key, family, self._generation)
-            self._all.add(connection)
-        return connection
+    def add(self, connection: Connection) -> None:
+        """Register a new connection."""
+        connection.generation = self._generation
+        self._all.add(connection)
 
-    def take(self, key: NodeKey, now: float) -> PooledConnection | None:
+    def take(self, key: NodeKey, now: float) -> Connection | None:
         """Return the idle connection that was used last, or None if none is usable."""
         while True:
             with self._lock:
-                stack = self._idle.get(key)
+                stack = self._idle.get((key, get_socket_owner()))
                 if not stack:
                     return None
                 connection = stack.pop()
@@ -112,12 +62,12 @@ class ConnectionPool:
                 return connection
             self.close(connection)
 
-    def keep(self, connection: PooledConnection, now: float) -> None:
+    def keep(self, connection: Connection, now: float) -> None:
         """Put back a connection whose response was complete."""
         connection.idle_since = now
         with self._lock:
             surplus = [old for stack in self._idle.values() for old in take_expired(stack, now)]
-            stack = self._idle.setdefault(connection.key, [])
+            stack = self._idle.setdefault((connection.key, get_socket_owner()), [])
             if connection.generation == self._generation and len(stack) < self._max_idle:
                 stack.append(connection)
             else:
@@ -125,25 +75,22 @@ class ConnectionPool:
         for each in surplus:
             self.close(each)
 
-    def close(self, connection: PooledConnection) -> None:
-        """Close a connection.
-
-        ``shutdown`` notifies the peer at once, even while a forked child has a copy of the socket.
-        """
-        with suppress(OSError):
-            connection.sock.shutdown(socket.SHUT_RDWR)
-        close_socket(connection.sock)
+    def close(self, connection: Connection) -> None:
+        """Close a connection that no other thread uses."""
+        connection.abort()
+        connection.release()
         # Unregister last: a child that is forked just now must find the socket to close it.
         self._all.discard(connection)
 
-    def close_idle_to(self, connection: PooledConnection) -> None:
+    def close_idle_to(self, key: NodeKey) -> None:
         """Close all idle connections to a node after one of them timed out.
 
         A firewall that lost its table, or a changed address, has silenced them all. Tried one after
         the other they would use up the time of a lease.
         """
         with self._lock:
-            silent = self._idle.pop(connection.key, [])
+            places = [place for place in self._idle if place[0] == key]
+            silent = [each for place in places for each in self._idle.pop(place)]
         for each in silent:
             self.close(each)
 
@@ -166,13 +113,13 @@ class ConnectionPool:
         # KeyboardInterrupt in __init__ may leave the attribute unset.
         for stack in getattr(self, "_idle", {}).values():
             for connection in stack:
-                close_socket(connection.sock)
+                connection.release()
 
     def forget(self) -> None:
         """In a forked child: close the descriptors; the parent's connections stay open."""
         # The old lock may be held by a thread that exists only in the parent.
-        self._lock = new_lock()
-        inherited, self._all, self._idle = list(self._all), WeakSet(), {}
+        self._lock = new_native_lock()
+        inherited, self._all, self._idle = list(self._all), set(), {}
         self._generation += 1
         for connection in inherited:
-            close_socket(connection.sock)
+            connection.release()

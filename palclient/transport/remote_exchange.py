@@ -1,76 +1,133 @@
-"""A call that runs elsewhere: on a helper thread, in a task or on another loop."""
+"""A call that runs on a worker or in a task, while its caller keeps the deadline."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from contextvars import ContextVar
+from typing import NamedTuple, Protocol
 
 from palclient.core.flow import Answered, Call, Failed, Outcome
+from palclient.transport.system import Nudged, TransportError, monotonic, new_native_lock
 
-if TYPE_CHECKING:
-    from palclient.transport.system import Nudged
 
-# The time that another runner may take to report that a call reached its deadline.
-DELEGATE_LATE_S = 0.05
+class Received(NamedTuple):
+    """A complete response."""
 
-End = Answered | Failed | BaseException
-OnEnd = Callable[[End], None]
-Cancel = Callable[[], object]
-Send = Callable[[Call, float, OnEnd], Cancel]
+    status: int
+    content_type: str
+    body: bytes
+    signature: str
+
+
+End = Received | BaseException
+
+
+class Stage(Protocol):
+    """What a call is waiting for. The methods are called on the caller's thread."""
+
+    def abort(self) -> None:
+        """End the wait."""
+
+    def time_out(self, waited_s: float) -> TransportError:
+        """Return the error for a deadline that was reached at this stage."""
 
 
 class RemoteExchange:
-    """An exchange without a descriptor: its wakeup is nudged when the call ends.
+    """One call. Its runner calls ``advance`` at ``due``, and when the wakeup is nudged.
 
-    ``send(call, now, on_end)`` starts the call and returns at once a function that cancels it. It
-    calls ``on_end`` once, from any thread, with the end of the call; ``advance`` raises an
-    exception that was passed. The deadline is checked here, unless another runner of palclient runs
-    the call (``is_delegated``): then that checks it, and logs the end.
+    ``start(exchange)`` begins the call elsewhere, and may raise RuntimeError. Whoever runs the call
+    reports each stage to ``enter`` and the end to ``finish``, and keeps ``sent``, ``connected`` and
+    ``was_idle`` current for ``Failed``. ``proxy`` names the proxy in use, if there is one.
     """
 
-    fd = -1
-    is_writing = False
-
-    def __init__(
-        self, call: Call, wakeup: Nudged, send: Send, *, is_delegated: bool = False
-    ) -> None:
+    def __init__(self, call: Call, wakeup: Nudged, start: Callable[[RemoteExchange], None]) -> None:
         self.call = call
+        self.key = (call.endpoint.host.lower(), call.endpoint.port or 0)
         self.due = 0.0  # at once
+        self.began = self.sent_at = 0.0
+        self.is_cancelled = self.sent = self.connected = self.was_idle = False
+        self.proxy = ""
         self._wakeup = wakeup
-        self._send = send
-        self.is_delegated = is_delegated
-        self._sent_at: float | None = None
-        self._cancel: Cancel | None = None
+        self._start: Callable[[RemoteExchange], None] | None = start
+        self._lock = new_native_lock()
+        self._stage: Stage | None = None
         self._end: End | None = None
 
     def advance(self, now: float) -> Answered | Failed | None:
-        """Return the end of the call, or None to wait and call again."""
-        if self._sent_at is None:
-            self._sent_at = now
-            self.due = self.call.answer_by + DELEGATE_LATE_S * self.is_delegated
+        """Return the end of the call, or None to wait. Raises what a user's transport raised."""
+        if self._start is not None:
+            start, self._start = self._start, None
+            self.began = self.sent_at = now
+            self.due = self.call.answer_by
             try:
-                self._wakeup.open()
-                self._cancel = self._send(self.call, now, self._on_end)
-            except (OSError, RuntimeError) as error:
-                # No descriptor or no thread is left.
-                return self._fail(now, Outcome.UNREACHABLE, str(error), sent=False)
-        if isinstance(self._end, BaseException):
-            raise self._end
-        if self._end is None and now >= self.due:
-            self.cancel()
-            waited_s = now - self._sent_at
-            return self._fail(now, Outcome.TIMED_OUT, f"no answer within {waited_s:.3g} s")
-        return self._end
+                start(self)
+            except RuntimeError as error:
+                return self._fail(TransportError(Outcome.UNREACHABLE, str(error)))
+        end = self._end
+        if end is None:
+            return self._time_out(now) if now >= self.call.answer_by else None
+        if isinstance(end, Received):
+            return Answered(
+                call_id=self.call.id,
+                now=monotonic(),
+                sent_at=self.sent_at,
+                status=end.status,
+                content_type=end.content_type,
+                body=end.body,
+                signature=end.signature,
+            )
+        if isinstance(end, TransportError):
+            return self._fail(end)
+        raise end
 
     def cancel(self) -> None:
         """Cancel the call; its end is ignored."""
-        cancel, self._cancel = self._cancel, None
-        if cancel is not None:
-            cancel()
+        with self._lock:
+            self.is_cancelled = True
+            if self._stage is not None:
+                self._stage.abort()
+                self._stage = None
 
-    def _on_end(self, end: End) -> None:
+    def enter(self, stage: Stage | None) -> None:
+        """Say what the call waits for from now on. Raises TransportError if it is cancelled."""
+        with self._lock:
+            if self.is_cancelled:
+                raise TransportError(Outcome.TIMED_OUT, "cancelled")
+            self._stage = stage
+
+    def finish(self, end: End) -> None:
+        """End the call. From any thread."""
+        with self._lock:
+            self._stage = None
         self._end = end
+        self.due = 0.0
         self._wakeup.nudge()
 
-    def _fail(self, now: float, outcome: Outcome, detail: str, *, sent: bool = True) -> Failed:
-        return Failed(call_id=self.call.id, now=now, outcome=outcome, sent=sent, detail=detail)
+    def _time_out(self, now: float) -> Failed:
+        stage, waited_s = self._stage, max(0.0, now - self.sent_at)
+        error = TransportError(Outcome.TIMED_OUT, f"no answer within {waited_s:.3g} s")
+        if stage is not None:
+            error = stage.time_out(waited_s)
+        self.cancel()
+        return self._fail(error)
+
+    def _fail(self, error: TransportError) -> Failed:
+        outcome, detail = error.outcome, error.detail
+        if self.proxy and not self.connected:
+            outcome, detail = Outcome.NO_PROXY, f"proxy {self.proxy}: {detail}"
+        elif self.proxy:
+            detail = f"{detail}; through the proxy {self.proxy}"
+        return Failed(
+            call_id=self.call.id,
+            now=monotonic(),
+            outcome=outcome,
+            sent=self.sent,
+            detail=detail,
+            was_idle=self.was_idle,
+            connected=self.connected,
+            retry_after_s=error.retry_after_s,
+        )
+
+
+current_exchange: ContextVar[RemoteExchange] = ContextVar("palclient.current_exchange")
+"""The exchange for which palclient's own httpx transport is working."""

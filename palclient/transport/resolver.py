@@ -9,13 +9,19 @@ While the resolver is late or down, the last known addresses are used.
 from __future__ import annotations
 
 import socket
-import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from palclient.errors import explain
-from palclient.transport.system import Nudged, monotonic, new_lock
+from palclient.transport.system import (
+    Nudged,
+    get_unpatched,
+    monotonic,
+    new_native_lock,
+    start_thread,
+)
 
 # For this time the cached addresses are used without a look-up.
 NAME_FRESH_S = 10.0
@@ -36,9 +42,10 @@ def resolve_host(host: str, family: int, flags: int = 0) -> tuple[Address, ...]:
 
     With ``AI_NUMERICHOST`` in ``flags`` it only parses numeric addresses, and does not block.
     """
-    # A str would load the IDNA codec.
+    # As bytes, an invalid label gets the message of the system.
     name: str | bytes = host.encode() if host.isascii() else host
-    found = socket.getaddrinfo(name, 0, family, socket.SOCK_STREAM, socket.IPPROTO_TCP, flags)
+    look_up = get_unpatched(socket, "getaddrinfo")
+    found = look_up(name, 0, family, socket.SOCK_STREAM, socket.IPPROTO_TCP, flags)
     return tuple((family, tuple(address)) for family, _, _, _, address in found[:MAX_ADDRESSES])
 
 
@@ -63,7 +70,7 @@ class Resolver:
 
     def forget(self) -> None:
         """Clear the cache and the look-ups; in a forked child their threads do not exist."""
-        self._lock = new_lock()
+        self._lock = new_native_lock()
         self._running: dict[str, Lookup] = {}
         self._known: dict[str, tuple[float, tuple[Address, ...]]] = {}
         # The address of each host that connected last.
@@ -83,7 +90,6 @@ class Resolver:
 
     def look_up(self, host: str, wakeup: Nudged) -> Lookup:
         """Start a look-up, or join the running one; it nudges ``wakeup`` with each result."""
-        wakeup.open()
         with self._lock:
             lookup = self._running.get(host)
             if lookup is None:
@@ -97,11 +103,8 @@ class Resolver:
         return lookup
 
     def _start(self, host: str, family: int, lookup: Lookup) -> None:
-        thread = threading.Thread(
-            target=self._run, args=(host, family, lookup), name="palclient-name-lookup", daemon=True
-        )
         try:
-            thread.start()
+            start_thread(partial(self._run, host, family, lookup), "palclient-name-lookup")
         except RuntimeError as error:
             # No thread is left, or the interpreter is exiting: cached addresses are used.
             lookup.error = str(error)

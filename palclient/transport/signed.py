@@ -89,23 +89,12 @@ class SignedExchange:
         self._verifier = verifier
         self._nonce = nonce
         self.call = exchange.call
-        self.is_delegated = exchange.is_delegated
         self.cancel = exchange.cancel
 
     @property
     def due(self) -> float:
         """See ``AnyExchange``."""
         return self._exchange.due
-
-    @property
-    def fd(self) -> int:
-        """See ``AnyExchange``."""
-        return self._exchange.fd
-
-    @property
-    def is_writing(self) -> bool:
-        """See ``AnyExchange``."""
-        return self._exchange.is_writing
 
     def advance(self, now: float) -> Answered | Failed | None:
         """See ``AnyExchange``; an answer that is not signed counts as none."""

@@ -11,7 +11,8 @@ from palclient.client.shared_session import SharedSession
 from palclient.config import find_servername
 from palclient.core.flow import Call
 from palclient.core.retry import RetryPolicy
-from palclient.transport import Exchange, Transport, monotonic
+from palclient.transport import Transport, monotonic
+from palclient.transport.remote_exchange import RemoteExchange
 from palclient.transport.system import Nudged
 from palclient.transport.tls import Trust
 
@@ -23,7 +24,7 @@ class CountingTransport(Transport):
         super().__init__(trust=trust)
         self.sent_at: list[float] = []
 
-    def exchange(self, call: Call, wakeup: Nudged) -> Exchange:
+    def exchange(self, call: Call, wakeup: Nudged) -> RemoteExchange:
         """Record the request and execute it."""
         self.sent_at.append(monotonic())
         return super().exchange(call, wakeup)

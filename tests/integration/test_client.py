@@ -785,7 +785,7 @@ def test_another_renewal_thread_follows_one_that_an_error_ended(
 
     with hostile.Server(CannedMaster()) as server, Client(f"{server.port}@127.0.0.1") as client:
         with monkeypatch.context() as patch:
-            patch.setattr(thread_loop, "wait", fails)
+            patch.setattr(thread_loop.SocketWakeup, "wait", fails)
             first = client.checkout("X")
             renewal_thread = first._session.renewal_thread
             wait_until(lambda: renewal_thread._loop is None, "the thread has ended")
@@ -861,15 +861,16 @@ def threads_of_ours() -> set[threading.Thread]:
     return {thread for thread in threading.enumerate() if thread.name.startswith("palclient")}
 
 
-def test_both_threads_of_a_client_end_when_it_is_closed(whole: FakeTriad) -> None:
+def test_all_threads_of_a_client_end_when_it_is_closed(whole: FakeTriad) -> None:
     """Style 16: each thread has a name, an owner and a test that it ends."""
     others = threads_of_ours()
     with Client(whole.servername, on_event=lambda _: None) as client, client.checkout("X"):
         assert {thread.name for thread in threads_of_ours() - others} == {
+            "palclient-call",
             "palclient-renewal",
             "palclient-events",
         }
-    wait_until(lambda: not threads_of_ours() - others, "both threads have ended")
+    wait_until(lambda: not threads_of_ours() - others, "all threads have ended")
 
 
 def test_renewals_continue_after_network_errors() -> None:

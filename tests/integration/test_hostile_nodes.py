@@ -171,7 +171,7 @@ FAILURES = {
         behave=other_json({"error": "no route"}, 404), outcome="not ours"
     ),
     "a problem of another service": Failure(
-        behave=other_json(ABOUT | {"type": "about:blank"}, 503),
+        behave=other_json(ABOUT | {"type": "about:blank"}, 500),
         outcome="not ours",
         words="about:blank",
     ),

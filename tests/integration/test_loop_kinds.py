@@ -9,21 +9,21 @@ import asyncio
 import logging
 import sys
 import threading
-import time
 from collections.abc import Iterator
 
 import pytest
 
 from fakeserver import FakeTriad
-from palclient import AsyncClient, AsyncLease, LeaseState, NoServerReachable
+from palclient import AsyncClient, AsyncLease, LeaseState
 from palclient.core.flow import Failed, Outcome
 from palclient.runtime.event_loop import run
-from palclient.runtime.loop_transport import LoopTransport
+from palclient.transport import Transport
 from tests import hostile
 from tests.canned import CannedMaster
 from tests.children import LIMIT_S, Child, wait_until
 from tests.integration.test_event_loop import SHORT_S, call_to, open_connections, single, watched
-from tests.loops import KINDS, WITHOUT_ADD_READER, BlindLoop, NewLoop, run_on, turn
+from tests.integration.test_scarcity import no_threads
+from tests.loops import KINDS, BlindLoop, NewLoop, run_on, turn
 
 pytestmark = pytest.mark.real
 
@@ -45,8 +45,8 @@ def in_use(triad: FakeTriad) -> int:
 
 
 def call_threads() -> int:
-    """Return the number of threads that run calls for loops without add_reader."""
-    return sum(thread.name == "palclient-calls" for thread in threading.enumerate())
+    """Return the number of threads that run calls."""
+    return sum(thread.name == "palclient-call" for thread in threading.enumerate())
 
 
 @pytest.mark.parametrize("new_loop", KINDS)
@@ -59,9 +59,6 @@ def test_the_client_works_on_each_kind_of_loop(new_loop: NewLoop, triad: FakeTri
             assert {lease.state for lease in leases} == {LeaseState.HELD}
             assert [pool.in_use for pool in await client.usage()] == [20]
             assert len((await client.status()).nodes) == 3
-            assert call_threads() == (new_loop in WITHOUT_ADD_READER), (
-                "one thread for all calls, if the loop needs it"
-            )
             assert not await leases[0].wait_lost(0.02)
             lost = asyncio.create_task(leases[0].wait_lost())
             await turn()
@@ -70,7 +67,7 @@ def test_the_client_works_on_each_kind_of_loop(new_loop: NewLoop, triad: FakeTri
 
     run_on(new_loop, main())
     assert in_use(triad) == 0
-    wait_until(lambda: not call_threads(), "the thread ends with its client")
+    wait_until(lambda: not call_threads(), "the workers end")
 
 
 @pytest.mark.parametrize("new_loop", KINDS)
@@ -128,7 +125,7 @@ def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
     """Contract of a runner: refusal, deadline and cancellation; the end of each is logged once."""
 
     async def main() -> None:
-        transport = LoopTransport()
+        transport = Transport()
         with hostile.closed_port() as port, hostile.Server(hostile.drips) as server:
             refused = await run(single(call_to(port)), transport)
             late = await run(single(call_to(server.port, answer_s=SHORT_S)), transport)
@@ -143,7 +140,7 @@ def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
             asking.cancel()
             assert await asyncio.to_thread(server.saw_end.wait, LIMIT_S), "it is closed at once"
         transport.close()
-        wait_until(lambda: open_connections(transport._transport) == 0, "nothing is left")
+        wait_until(lambda: open_connections(transport) == 0, "nothing is left")
 
     with caplog.at_level(logging.DEBUG, logger="palclient"):
         run_on(new_loop, main())
@@ -184,21 +181,12 @@ def test_a_forked_child_starts_its_own_thread_for_a_loop_without_add_reader(
     assert in_use(triad) == 0
 
 
-def test_a_loop_without_add_reader_and_threads_reports_an_unreachable_triad(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """API, Errors: no foreign exception leaves the SDK."""
+def test_a_loop_reaches_the_triad_while_no_thread_is_left(triad):
+    """The calls then run on the thread of the loop."""
 
-    def refused(_: threading.Thread) -> None:
-        raise RuntimeError("can't start new thread")
+    async def main():
+        async with AsyncClient(triad.servername) as client:
+            with no_threads("palclient-call"):
+                assert [pool.in_use for pool in await client.usage()] == [0]
 
-    async def main() -> None:
-        async with AsyncClient("1@127.0.0.1") as client:
-            monkeypatch.setattr(threading.Thread, "start", refused)
-            with pytest.raises(NoServerReachable, match="new thread"):
-                await client.checkout("X", timeout=0)
-            monkeypatch.undo()
-
-    began = time.monotonic()
     run_on(BlindLoop, main())
-    assert time.monotonic() - began < LIMIT_S

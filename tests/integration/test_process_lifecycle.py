@@ -245,21 +245,24 @@ class Slow(socket.socket):
             made.release()
             threading.Event().wait(0.1)
 
-def sockets():
-    named = (os.path.join("/proc/self/fd", name) for name in os.listdir("/proc/self/fd"))
-    return [one for one in named if os.path.lexists(one) and os.readlink(one).startswith("socket:")]
-
 made = threading.Semaphore(0)
 socket.socket = Slow
 with Client(sys.argv[1]) as client:
-    threading.Thread(target=lambda: client.checkout("X"), daemon=True).start()
+    leases = []
+    thread = threading.Thread(target=lambda: leases.append(client.checkout("X", timeout=60)))
+    thread.start()
     # The checkout's connection and both ends of the renewal thread's wakeup socket pair.
     for _ in range(3):
         made.acquire()
         child = os.fork()
         if child == 0:
-            os._exit(len(sockets()))
-        print("left open:", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
+            socket.socket = Slow.__base__
+            client.checkout("X", timeout=60).checkin()
+            client.close()
+            os._exit(0)
+        print("child:", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
+    thread.join()
+    leases[0].ensure_held()
 """
 
 
@@ -331,13 +334,13 @@ def test_a_worker_that_checks_out_after_its_parent_was_killed_returns_its_seat()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="open descriptors are looked up in /proc")
-def test_a_child_forked_during_socket_creation_inherits_no_socket(
+def test_a_child_forked_during_socket_creation_and_its_parent_both_get_seats(
     triad: FakeTriad,
 ) -> None:
-    """Architecture: after fork, the child has no socket of its parent, not even a new one."""
+    """The child inherits a socket that is still connecting, and must leave it alone."""
     with Child(SLOW_SOCKETS, triad.servername, environment=FORKING) as program:
         assert (program.end(), program.complained) == (0, "")
-    assert program.said == ["left open: 0"] * 3
+    assert program.said == ["child: 0"] * 3
 
 
 # --- signals --------------------------------------------------------------------------------------

@@ -8,7 +8,9 @@ import socket
 import pytest
 
 from fakeserver.http.ports import bound
-from palclient.transport.pool import PooledConnection
+from palclient import Client
+from tests import hostile
+from tests.canned import CannedMaster
 
 
 def test_sockets_work_without_times_for_keep_alive(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -19,5 +21,6 @@ def test_sockets_work_without_times_for_keep_alive(monkeypatch: pytest.MonkeyPat
             raise OSError(errno.ENOPROTOOPT, "Protocol not available")
 
     monkeypatch.setattr(socket.socket, "setsockopt", refuse)
-    with bound("127.0.0.1", 0) as port:
-        PooledConnection(port.getsockname(), socket.AF_INET, 0).sock.close()
+    bound("127.0.0.1", 0).close()
+    with hostile.Server(CannedMaster()) as server, Client(f"{server.port}@127.0.0.1") as client:
+        assert client.status().nodes[0].reachable

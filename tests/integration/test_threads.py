@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import _thread
 import logging
+import select
 import socket
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,12 +17,13 @@ import pytest
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, HttpRequest, Step, Woke
 from palclient.errors import ClientClosed, PalError
 from palclient.models import Endpoint
-from palclient.runtime import threads
 from palclient.runtime.flow_run import FlowRun
 from palclient.runtime.thread_loop import Loop
-from palclient.runtime.threads import CallerRun, Wakeup, drive, run
+from palclient.runtime.threads import CallerRun, drive, run
 from palclient.transport import Transport, monotonic
+from palclient.transport.wakeup import SocketWakeup, Wakeup
 from tests import hostile
+from tests.children import wait_until
 
 LONG_S = 20.0  # a deadline that no test reaches
 JOIN_S = 5.0
@@ -49,7 +50,7 @@ def transport() -> Iterator[Transport]:
     transport = Transport()
     yield transport
     transport.close()
-    assert not transport.connections._all
+    wait_until(lambda: not transport.connections._all, "all connections are closed")
 
 
 # ----------------------------------------------------------------------------------------- one flow
@@ -78,7 +79,7 @@ def test_a_flow_that_raises_leaves_no_call_open(
 
         with pytest.raises(PalError, match="no"):
             run(flow(), transport)
-        assert not transport.connections._all
+        wait_until(lambda: not transport.connections._all, "all connections are closed")
 
 
 def test_the_first_finished_call_resumes_the_flow_and_the_others_continue(
@@ -183,7 +184,7 @@ def test_ctrl_c_during_a_wait_closes_the_connections_and_the_flow(transport: Tra
         with pytest.raises(KeyboardInterrupt):
             run(flow(), transport)
         assert closed
-        assert not transport.connections._all
+        wait_until(lambda: not transport.connections._all, "all connections are closed")
         assert server.saw_end.wait(JOIN_S)
 
 
@@ -214,39 +215,21 @@ def test_a_finished_name_lookup_ends_the_wait() -> None:
         transport.close()
 
 
-WAITS = [threads.wait_select, threads.wait]
-
-
-@pytest.mark.parametrize("wait", WAITS)
-def test_poll_and_select_report_the_same_descriptors(
-    transport: Transport, wait: Callable[..., Collection[int]]
-) -> None:
+@pytest.mark.parametrize("kind", [Wakeup, SocketWakeup])
+@pytest.mark.parametrize("has_poll", [True, False])
+def test_a_nudge_ends_a_wait_also_if_it_comes_first(kind, has_poll, monkeypatch):
     """Windows has no ``poll``, and eventlet removes it."""
-    wakeup = Wakeup()
-    assert set(wait([], wakeup, 0.001)) == set()
-    wakeup.open()
-    with hostile.Server(hostile.answers) as server, hostile.closed_port() as port:
-        with socket.socket() as sock:
-            sock.connect(("127.0.0.1", server.port))
-            connecting = SimpleNamespace(fd=sock.fileno(), is_writing=True)
-            assert set(wait([connecting], wakeup, JOIN_S)) == {sock.fileno()}, "connected"
-        good = transport.exchange(call_to(server), wakeup)
-        assert good.advance(monotonic()) is None
-        assert set(wait([good], wakeup, JOIN_S)) == {good.fd}, "answered"
-        assert isinstance(good.advance(monotonic()), Answered)
-        bad = transport.exchange(
-            replace(call_to(server), endpoint=Endpoint(host="127.0.0.1", port=port)), wakeup
-        )
-        end = bad.advance(monotonic())
-        if end is None:
-            assert set(wait([bad], wakeup, JOIN_S)) == {bad.fd}, "refused"
-            end = bad.advance(monotonic())
-        assert isinstance(end, Failed)
-        assert set(wait([], wakeup, 0.0)) == set()
-        wakeup.nudge()
-        wakeup.nudge()
-        assert set(wait([], wakeup, JOIN_S)) == {wakeup.fd, -1}
-        assert set(wait([], wakeup, 0.0)) == set(), "a wakeup is consumed once read"
+    if not has_poll:
+        monkeypatch.delattr(select, "poll", raising=False)
+    wakeup = kind()
+    for is_early in (True, False, True):
+        waiter = threading.Thread(target=wakeup.wait, args=(3600,), daemon=True)
+        for step in (
+            (wakeup.nudge, wakeup.nudge, waiter.start) if is_early else (waiter.start, wakeup.nudge)
+        ):
+            step()
+        waiter.join(LONG_S)
+        assert not waiter.is_alive()
     wakeup.close()
     wakeup.nudge()
 

@@ -16,7 +16,6 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from palclient import AsyncClient, Client, ConfigError, NoServerReachable, find_servername
-from palclient.transport.tls import Trust
 from tests import hostile
 from tests.canned import CannedMaster
 from tests.children import wait_until
@@ -304,29 +303,6 @@ def test_a_bad_ca_file_is_named(tmp_path: Path) -> None:
             client.checkout("X", timeout=0)
         assert words in str(caught.value)
         assert path.name in str(caught.value)
-
-
-@pytest.mark.parametrize("size", [1, 7, 100, 16_000, 70_000])
-def test_records_arrive_whole_in_pieces_of_any_size(size: int, ca_file: Path) -> None:
-    """S5: the end of a piece may be anywhere in a record, and a piece may have many records."""
-    sent = bytes(range(256)) * 200
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    server = good().wrap_bio(to_server, to_client, server_side=True)
-    client = Trust(str(ca_file)).stream(("127.0.0.1", 1))
-    received = b""
-    while not client.is_ready:
-        to_server.write(client.handshake(received))
-        with suppress(ssl.SSLWantReadError):
-            server.do_handshake()
-        received = to_client.read()
-    server.write(sent)
-    server.write(b"end")
-    records = received + to_client.read()
-    pieces = [records[at : at + size] for at in range(0, len(records), size)]
-    assert b"".join([client.decrypt(piece) or b"" for piece in pieces]) == sent + b"end"
-    with suppress(ssl.SSLWantReadError):
-        server.unwrap()
-    assert client.decrypt(to_client.read()) == b"", "the end of the connection"
 
 
 # --- where the settings come from -----------------------------------------------------------------

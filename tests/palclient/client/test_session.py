@@ -15,7 +15,8 @@ from palclient.core.lease_table import LeaseRecord
 from palclient.core.topology import NodeAnswered
 from palclient.models import ROLES, Grant
 from palclient.runtime.threads import run
-from palclient.transport import Exchange, Transport, monotonic
+from palclient.transport import Transport, monotonic
+from palclient.transport.remote_exchange import RemoteExchange
 from palclient.transport.system import Nudged
 from tests import hostile
 from tests.palclient.core.script import grant, node_info, request
@@ -59,7 +60,7 @@ class RecordingTransport(Transport):
         super().__init__()
         self.calls: list[Call] = []
 
-    def exchange(self, call: Call, wakeup: Nudged) -> Exchange:
+    def exchange(self, call: Call, wakeup: Nudged) -> RemoteExchange:
         """Record the call."""
         self.calls.append(call)
         return super().exchange(call, wakeup)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from palclient.core.flow import Answered, Call, Event, Flow, HttpRequest, Step
 from palclient.models import Endpoint
-from palclient.runtime.flow_run import NOTHING, NUDGED, FlowRun
-from palclient.transport.remote_exchange import Cancel, OnEnd, RemoteExchange
+from palclient.runtime.flow_run import FlowRun
+from palclient.transport.remote_exchange import Received, RemoteExchange
 from palclient.transport.system import Nudged
 
 
@@ -14,9 +14,6 @@ class Nudges:
 
     def __init__(self) -> None:
         self.count = 0
-
-    def open(self) -> None:
-        """Do nothing."""
 
     def nudge(self) -> None:
         """Count."""
@@ -27,15 +24,14 @@ class Elsewhere:
     """A transport whose calls end when the test says so."""
 
     def __init__(self) -> None:
-        self.ends: dict[int, OnEnd] = {}
+        self.ends: dict[int, RemoteExchange] = {}
 
     def exchange(self, call: Call, wakeup: Nudged) -> RemoteExchange:
         """Create a call."""
         return RemoteExchange(call, wakeup, self._send)
 
-    def _send(self, call: Call, _now: float, on_end: OnEnd) -> Cancel:
-        self.ends[call.id] = on_end
-        return lambda: None
+    def _send(self, exchange: RemoteExchange) -> None:
+        self.ends[exchange.call.id] = exchange
 
 
 def test_one_nudge_for_two_calls_delivers_both() -> None:
@@ -61,18 +57,14 @@ def test_one_nudge_for_two_calls_delivers_both() -> None:
     transport = Elsewhere()
     run = FlowRun(flow(), transport, Nudges())
     run.begin()
-    assert not run.advance(1.0, NOTHING)
+    assert not run.advance(1.0)
     assert run.due == 50.0
-    answers = [
-        Answered(call_id=call.id, now=2.0, sent_at=1.0, status=200, content_type="", body=b"")
-        for call in calls
-    ]
-    for answer in answers:
-        transport.ends[answer.call_id](answer)
-    assert run.advance(2.0, {NUDGED})
+    for call in calls:
+        transport.ends[call.id].finish(Received(200, "", b"", ""))
+    assert run.advance(2.0)
     assert run.due <= 2.0
-    assert run.advance(2.0, NOTHING)
-    assert events == answers
-    assert not run.advance(2.0, NOTHING)
+    assert run.advance(2.0)
+    assert [(type(event), event.call_id) for event in events] == [(Answered, 1), (Answered, 2)]
+    assert not run.advance(2.0)
     assert run.due > 2.0
     run.close()

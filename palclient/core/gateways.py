@@ -1,0 +1,26 @@
+"""Recognize the answers that a proxy or a load balancer gives in place of a license server."""
+
+from __future__ import annotations
+
+from palclient.core.protocol import PROBLEM_PREFIX
+
+MEANINGS = {
+    407: "the proxy requires a valid user name and password",
+    429: "a gateway limits the rate of requests",
+    502: "a gateway got no valid answer from the license server",
+    503: "a gateway has no license server available",
+    504: "a gateway got no answer from the license server in time",
+}
+# What these mean if the client itself has sent the request to a proxy.
+PROXY_MEANINGS = {
+    401: MEANINGS[407],
+    403: "the proxy does not allow this host or port",
+    500: "the proxy could not reach the license server",
+    **MEANINGS,
+}
+
+
+def explain_gateway(status: int, body: bytes, *, is_proxied: bool) -> str | None:
+    """Return what a gateway means by this answer; None if it may come from a license server."""
+    meaning = (PROXY_MEANINGS if is_proxied else MEANINGS).get(status)
+    return None if meaning is None or PROBLEM_PREFIX.encode() in body else meaning

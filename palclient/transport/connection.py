@@ -1,0 +1,190 @@
+"""One connection of httpcore, with a total deadline, which another thread can abort."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
+
+from palclient.core.flow import Outcome
+from palclient.transport.library import httpcore
+from palclient.transport.system import (
+    LONGEST_WAIT_S,
+    SOCKET_OPTIONS,
+    NodeKey,
+    TransportError,
+    close_socket,
+    convert_os_error,
+    find_gevent,
+    find_os_error,
+    get_unpatched,
+    monotonic,
+    socket_creation,
+)
+from palclient.transport.tls_errors import describe_tls_error
+from palclient.transport.wakeup import wait_ready
+
+if TYPE_CHECKING:
+    from palclient.transport.tls import Handshake
+
+# Shown in the error message when the peer does not speak HTTP.
+START_BYTES = 32
+HTTP_PREFIX = b"HTTP/1."
+
+FAILURES = (
+    httpcore.NetworkError,
+    httpcore.TimeoutException,
+    httpcore.RemoteProtocolError,
+    OSError,
+    TransportError,
+)
+"""What a connection raises."""
+
+
+class Connection(httpcore.NetworkStream):
+    """The stream under an ``httpcore.HTTP11Connection``. No operation lasts beyond ``by``."""
+
+    def __init__(self, stream: httpcore.NetworkStream, key: NodeKey) -> None:
+        self.key = key
+        self.generation = 0
+        self.by = self.idle_since = 0.0
+        self.reused = self.is_closed = False
+        # Of the current request.
+        self.received_bytes = 0
+        self.sock: socket.socket = stream.get_extra_info("socket")
+        self._stream = stream
+        self._origin = httpcore.Origin(b"http", key[0].encode(), key[1])
+        self._http = httpcore.HTTP11Connection(self._origin, self)
+        self._pending = self._start = b""
+        self._is_in_handshake = False
+        # The socket that ``abort`` shuts down.
+        self._handle = self.sock
+        for option in SOCKET_OPTIONS:
+            # Python may know options that the system does not, as in Wine 8.
+            with suppress(OSError):
+                self.sock.setsockopt(*option)
+
+    def send(
+        self, method: str, target: bytes, headers: Iterable[tuple[bytes, bytes]], body: bytes = b""
+    ) -> httpcore.Response:
+        """Send a request, and return the response as soon as its head is complete."""
+        if find_gevent() is not None:
+            self._duplicate()
+        self.received_bytes, self._start = 0, b""
+        url = httpcore.URL(scheme=b"http", host=self._origin.host, port=self.key[1], target=target)
+        request = httpcore.Request(method, url, headers=list(headers), content=body)
+        response = self._http.handle_request(request)
+        if not self.received_bytes:
+            raise TransportError(Outcome.NOT_HTTP, "answered an earlier request twice")
+        return response
+
+    def encrypt(self, handshake: Handshake, host: str) -> None:
+        """Continue with TLS."""
+        self._duplicate()
+        self._is_in_handshake = True
+        context = cast("ssl.SSLContext", handshake)
+        self._stream = self._stream.start_tls(context, host, self._get_left_s())
+        self._is_in_handshake = False
+        self.sock = self._stream.get_extra_info("socket")
+        self._http = httpcore.HTTP11Connection(self._origin, self)
+
+    def write(self, buffer: bytes, timeout: float | None = None) -> None:  # noqa: ARG002
+        """Collect a part of the request: the first ``read`` sends head and body in one packet."""
+        self._pending += buffer
+
+    def read(self, max_bytes: int, timeout: float | None = None) -> bytes:  # noqa: ARG002
+        """Return the next bytes of the response."""
+        if self._pending:
+            # A peer that has hung up may have said why, as in an alert of TLS.
+            with suppress(httpcore.WriteError):
+                self._stream.write(self._pending, self._get_left_s())
+            self._pending = b""
+        data = self._stream.read(max_bytes, self._get_left_s())
+        self.received_bytes += len(data)
+        self.is_closed |= not data
+        if len(self._start) < len(HTTP_PREFIX):
+            # h11 would wait for the end of the headers.
+            self._start += data[:START_BYTES]
+            if not self._start.startswith(HTTP_PREFIX[: len(self._start)]):
+                raise TransportError(Outcome.NOT_HTTP, f"answers with {self._start!r}")
+        return data
+
+    def close(self) -> None:
+        """Do nothing: the pool closes a connection that is not ``is_reusable``."""
+
+    def get_extra_info(self, info: str) -> object:
+        """See ``httpcore.NetworkStream``."""
+        return self._stream.get_extra_info(info)
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether the response is complete, and the peer expects another request."""
+        return self._http.is_idle()
+
+    def is_quiet(self) -> bool:
+        """Return whether the connection is open and no unexpected bytes arrived while idle."""
+        try:
+            return not wait_ready(self.sock, 0.0)
+        except (OSError, ValueError):
+            return False
+
+    def abort(self) -> None:
+        """End the connection, from any thread, even while a forked child has a copy of it."""
+        # The lock keeps the descriptor from being closed and given to another socket meanwhile.
+        with socket_creation, suppress(OSError):
+            self._handle.shutdown(socket.SHUT_RDWR)
+
+    def release(self) -> None:
+        """Close the descriptors."""
+        with socket_creation:
+            close_socket(self.sock)
+            if self._handle is not self.sock:
+                close_socket(self._handle)
+
+    def explain_timeout(self, waited_s: float) -> TransportError:
+        """Return the error for a call that reached its deadline."""
+        waited = f"within {waited_s:.3g} s"
+        if self._is_in_handshake:
+            detail = f"did not complete the TLS handshake {waited}"
+        elif self._pending:
+            detail = f"did not take the whole request {waited}"
+        elif not self.received_bytes:
+            detail = f"no answer {waited}"
+        else:
+            detail = f"no complete answer {waited}: {self.received_bytes} bytes received"
+        return TransportError(Outcome.TIMED_OUT, detail)
+
+    def explain(self, error: Exception, host: str) -> TransportError:
+        """Convert a failure other than a timeout, which happened while talking to ``host``."""
+        if isinstance(error, TransportError):
+            return error
+        if not isinstance(error, httpcore.RemoteProtocolError):
+            cause = find_os_error(error) or OSError(str(error))
+            if not isinstance(cause, ssl.SSLError):
+                return convert_os_error(cause)
+            if not isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError):
+                return describe_tls_error(cause, host)
+        elif not self.is_closed:
+            return TransportError(Outcome.NOT_HTTP, str(error)[:200])
+        if self._is_in_handshake:
+            when = "during the handshake"
+        elif self.received_bytes:
+            when = f"in the middle of its answer: {self.received_bytes} bytes received"
+        else:
+            when = "without an answer"
+        return TransportError(Outcome.CUT_SHORT, f"closed the connection {when}")
+
+    def _duplicate(self) -> None:
+        """Give ``abort`` a socket of its own: TLS detaches the original, gevent binds it."""
+        if self._handle is self.sock:
+            with socket_creation:
+                number = socket.dup(self.sock.fileno())
+                self._handle = get_unpatched(socket, "socket")(self.sock.family, fileno=number)
+
+    def _get_left_s(self) -> float:
+        left_s = self.by - monotonic()
+        if left_s <= 0:
+            raise httpcore.TimeoutException
+        return min(left_s, LONGEST_WAIT_S)

@@ -1,0 +1,214 @@
+"""palclient's own ``httpx.BaseTransport``: pooled connections of httpcore, direct or by a proxy.
+
+``httpx.HTTPTransport`` cannot be cancelled and has no total deadline. Also respx and pytest-httpx
+replace it, so an application that mocks its own API would get no seat.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from palclient.core.flow import Outcome
+from palclient.core.gateways import PROXY_MEANINGS
+from palclient.transport.connection import FAILURES, Connection
+from palclient.transport.dial import Dial
+from palclient.transport.library import httpcore, httpx
+from palclient.transport.messages import format_authority, reject_gateway
+from palclient.transport.remote_exchange import RemoteExchange, current_exchange
+from palclient.transport.system import TransportError, monotonic
+from palclient.transport.tls_errors import describe_other_name
+
+if TYPE_CHECKING:
+    from palclient.formats.proxy import Proxy
+    from palclient.transport.pool import ConnectionPool
+    from palclient.transport.proxies import Proxies
+    from palclient.transport.resolver import Resolver
+    from palclient.transport.tls import Handshake, Trust
+
+
+class NetworkTransport(httpx.BaseTransport):
+    """Sends the request of ``current_exchange``, and reports its progress there. Thread-safe."""
+
+    def __init__(
+        self, pool: ConnectionPool, names: Resolver, trust: Trust | None, proxies: Proxies | None
+    ) -> None:
+        self._pool = pool
+        self._names = names
+        self._trust = trust
+        self._proxies = proxies
+        if trust is not None:
+            trust.load()
+
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        """Return the response, which must be closed. Raises TransportError."""
+        exchange = current_exchange.get()
+        proxy = None if self._proxies is None else self._proxies.select(exchange.key)
+        exchange.proxy = "" if proxy is None else str(proxy)
+        idle = None if exchange.call.may_be_held else self._pool.take(exchange.key, monotonic())
+        if idle is not None:
+            try:
+                return self._send(exchange, request, idle, proxy)
+            except TransportError as error:
+                # Otherwise the peer had closed the idle connection. All requests are idempotent.
+                if error.outcome is Outcome.TIMED_OUT:
+                    raise
+        connection = self._connect(exchange, proxy, request.extensions["timeout"]["connect"])
+        if self._trust is not None:
+            try:
+                self._encrypt(exchange, connection, proxy, self._trust)
+            except TransportError as error:
+                if error.is_other_name:
+                    connect_s = request.extensions["timeout"]["connect"]
+                    error.detail = self._read_names(exchange, proxy, connect_s) or error.detail
+                raise
+        return self._send(exchange, request, connection, proxy)
+
+    def close(self) -> None:
+        """Close the idle connections; the others are closed when their calls end."""
+        self._pool.end()
+
+    def _connect(self, exchange: RemoteExchange, proxy: Proxy | None, limit_s: float) -> Connection:
+        """Return a new connection to the node, or to its proxy."""
+        exchange.connected = exchange.was_idle = False
+        peer = exchange.key if proxy is None else (proxy.host, proxy.port)
+        dial = Dial(peer, self._names, by=min(monotonic() + limit_s, exchange.call.answer_by))
+        exchange.enter(dial)
+        connection = Connection(dial.connect(), exchange.key)
+        self._pool.add(connection)
+        exchange.sent_at = monotonic()
+        with Using(exchange, connection, self._pool, peer[0]):
+            if self._proxies is not None and proxy is not None and proxy.scheme == "https":
+                connection.encrypt(self._proxies.trust.handshake(peer), proxy.host)
+        exchange.connected = True
+        return connection
+
+    def _encrypt(
+        self,
+        exchange: RemoteExchange,
+        connection: Connection,
+        proxy: Proxy | None,
+        trust: Trust,
+        handshake: Handshake | None = None,
+    ) -> None:
+        """Begin TLS with the node, in a tunnel if there is a proxy."""
+        with Using(exchange, connection, self._pool):
+            if proxy is not None:
+                target = format_authority(exchange.call).encode()
+                answer = connection.send("CONNECT", target, [(b"Host", target), *proxy.headers])
+                if not 200 <= answer.status < 300:
+                    headers = {name.lower(): value for name, value in answer.headers}
+                    meaning = PROXY_MEANINGS.get(answer.status, "the proxy refused CONNECT")
+                    raise reject_gateway(answer.status, headers, meaning)
+            connection.encrypt(handshake or trust.handshake(exchange.key), exchange.key[0])
+
+    def _read_names(self, exchange: RemoteExchange, proxy: Proxy | None, limit_s: float) -> str:
+        """Connect again, only to say for which names the certificate is; empty if that fails."""
+        assert self._trust is not None
+        try:
+            handshake = self._trust.handshake_for_any_name()
+            if handshake is None:
+                return ""
+            connection = self._connect(exchange, proxy, limit_s)
+            self._encrypt(exchange, connection, proxy, self._trust, handshake)
+        except TransportError:
+            return ""
+        try:
+            return describe_other_name(connection.get_extra_info("ssl_object"), exchange.key[0])
+        finally:
+            self._pool.close(connection)
+
+    def _send(
+        self,
+        exchange: RemoteExchange,
+        request: httpx.Request,
+        connection: Connection,
+        proxy: Proxy | None,
+    ) -> httpx.Response:
+        target, headers = request.url.raw_path, request.headers.raw
+        if proxy is not None and self._trust is None:
+            target = b"http://" + format_authority(exchange.call).encode() + target
+            headers = [*headers, *proxy.headers, (b"Cache-Control", b"no-cache, no-store")]
+        if connection.reused:
+            exchange.connected = exchange.was_idle = True
+            exchange.sent_at = monotonic()
+        # Before the check in ``Using``: a caller that cancels either prevents the request, or
+        # sees these.
+        exchange.sent, self._pool.last_sent = True, object()
+        with Using(exchange, connection, self._pool) as using:
+            response = connection.send(request.method, target, headers, request.content)
+            # Under a proxy with TLS, the socket has the session with that proxy.
+            is_nested = proxy is not None and proxy.scheme == "https"
+            if self._trust is not None and not connection.reused and not is_nested:
+                self._trust.keep_session(exchange.key, connection.sock)
+        body = Body(response, using)
+        return httpx.Response(response.status, headers=response.headers, stream=body)
+
+
+class Using:
+    """A block in which a call uses a connection. An error closes that, and is converted."""
+
+    def __init__(
+        self, exchange: RemoteExchange, connection: Connection, pool: ConnectionPool, host: str = ""
+    ) -> None:
+        self._exchange = exchange
+        self._connection = connection
+        self._pool = pool
+        self._host = host or exchange.key[0]
+
+    def __enter__(self) -> Using:  # noqa: PYI034 - it has no subclasses
+        self._connection.by = self._exchange.call.answer_by
+        self._enter(self)
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if error is not None:
+            self._pool.close(self._connection)
+            if isinstance(error, FAILURES):
+                waited_s = monotonic() - self._exchange.sent_at
+                if isinstance(error, httpcore.TimeoutException):
+                    raise self.time_out(waited_s) from None
+                raise self._connection.explain(error, self._host) from None
+
+    def abort(self) -> None:
+        """See ``Stage``."""
+        self._connection.abort()
+
+    def time_out(self, waited_s: float) -> TransportError:
+        """See ``Stage``."""
+        if self._connection.reused:
+            self._pool.close_idle_to(self._connection.key)
+        return self._connection.explain_timeout(waited_s)
+
+    def end(self) -> None:
+        """Give the connection back to the pool."""
+        if self._connection.is_reusable:
+            # From here on, cancelling this call does not abort another one.
+            self._enter(None)
+            self._pool.keep(self._connection, monotonic())
+        else:
+            self._pool.close(self._connection)
+
+    def _enter(self, stage: Using | None) -> None:
+        try:
+            self._exchange.enter(stage)
+        except TransportError:
+            self._pool.close(self._connection)
+            raise
+
+
+class Body(httpx.SyncByteStream):
+    """The body of a response; closing it frees the connection."""
+
+    def __init__(self, response: httpcore.Response, using: Using) -> None:
+        self._response = response
+        self._using = using
+
+    def __iter__(self) -> Iterator[bytes]:
+        with self._using:
+            yield from self._response.iter_stream()
+
+    def close(self) -> None:
+        """Free the connection."""
+        self._response.close()
+        self._using.end()
