@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 LINE_LIMIT = 2000  # characters
@@ -11,8 +12,9 @@ _NARROWEST = 20  # characters of a line that may have been wrapped
 _PIECES = 4  # of one wrapped line
 
 _N = "[0-9]{1,18}"
-_CODE = r"\(-\d+,.*\)"
+_CODE = r"\(-\d+,[^()]*+(?:\([^()]*+\)[^()]*+)?\)"
 _USER = (
+    r"(?=.*\)(?:, start | queued for))"
     # A name never runs on over the version or the start of another user.
     r"(?P<who>(?:(?! \(v[\d.]+\) \(|\), start ).)+?) "
     rf"(?:\(v(?P<version>[^ ()]*)\) )?\([^ /]+/\S+ (?P<handle>{_N})\)"
@@ -29,7 +31,7 @@ _TOTAL = (
     rf"\(Total of (?P<total>{_N}) \w+ (?:available|issued; Total of (?P<used>{_N})"
     r" (?:floating non-reserved )?\w+ in use)(?:[;,][^()]*)?\)"
 )
-_USERS = r"Users of (?P<name>.+?) ?:"
+_USERS = r"Users of (?P<name>.{1,256}?) ?:"
 _FAILURE = r"(?:Error getting status[^:]*|lmgrd is not running): "
 _NAME = r"(?P<name>[^ /\\]+): "
 
@@ -101,10 +103,15 @@ def _classify(number: int, row: str) -> Line:
     if len(row) > LINE_LIMIT:
         return Line(number, 0, row.strip())
     text, indent = " ".join(row.split()), len(row) - len(row.lstrip())
-    for kind, match, is_whole in _PATTERNS if text else ():
+    return Line(number, indent, text, *_match(text))
+
+
+@lru_cache(maxsize=32)  # a row is also tried as the end of those above it
+def _match(text: str) -> tuple[str, re.Match[str] | None, bool]:
+    for kind, match, is_whole in _PATTERNS:
         if found := match(text):
-            return Line(number, indent, text, kind, found, is_whole)
-    return Line(number, indent, text)
+            return kind, found, is_whole
+    return "", None, False
 
 
 def _unwrap(first: Line, rows: Sequence[str], width: int) -> tuple[Line, int]:
