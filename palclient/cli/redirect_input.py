@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from palclient.cli.redirect_reports import LINE_LIMIT, find_rows, not_a_report
@@ -41,7 +42,9 @@ _MISREAD = {
     re.compile(f"[{_INVISIBLE}]"): "has an invisible character",
 }
 # What no new file is called: undecoded bytes, cells of a table, two names in one.
-_GARBLED = re.compile(rf'(?i)[{_INVISIBLE}\udc80-\udcff\ufffd"|<>:;,]|\.ini[^.a-z]|\s\s|^\s|\s$')
+_GARBLED = re.compile(
+    rf'(?i)[{_INVISIBLE}\xa0\ud800-\udfff\ufffd"|<>:;,]|\.ini[^.a-z]|\s\s|^\s|\s$'
+)
 # Lines of a list, rather than a name with a line feed in it.
 _LINES = re.compile(r"(?i)\r|^\n|\n$|\.ini\n")
 _EXTENSION = re.compile(r"\.[A-Za-z][A-Za-z0-9]*$")
@@ -137,7 +140,7 @@ def _split_at_nul(text: Iterable[str]) -> Iterator[str]:
 def _check(path: str, name: str, line: int, *, creates: bool) -> str:
     if len(path) > PATH_LIMIT:
         raise error_at(name, line, f"a path has at most {PATH_LIMIT:,} characters", _ONE_A_LINE)
-    if creates and not _may_create(path) and not os.path.lexists(path):
+    if creates and path and not _may_create(path) and not os.path.lexists(path):
         what = f"'{clip(path)}' does not exist, and looks like a heading or a garbled name"
         advice = "Write one path a line, in UTF-8. To create this file, name it as an argument."
         raise error_at(name, line, what, advice)
@@ -146,6 +149,9 @@ def _check(path: str, name: str, line: int, *, creates: bool) -> str:
 
 def _may_create(path: str) -> bool:
     folder, file = os.path.split(path)
+    # In the locale C, even valid UTF-8 is left undecoded.
+    with suppress(UnicodeError):
+        file = file.encode("utf-8", "surrogateescape").decode("utf-8")
     if _GARBLED.search(file) or file.lower().count(".ini") > 1:
         return False
     # A pattern creates nothing.

@@ -50,18 +50,8 @@ def list_unused(document: IniDocument, why: str, environ: Mapping[str, str]) -> 
 
 
 def _scan(document: IniDocument) -> Iterator[tuple[int, str, str]]:
-    read = set()
-    for key in KEYS:
-        used = document.find(key)
-        for entry in document.entries(key):
-            read.add(entry.line)
-            if entry.shadowed_by:
-                yield entry.line, key, entry.shadowed_by
-            elif used is not None and entry.value != used.value:
-                yield entry.line, key, f"line {used.line} sets it in an earlier section"
-    tls, ca_file = document.find("TLS"), document.find("CAFILE")
-    if tls and ca_file and ca_file.value and tls.value.lower() in _OFF:
-        yield ca_file.line, "CAFILE", f"line {tls.line} turns TLS off, unless PALCLIENT_TLS is yes"
+    yield from _scan_entries(document)
+    read = {entry.line for key in KEYS for entry in document.entries(key)}
     lines = LINE_END.split(document.text)
     own = _find_own_section(document, lines)
     for number, line in enumerate(lines, start=1):
@@ -72,6 +62,21 @@ def _scan(document: IniDocument) -> Iterator[tuple[int, str, str]]:
         )
         if miss is not None:
             yield number, *miss
+
+
+def _scan_entries(document: IniDocument) -> Iterator[tuple[int, str, str]]:
+    for key in KEYS:
+        used = document.find(key)
+        for entry in document.entries(key):
+            if entry.shadowed_by:
+                yield entry.line, key, entry.shadowed_by
+            elif used is not None and entry.value != used.value:
+                yield entry.line, key, f"line {used.line} sets it in an earlier section"
+            elif key == "TLS" and not entry.value:
+                yield entry.line, key, "it has no value; write yes or no"
+    tls, ca_file = document.find("TLS"), document.find("CAFILE")
+    if tls and ca_file and ca_file.value and tls.value.lower() in _OFF:
+        yield ca_file.line, "CAFILE", f"line {tls.line} turns TLS off, unless PALCLIENT_TLS is yes"
 
 
 def _find_own_section(document: IniDocument, lines: list[str]) -> range:

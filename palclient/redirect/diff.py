@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from difflib import SequenceMatcher
+from difflib import Match, SequenceMatcher
+from itertools import groupby
+from operator import eq
 
 from palclient.formats.excerpt import printable
 from palclient.formats.ini import IniDocument
@@ -46,7 +48,8 @@ def _find_groups(before: list[str], after: list[str], *, is_one: bool) -> Iterab
     One splice makes one place, which two comparisons find in a third of difflib's time.
     """
     if not is_one or before == after:
-        return SequenceMatcher(None, before, after).get_grouped_opcodes(_CONTEXT)
+        matcher = _LineByLine if len(before) == len(after) else SequenceMatcher
+        return matcher(None, before, after).get_grouped_opcodes(_CONTEXT)
     top = _count_equal_lines(before, after)
     below = _count_equal_lines(before[top:][::-1], after[top:][::-1])
     end, new_end = len(before) - below, len(after) - below
@@ -58,6 +61,22 @@ def _find_groups(before: list[str], after: list[str], *, is_one: bool) -> Iterab
             ("equal", end, end + last, new_end, new_end + last),
         ]
     ]
+
+
+class _LineByLine(SequenceMatcher[str]):
+    """For new values, which move no line. The search of difflib takes quadratic time."""
+
+    a: Sequence[str]
+    b: Sequence[str]
+
+    def get_matching_blocks(self) -> list[Match]:
+        blocks, at = [], 0
+        for is_equal, lines in groupby(map(eq, self.a, self.b)):
+            size = len(list(lines))
+            if is_equal:
+                blocks.append(Match(at, at, size))
+            at += size
+        return [*blocks, Match(at, at, 0)]
 
 
 def _count_equal_lines(before: list[str], after: list[str]) -> int:

@@ -239,9 +239,11 @@ def intern(part: Part) -> Part:
 
 def spliced(raw: bytes, splices: Sequence[Splice]) -> bytes:
     """Return ``raw`` with all ``splices``, which must be in ascending order."""
-    for splice in reversed(splices):
-        raw = raw[: splice.start] + splice.new + raw[splice.start + len(splice.old) :]
-    return raw
+    parts, at = [], 0
+    for splice in splices:
+        parts += [raw[at : splice.start], splice.new]
+        at = splice.start + len(splice.old)
+    return b"".join([*parts, raw[at:]])
 
 
 def make_outcome(

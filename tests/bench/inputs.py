@@ -33,6 +33,7 @@ CASES = {
     ),
     "appended lmstat": ("status --from a", {"a": ("", DOWN, "")}),
     "INI file": ("config --ini a", {"a": ("[A]\nSERVERNAME=1@a\n", "[s#]\nTLS=yes\n", "")}),
+    "INI sections": ("redirect --to 2@b --dry-run a", {"a": ("", "[s#]\nSERVERNAME=1@a\n", "")}),
     "license": ("license lint a", {"a": (SERVER, FEATURE, "")}),
     "options, unknown features": (
         "license lint a --options b",

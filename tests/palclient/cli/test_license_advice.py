@@ -1,0 +1,23 @@
+"""What ``palclient license`` suggests."""
+
+from palclient import cli
+
+
+def test_the_suggested_command_can_be_pasted(tmp_path, monkeypatch, capsys):
+    """A shell would split the name."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "Q&A 2.lic").write_text("SERVER a ANY\nFEATURE f v 1.0 never 1\n")
+    cli.main(["license", "show", "Q&A 2.lic"])
+    assert 'license lint "Q&A 2.lic"' in capsys.readouterr().err
+
+
+def test_a_mistyped_feature_is_found_among_many(tmp_path, monkeypatch, capsys):
+    """Whether its start or its end is wrong."""
+    monkeypatch.chdir(tmp_path)
+    names = ["mesher", "solver", *(f"{letter}{n}" for letter in "amsz" for n in range(9))]
+    (tmp_path / "a").write_text("".join(f"FEATURE {name} v 1.0 permanent 1\n" for name in names))
+    (tmp_path / "b").write_text("INCLUDE besher USER u\nINCLUDE solve1 USER u\n")
+    cli.main(["license", "lint", "a", "--options", "b"])
+    said = "".join(capsys.readouterr())
+    assert "Did you mean mesher?" in said
+    assert "Did you mean solver?" in said
