@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 
 from palserver.model.timing import failover_s
@@ -13,7 +14,8 @@ RACE_SEATS = 3
 WIDE_SEATS = 50
 CROWD_SEATS = 140
 PAIR_SEATS = 2  # no client queues for these, so callers must see a single counter (see linear.py)
-PATIENT_S = ELECTION_S + 2.0  # a caller with this timeout sees no error in a failover
+# A caller with this timeout sees no error in a failover. The variable is for slower triads.
+PATIENT_S = float(os.environ.get("CHAOS_PATIENT_S", ELECTION_S + 2.0))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,6 +14,8 @@ LATE_S = 1.0  # our choice: the time that a process may wait for a processor cor
 CHECKERS = {
     "over-issued": "clients held more seats at one instant than the pool has (G1)",
     "twice": "one seq for two leases, or a later grant with a lower one (G3)",
+    "two masters": "two servers were master at the same time (T7)",
+    "forgotten": "a later master does not know an acknowledged grant (G2)",
     "no counter": "the answers of a pool are not those of one counter",
     "error": "an error to a caller whose timeout allows for the election",
     "lost": "a running client lost a seat",
