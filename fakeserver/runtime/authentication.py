@@ -11,7 +11,9 @@ from pathlib import Path
 from fakeserver.faults.behavior import Signing, Tls
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
+from palclient.errors import ConfigError
 from palclient.formats.lexical import comparable_host
+from palclient.formats.pem import load_ca_file
 from palserver.wire.guard import Guard, Signer, new_signer
 
 # Otherwise OpenSSL asks for it on the terminal, and a service waits forever.
@@ -54,7 +56,7 @@ def server_context(settings: Settings, tls: Tls | None = None) -> ssl.SSLContext
     if own.ca_file and not own.secret:
         # Clients need no certificate; the other nodes authenticate with theirs.
         context.verify_mode = ssl.CERT_OPTIONAL
-        context.load_verify_locations(own.ca_file)
+        load_ca_file(own.ca_file, context.load_verify_locations)
     return context
 
 
@@ -63,7 +65,8 @@ def peer_context(settings: Settings) -> ssl.SSLContext | None:
     own = settings.credentials
     if not own.certificate:
         return None
-    context = ssl.create_default_context(cafile=own.ca_file)
+    create = ssl.create_default_context
+    context = load_ca_file(own.ca_file, create) if own.ca_file else create()
     context.load_cert_chain(own.certificate, own.key_file or None, NO_PASSWORD)
     return context
 
@@ -92,6 +95,8 @@ def check_certificate(settings: Settings) -> None:
             f" {error.verify_message.rstrip('.')}. It must be for {host}, for servers and for"
             f" clients, and from the authority in {own.ca_file}."
         ) from error
+    except ConfigError as error:
+        raise FakeTriadError(str(error)) from error
     except OSError as error:
         raise FakeTriadError(
             f"TLS cannot use {own.certificate}, {own.key_file or 'the private key in it'} and"
