@@ -15,19 +15,21 @@ from palclient.platforms.files import make_private_directory, try_lock
 from palclient.redirect.apply import clean_up
 from palclient.redirect.file_batches import Limits, NumberedChange, run_changes
 from palclient.redirect.job_limit import MAX_JOBS
+from palclient.redirect.journal_reader import (
+    ChangeState,
+    JournalContent,
+    group_by_file,
+    read_journal,
+)
 from palclient.redirect.results import FileOutcome
 from palclient.redirect.spool import Items, Spool
 from palclient.redirect.undo_journal import (
     UNDO_EVENTS,
-    ChangeState,
-    JournalContent,
     append_lines,
     choose_path,
     encode_event,
     encode_state,
     get_directory,
-    group_by_file,
-    read_journal,
 )
 from palclient.redirect.worker_pool import WorkerPool
 

@@ -21,9 +21,10 @@ from palclient.redirect.atomic_write import WriteOptions
 from palclient.redirect.discovery import Candidate, VisitResult, report_nothing_found, visit
 from palclient.redirect.edit import EditRequest
 from palclient.redirect.file_batches import AHEAD, Limits, NumberedChange, Progress, run_changes
+from palclient.redirect.journal_reader import group_by_file, read_journal
 from palclient.redirect.results import FileChange, FileOutcome, RedirectReport, Status
 from palclient.redirect.spool import Items, Spool, View
-from palclient.redirect.undo_journal import UndoJournal, choose_path, group_by_file, read_journal
+from palclient.redirect.undo_journal import UndoJournal, choose_path
 from palclient.redirect.worker_pool import TimedOut, WorkerPool
 
 Result = FileChange | FileOutcome

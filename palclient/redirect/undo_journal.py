@@ -12,45 +12,31 @@ import base64
 import json
 import os
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import UTC, datetime
-from enum import IntEnum
-from functools import partial
 from io import FileIO
-from itertools import groupby
-from operator import itemgetter
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import BinaryIO
 
 from palclient.errors import ConfigError, explain
 from palclient.platforms.files import make_private_directory, open_private, try_lock
-from palclient.redirect.results import FileChange, FileOutcome, Splice, Status, intern
-from palclient.redirect.spool import Items, Spool, View
+from palclient.redirect.journal_reader import (
+    DIGESTS,
+    FORMAT,
+    LINE_LIMIT_BYTES,
+    TEXTS,
+    ChangeState,
+    JournalContent,
+    make_room,
+    read_journal,
+)
+from palclient.redirect.results import FileChange, FileOutcome, Status
+from palclient.redirect.spool import Items
 
 UNDO_EVENTS = frozenset({"undoing", "undone"})
-
-_FORMAT = 1
-_LINE_LIMIT_BYTES = 8 << 20  # an INI file has at most 1 MiB, which may be here twice, in base64
-# Members of a change that are written as they are.
-_TEXTS = ("path", "target", "old", "new")
-_DIGESTS = ("old_sha256", "new_sha256")
 _BEGIN = b'{"palclient_redirect"'
 _HEADER_LIMIT_BYTES = 500
-_CHANGES_LIMIT = 1 << 26  # each takes a byte of memory; such a journal has 30 GB
-
-
-class ChangeState(IntEnum):
-    """What a journal says about a change. ``OPEN``: nothing."""
-
-    OPEN = 0
-    WRITTEN = 1
-    UNTOUCHED = 2
-    UNKNOWN = 3
-
-
-_OUTCOMES = {each.name.lower(): each for each in ChangeState if each is not ChangeState.OPEN}
 
 
 class UndoJournal:
@@ -111,7 +97,7 @@ class UndoJournal:
             )
             if content is None:
                 header = {"run": run, "began": _format_now(), "files": len(changes)}
-                file.write(_dump({"palclient_redirect": _FORMAT, **header}))
+                file.write(_dump({"palclient_redirect": FORMAT, **header}))
             numbered = enumerate(changes, start=journal.first)
             file.writelines(_dump(_encode_change(*each)) for each in numbered)
             file.flush()
@@ -154,7 +140,7 @@ class UndoJournal:
 
     def add_start(self, number: int) -> None:
         """Note that the file of the change with this number may get a scratch file."""
-        _make_room(self._states, number)
+        make_room(self._states, number)
         self._states[number] = ChangeState.UNKNOWN
 
     def add_outcome(self, number: int, outcome: FileOutcome) -> None:
@@ -243,10 +229,6 @@ def _read_to_continue(path: str, file: BinaryIO) -> JournalContent | None:
     return content
 
 
-def _make_room(states: bytearray, number: int) -> None:
-    states.extend(bytes(max(0, number + 1 - len(states))))
-
-
 def encode_state(number: int, state: ChangeState) -> dict[str, object]:
     """Return the line about a change."""
     return {"n": number, "became": state.name.lower()}
@@ -284,7 +266,7 @@ def seek_end(file: BinaryIO) -> None:
     A line that followed it would make the journal unreadable.
     """
     size = file.seek(0, os.SEEK_END)
-    file.seek(max(0, size - _LINE_LIMIT_BYTES))
+    file.seek(max(0, size - LINE_LIMIT_BYTES))
     file.truncate(size - sum(len(line) for line in file if not line.endswith(b"\n")))
     file.seek(0, os.SEEK_END)
 
@@ -310,148 +292,6 @@ def get_directory() -> Path:
     return parent / "palclient" / "redirect"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class JournalContent:
-    """What a journal says.
-
-    Attributes:
-        run: the name of the run.
-        began: when it began, as RFC 3339.
-        changes: the changes that may have been written, with their numbers.
-        targets: the file and number of every change, sorted; several runs may have planned a change
-            of one file.
-        states: a `ChangeState` for each change, by its number.
-        event: the last line about the run as a whole: ``ended``, ``undone`` ...; empty if there is
-            none.
-    """
-
-    run: str
-    began: str
-    changes: Items[tuple[int, FileChange]]
-    targets: Items[tuple[str, int]]
-    states: bytes
-    event: Mapping[str, Any]
-
-
-def group_by_file(changes: Iterable[tuple[int, FileChange]]) -> Items[tuple[int, list[FileChange]]]:
-    """Return the changes of each file in their order, with the number of the last one.
-
-    Several runs with one journal may have changed a file several times.
-    """
-
-    def target(numbered: tuple[int, FileChange]) -> str:
-        return os.path.normcase(numbered[1].target)
-
-    files = Spool[tuple[int, int, list[FileChange]]](key=itemgetter(0))
-    for _, same in groupby(Spool(changes, key=target), target):
-        numbers, history = list[int](), list[FileChange]()
-        for number, change in same:
-            first = history[0] if history else change
-            # Somebody has saved the file with its first value, so nothing before is left to undo.
-            if change.old == first.old and change.old_sha256 != first.old_sha256:
-                history.clear()
-            numbers.append(number)
-            history.append(change)
-        files.append((numbers[0], numbers[-1], history))
-    return View(len(files), lambda: (each[1:] for each in files))
-
-
-def read_journal(path: str, *, with_changes: bool = True) -> JournalContent:
-    """Read a journal; ``with_changes=False`` leaves ``changes`` and ``targets`` empty.
-
-    An incomplete last line is ignored: the run was killed before it used that line.
-
-    Raises:
-        ConfigError: the file cannot be read, or is not a journal.
-    """
-    header: Any = None
-    changes, targets = Spool[tuple[int, FileChange]](), Spool[tuple[str, int]](key=itemgetter(0))
-    states = bytearray()
-    event: dict[str, Any] = {}
-    number = 0
-    try:
-        with open(path, "rb") as file:
-            for number, raw in enumerate(_read_lines(file), start=1):
-                line = json.loads(raw)
-                if number == 1:
-                    header = _check_header(line)
-                elif "event" in line:
-                    event = line
-                    _note_never_begun(line, states)
-                elif "became" in line:
-                    _make_room(states, _read_number(line))
-                    states[line["n"]] = _OUTCOMES[line["became"]]
-                else:
-                    # A run that continues the journal has not ended, whatever the last one did.
-                    event, change = {}, _parse_change(line)
-                    _make_room(states, _read_number(line))
-                    if with_changes:
-                        changes.append((line["n"], change))
-                        targets.append((os.path.normcase(change.target), line["n"]))
-    except OSError as error:
-        raise _explain_unreadable(path, error) from error
-    except (KeyError, TypeError, ValueError, RecursionError) as error:
-        raise _explain_invalid(path, number) from error
-    if header is None:
-        raise _explain_invalid(path, 1)
-    return JournalContent(
-        run=header["run"],
-        began=str(header.get("began", "")),
-        changes=View(
-            sum(states[each] != ChangeState.UNTOUCHED for _, each in targets),
-            lambda: (each for each in changes if states[each[0]] != ChangeState.UNTOUCHED),
-        ),
-        targets=targets,
-        states=bytes(states),
-        event=event,
-    )
-
-
-def _note_never_begun(event: Mapping[str, Any], states: bytearray) -> None:
-    """Note the changes that a run had not begun with when it was interrupted."""
-    # If the disk was full, the journal lacks outcomes: then any change may have been written.
-    if states.count(ChangeState.WRITTEN) == event["written"] and event["event"] == "ended":
-        unsure = set(event["unsure"])
-        for number, each in enumerate(states):
-            if each == ChangeState.OPEN and number not in unsure:
-                states[number] = ChangeState.UNTOUCHED
-
-
-def _read_lines(file: BinaryIO) -> Iterator[bytes]:
-    while (raw := file.readline(_LINE_LIMIT_BYTES)).endswith(b"\n"):
-        yield raw
-    if len(raw) == _LINE_LIMIT_BYTES:
-        raise ValueError("a line is too long")
-
-
-def _check_header(line: Any) -> Any:
-    run = line["run"]
-    if line["palclient_redirect"] != _FORMAT or not isinstance(run, str) or not run.isalnum():
-        raise ValueError("unknown format")
-    return line
-
-
-def _read_number(line: Any) -> int:
-    if not isinstance(line["n"], int) or not 0 <= line["n"] < _CHANGES_LIMIT:
-        raise ValueError("the number is out of range")
-    return int(line["n"])
-
-
-def _explain_invalid(path: str, line: int) -> ConfigError:
-    return ConfigError(
-        f"{path}, line {line}: this is not a journal of palclient redirect.",
-        path=path,
-        line=line,
-        advice="Name the file that the run printed. If it is empty, the run has changed nothing.",
-    )
-
-
-def _explain_unreadable(path: str, error: OSError) -> ConfigError:
-    advice = "Check the name; each run prints where its journal is."
-    message = f"{path}: cannot read the journal: {explain(error)}."
-    return ConfigError(message, path=path, advice=advice)
-
-
 def _explain_unwritable(path: str, error: OSError | ValueError) -> ConfigError:
     return ConfigError(
         f"{path}: cannot write the journal: {explain(error)}. No INI file was changed.",
@@ -464,28 +304,9 @@ def _encode_change(number: int, change: FileChange) -> dict[str, object]:
     return {
         "n": number,
         "line": change.line,
-        **{name: getattr(change, name) for name in (*_TEXTS, *_DIGESTS)},
+        **{name: getattr(change, name) for name in (*TEXTS, *DIGESTS)},
         "splices": [[one.start, _to_text(one.old), _to_text(one.new)] for one in change.splices],
     }
-
-
-def _parse_change(line: Any) -> FileChange:
-    facts = {name: line[name] for name in ("line", *_TEXTS, *_DIGESTS)}
-    known = [line[name] for name in _DIGESTS if line[name] is not None]
-    texts = [*known, *(line[name] for name in _TEXTS)]
-    starts = [splice[0] for splice in line["splices"]]
-    if (
-        not known
-        or not all(isinstance(text, str) for text in texts)
-        or not all(isinstance(number, int) and number >= 0 for number in [line["line"], *starts])
-    ):
-        raise TypeError("a member has the wrong type")
-    decode = partial(base64.b64decode, validate=True)
-    splices = [
-        Splice(start=start, old=decode(old), new=decode(new)) for start, old, new in line["splices"]
-    ]
-    facts |= {name: intern(facts[name]) for name in _TEXTS}
-    return FileChange(splices=intern(tuple(splices)), **facts)
 
 
 def _to_text(raw: bytes) -> str:

@@ -13,9 +13,9 @@ from subprocess import PIPE
 import pytest
 
 from palclient.redirect.apply import name_scratch
+from palclient.redirect.journal_reader import read_journal
 from palclient.redirect.plan import plan_redirect, undo_redirect
 from palclient.redirect.results import Status
-from palclient.redirect.undo_journal import read_journal
 from tests.children import clean_environment
 
 pytestmark = [

@@ -12,9 +12,9 @@ from palclient.errors import ConfigError
 from palclient.formats.ini import read_ini
 from palclient.formats.servername import parse_servername
 from palclient.redirect.edit import EditRequest, plan_edit
+from palclient.redirect.journal_reader import read_journal
 from palclient.redirect.plan import plan_redirect, undo_redirect
 from palclient.redirect.results import FileChange, Status
-from palclient.redirect.undo_journal import read_journal
 
 NEW = "27000@new1,27000@new2,27000@new3"
 EDITS = [

@@ -25,6 +25,7 @@ from palclient.platforms.files import try_lock
 from palclient.redirect import run_history, spooled_plan
 from palclient.redirect.apply import apply_change, name_scratch
 from palclient.redirect.discovery import host_or_folder
+from palclient.redirect.journal_reader import read_journal
 from palclient.redirect.plan import plan_redirect, plan_undo, undo_redirect
 from palclient.redirect.results import (
     FileChange,
@@ -35,7 +36,7 @@ from palclient.redirect.results import (
     Why,
 )
 from palclient.redirect.run_history import clean_up_killed_runs, list_runs, remember_run
-from palclient.redirect.undo_journal import UndoJournal, choose_path, get_directory, read_journal
+from palclient.redirect.undo_journal import UndoJournal, choose_path, get_directory
 from palclient.redirect.worker_pool import TIMEOUTS_LIMIT, TimedOut, WorkerPool
 from tests.privileges import NOBODY, as_nobody, give_away, named_pipe, open_folder, room_for
 
@@ -1360,7 +1361,7 @@ def test_the_journal_line_of_these_tests_is_valid(tmp_path: Path) -> None:
         b"[A]\nSERVERNAME=a\n",
         b"{}\n",
         b"[]\n",
-        b'{"palclient_redirect": 2, "run": "ab"}\n',
+        b'{"palclient_redirect": 0, "run": "ab"}\n',
         b'{"palclient_redirect": 1, "run": "../x"}\n',
         HEADER + b'{"n": 0}\n',
         HEADER + b'{"n": 0, "became": "what"}\n',
