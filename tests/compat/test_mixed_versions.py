@@ -1,0 +1,64 @@
+"""The client of a release works with today's servers, and the reverse."""
+
+import json
+import subprocess
+from contextlib import contextmanager
+
+import httpx
+import pytest
+
+from fakeserver import FakeTriad
+from palclient import Client
+from tests.compat.releases import TODAY, home, released
+
+pytestmark = pytest.mark.real
+
+
+@contextmanager
+def started(source, folder, program, *arguments):
+    """Run a program for the time of the block."""
+    with subprocess.Popen(
+        source.command(program, *arguments),
+        env=source.env(**home(folder), TMPDIR=str(folder)),
+        cwd=folder,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        bufsize=1,
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("old", ["client", "servers"])
+@pytest.mark.parametrize(
+    "commit,settings", [("87c3004", {}), ("e0d88e9", {"signed": True, "tls": True})]
+)
+def test_an_application_works_with_a_fake_triad(commit, settings, old, tmp_path):
+    """Seats, denials, the queue, usage, a failover; since e0d88e9 TLS, signatures and borrowing."""
+    sources = {"client": TODAY, "servers": TODAY, old: released(commit)}
+    with started(sources["servers"], tmp_path, "serve", json.dumps(settings)) as servers:
+        keys = servers.stdout.readline().split()
+        assert bool(keys) == ("signed" in settings)
+        with started(sources["client"], tmp_path, "application", *keys) as application:
+            assert application.stdout.readline() == "holding\n"
+            servers.stdin.write("kill\n")
+            assert application.wait(120) == 0
+
+
+def test_the_id_in_the_usage_report_cannot_return_or_renew_a_seat():
+    """The client of 87c3004 needs one. It tells checkouts apart, and stays the same."""
+    triad = FakeTriad({"F": 2}, heartbeat_s=2, in_process=True)
+    with triad, Client(triad.servername, timeout=30) as client:
+        leases = [client.checkout("F"), client.checkout("F")]
+        shown = [each.id for each in client.usage()[0].holders]
+        assert len({"", *shown, *(each.grant.id for each in leases)}) == 5
+        url = f"http://{triad.primary.host}:{triad.primary.port}/v1"
+        with httpx.Client(base_url=url, trust_env=False, timeout=30) as http:
+            assert http.delete(f"/checkouts/{shown[0]}").status_code == 400
+            for path in ("/renewals", "/returns"):
+                assert http.post(path, json={"ids": shown}).status_code == 400
+        assert [each.id for each in client.usage()[0].holders] == shown

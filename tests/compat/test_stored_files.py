@@ -1,0 +1,136 @@
+"""The files that a release wrote for its users open whole. ``programs/store.py`` wrote them."""
+
+import json
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import palclient
+from palclient.cli import main
+from palclient.client import borrowed_files, borrowing
+from palclient.core.borrowing import Owner
+from tests.compat.releases import RELEASES, STORED, home, released
+
+ORIGINAL = b"[License]\r\nSERVERNAME=1@old\r\n"
+
+
+@pytest.fixture(autouse=True)
+def _own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name, value in home(tmp_path).items():
+        monkeypatch.setenv(name, value)
+
+
+@pytest.fixture(params=RELEASES)
+def files(request, tmp_path):
+    """Put the files of a release into the working folder."""
+    folder = json.dumps(str(tmp_path))[1:-1].encode()
+    for path in (STORED / request.param).glob("*.*"):
+        Path(path.name).write_bytes(path.read_bytes().replace(b"FOLDER", folder))
+
+
+@pytest.mark.usefixtures("files")
+@pytest.mark.parametrize("is_continued", [False, True])
+def test_a_journal_is_undone(is_continued):
+    """Also after this version has added a run to it."""
+    if is_continued:
+        assert main(["redirect", "a.ini", "--port", "2", "--journal", "journal.jsonl"]) == 0
+    assert Path("a.ini").read_bytes() != ORIGINAL
+    assert main(["redirect", "--undo", "journal.jsonl"]) == 0
+    assert Path("a.ini").read_bytes() == ORIGINAL
+
+
+@pytest.mark.usefixtures("files")
+@pytest.mark.parametrize("options", ["--undo", "a.ini --port 2 --journal"])
+def test_a_newer_journal_is_refused_and_untouched(options, capsys):
+    """Neither undone nor continued."""
+    journal, ini = Path("journal.jsonl"), Path("a.ini").read_bytes()
+    newer = b'{"palclient_redirect": 99}\n' + journal.read_bytes().partition(b"\n")[2]
+    journal.write_bytes(newer)
+    assert main(["redirect", *options.split(), journal.name]) == 2
+    assert "newer version of palclient" in capsys.readouterr().err
+    assert (journal.read_bytes(), Path("a.ini").read_bytes()) == (newer, ini)
+
+
+@pytest.mark.usefixtures("files")
+@pytest.mark.parametrize("report", ["report.csv", "report.json"])
+@pytest.mark.parametrize(
+    "option,paths", [("--list", ["a.ini", "missing.ini"]), ("--only-failed", ["missing.ini"])]
+)
+def test_a_report_names_its_files(report, option, paths, capsys):
+    """The old table is also recognized as one that may be overwritten."""
+    assert main(["redirect", option, report, "--port", "2", "--json", "--report=report.csv"]) == 1
+    assert [each["path"] for each in json.loads(capsys.readouterr().out)["files"]] == paths
+
+
+@pytest.mark.usefixtures("files")
+def test_a_signed_license_verifies():
+    """Until a line is changed."""
+    path = Path("license.dat")
+    features = palclient.read_license_file(path).features
+    assert [(each.name, each.count) for each in features] == [("F", 4), ("G", 1)]
+    lint = ["license", "lint", path.name, "--publisher-key", features[0].sign.split(":")[1]]
+    assert main(lint) == 0
+    path.write_text(path.read_text().replace("permanent 4", "permanent 5"))
+    assert main(lint) == 1
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+def test_a_key_of_a_release_signs_what_the_release_accepts(commit):
+    """The release makes the key now, so that no private key is in the repository."""
+
+    def old(line):
+        program = "import sys, palclient.cli; sys.exit(palclient.cli.main())"
+        command = [sys.executable, "-c", program, *line.split()]
+        subprocess.run(command, env=released(commit).env(), check=True, timeout=60)
+
+    options = "--servers 27000@lic1 --hostids 0000000000a1 --feature F=1 --key key.pem"
+    old(f"license new old.dat {options}")
+    key = Path("key.pem").read_bytes()
+    assert main(f"license new new.dat {options}".split()) == 0
+    assert Path("key.pem").read_bytes() == key
+    old("license lint new.dat --key key.pem")
+
+
+@pytest.fixture
+def seat_file(monkeypatch):
+    """The borrowed seat of e0d88e9, on its owner's computer, an hour after it was borrowed."""
+    content = (STORED / "e0d88e9/borrowed.json").read_bytes()
+    members = json.loads(content)
+    monkeypatch.setattr(borrowing, "get_owner", lambda: Owner(machine="machine", user="user"))
+    monkeypatch.setattr(borrowing, "read_clock", lambda: members["used_at"] + 3600)
+    path = borrowed_files.get_directory() / f"{members['id']}.json"
+    path.parent.mkdir(parents=True)
+    path.write_bytes(content)
+    return path
+
+
+@pytest.fixture
+def away():
+    """A client that checks signatures, and whose server refuses connections."""
+    key = json.loads((STORED / "e0d88e9/facts.json").read_text())["publisher_key"]
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        servers = f"{unused.getsockname()[1]}@127.0.0.1"
+        with palclient.Client(servers, publisher_keys=[key], timeout=0) as client:
+            yield client
+
+
+def test_a_borrowed_seat_is_used(seat_file, away):
+    """With its signature checked."""
+    assert [(each.path, each.problem) for each in away.borrowed()] == [(str(seat_file), "")]
+    with away.checkout("F", count=2) as lease:
+        assert (lease.is_borrowed, lease.valid, lease.grant.seq) == (True, True, 1)
+
+
+def test_a_newer_borrowed_seat_is_refused_and_untouched(seat_file, away):
+    """It may have other members, and is not removed as an expired one."""
+    newer = json.dumps({"format": "palclient borrowed seat 99", "until": 0, "more": 1})
+    seat_file.write_text(newer)
+    assert [each.problem for each in away.borrowed()] == ["another version of palclient wrote it"]
+    with pytest.raises(palclient.NoServerReachable, match="another version of palclient"):
+        away.checkout("F")
+    assert seat_file.read_text() == newer
