@@ -29,6 +29,7 @@ from palclient.core.flow import Answered, HttpRequest, Outcome
 from palclient.core.protocol import NOT_SERVING, ROLE_INDEPENDENT
 from palclient.models import Grant, Holder, Role
 from palserver.model import problems
+from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role as ServerRole
 from palserver.wire import codec as server_wire
 
@@ -716,8 +717,8 @@ class Triad:
             for role in ServerRole
         }
 
-    def _config(self, role: ServerRole, features: Mapping[str, int]) -> server_events.NodeConfig:
-        return server_events.NodeConfig(
+    def _config(self, role: ServerRole, features: Mapping[str, int]) -> NodeConfig:
+        return NodeConfig(
             role=role,
             triad=("27000@lic1", "27000@lic2", "27000@lic3"),
             cluster="9f1c62d0",

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
-
-from fakeserver import FakeTriad
 
 if TYPE_CHECKING:
     from hypothesis.strategies import SearchStrategy
@@ -22,29 +19,25 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 LIMIT_S = 10.0
 EXAMPLES = 50  # per call, valid or invalid
 CALLS = 7
-DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "reference" / "openapi.yaml"
-
-
-@pytest.fixture(scope="module")
-def triad() -> Iterator[FakeTriad]:
-    """Share a triad."""
-    with FakeTriad(features={"RISK_IND80": 50}, ttl_s=30.0) as triad:
-        triad.wait_until_serving(LIMIT_S)
-        yield triad
-        assert triad.wait_for_master(LIMIT_S) is triad.primary
-        assert [node.last_words for node in triad.nodes] == [""] * 3
+DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "reference" / "openapi.yaml"
 
 
 @pytest.mark.parametrize("mode", ["positive", "negative"])
-@pytest.mark.parametrize("role", ["primary", "tertiary"])
-def test_each_reply_conforms_to_the_openapi_document(
-    triad: FakeTriad, role: str, mode: str
-) -> None:
-    """Issue "the triad in full": no 500, no accepted bad body, replies match the schema."""
+def test_each_reply_of_the_master_conforms(master, mode):
+    """No 500, no accepted bad body, and replies match the schema."""
+    _fuzz_all(master, mode)
+
+
+@pytest.mark.parametrize("mode", ["positive", "negative"])
+def test_each_reply_of_a_standby_conforms(standby, mode):
+    """The same."""
+    _fuzz_all(standby, mode)
+
+
+def _fuzz_all(node, mode):
     import schemathesis  # imported here because it takes half a second
     from schemathesis.core.result import Ok
 
-    node = triad.node(role)
     operations = [
         found.ok()
         for found in schemathesis.openapi.from_path(DOCUMENT).get_all_operations()

@@ -1,0 +1,69 @@
+"""The command line: one file per command. Exit codes and ``--json`` are those of palclient."""
+
+from __future__ import annotations
+
+import argparse
+import io
+import json
+import os
+import sys
+from collections.abc import Sequence
+from typing import NoReturn
+
+from palclient import __version__
+from palclient.errors import ConfigError, PalError
+from palserver.cli import remove, report, reread, run, service
+from palserver.site.admin_channel import NotRunning
+
+COMMANDS = {"run": run, "reread": reread, "remove": remove, "report": report, "service": service}
+
+FAILED, USAGE, NO_SERVER, INTERRUPTED = 1, 2, 5, 130
+
+
+class _Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        raise ConfigError(f"{self.prog}: {message}", advice=f"See `{self.prog} --help`.")
+
+
+def new_parser() -> argparse.ArgumentParser:
+    """Return the parser of all commands."""
+    parser = _Parser(prog="palserver", description="The license server for palclient.")
+    parser.add_argument("--version", action="version", version=f"palserver {__version__}")
+    commands = parser.add_subparsers(metavar="COMMAND", required=True)
+    for name, module in COMMANDS.items():
+        command = commands.add_parser(
+            name, help=module.SUMMARY, description=module.SUMMARY, allow_abbrev=False
+        )
+        module.add_arguments(command)
+        command.set_defaults(execute=module.execute)
+    return parser
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run a command, and return its exit code."""
+    argv = sys.argv[1:] if argv is None else argv
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace", line_buffering=True)
+    try:
+        arguments = new_parser().parse_args(argv)
+        arguments.execute(arguments)
+    except PalError as error:
+        code = USAGE if isinstance(error, ConfigError) else FAILED
+        return _fail(error, NO_SERVER if isinstance(error, NotRunning) else code, argv)
+    except ModuleNotFoundError as error:
+        advice = 'Install palclient with its extra "server": pip install ".[server]"'
+        return _fail(PalError(f"palserver needs {error.name}.", advice=advice), USAGE, argv)
+    except KeyboardInterrupt:
+        return _fail(PalError("Interrupted."), INTERRUPTED, argv)
+    except BrokenPipeError:
+        # Otherwise Python reports it again when it ends.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return FAILED
+    return 0
+
+
+def _fail(error: PalError, code: int, argv: Sequence[str]) -> int:
+    if "--json" in argv:
+        print(json.dumps({"error": error.message, "advice": error.advice, "exit_code": code}))
+    print(error, file=sys.stderr)
+    return code

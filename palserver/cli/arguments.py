@@ -1,0 +1,27 @@
+"""Arguments that several commands have."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+
+from palserver.site.state_folder import default_state_dir
+
+
+def path(text: str) -> Path:
+    """Make a path absolute. A link stays one, so that it can lead to a new file later."""
+    if not text:
+        raise argparse.ArgumentTypeError("the path is empty")
+    return Path(text).absolute()
+
+
+def add_state_dir(parser: argparse.ArgumentParser) -> None:
+    """Add ``--state-dir``."""
+    default = str(default_state_dir()).replace("%", "%%")
+    meaning = f"the server's folder for seats, history and log (default {default})"
+    parser.add_argument("--state-dir", metavar="DIR", type=path, help=meaning)
+
+
+def state_dir(arguments: argparse.Namespace) -> Path:
+    """Return the state folder that was named, or the default."""
+    return arguments.state_dir or default_state_dir()

@@ -1,0 +1,51 @@
+"""``palserver remove``."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+
+from palclient.errors import PalError
+from palclient.formats.excerpt import as_word
+from palserver.cli.arguments import add_state_dir, state_dir
+from palserver.site.admin_channel import send_command
+
+SUMMARY = "free the seats of a user"
+
+_FORCE = "Add --force to free it here. The borrower can still use it until its time ends."
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments."""
+    parser.add_argument("feature", metavar="FEATURE")
+    parser.add_argument("user", metavar="USER")
+    parser.add_argument("host", metavar="HOST", nargs="?", help="default: on all hosts")
+    parser.add_argument("--force", action="store_true", help="also free borrowed seats")
+    add_state_dir(parser)
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
+
+
+def execute(arguments: argparse.Namespace) -> None:
+    """Ask the server, and print what it has freed. Raises PalError if that is nothing."""
+    feature, user, host = arguments.feature, arguments.user, arguments.host
+    result = send_command(
+        state_dir(arguments), "remove", feature=feature, user=user, host=host, force=arguments.force
+    )
+    who = f"{user}@{host}" if host else user
+    borrowed = PalError(f"{who} has borrowed a seat of {feature}.", advice=_FORCE)
+    if not result["removed"]:
+        advice = "`palclient status` lists the holders."
+        raise (
+            borrowed
+            if result["borrowed"]
+            else PalError(f"{who} holds no seat of {feature}.", advice=advice)
+        )
+    if result["borrowed"]:
+        print(borrowed, file=sys.stderr)
+    if arguments.json:
+        print(json.dumps(result))
+        return
+    for each in result["removed"]:
+        holder, seats = as_word("{user}@{host}".format_map(each["holder"])), each["count"]
+        print(f"Removed {holder}: {seats} seat{'s' * (seats != 1)} of {feature}")

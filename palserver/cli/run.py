@@ -1,0 +1,102 @@
+"""``palserver run``."""
+
+from __future__ import annotations
+
+import argparse
+import ipaddress
+import signal
+from dataclasses import fields
+
+from palserver.cli.arguments import add_state_dir, path, state_dir
+from palserver.model.roles import ROLES
+from palserver.site.settings import DEFAULT_TTL_S, Settings
+from palserver.wire.codec import TTL_LIMIT_S
+
+SUMMARY = "serve a license until stopped"
+
+SHORTEST_TTL_S = 0.1
+
+
+def add_arguments(parser: argparse.ArgumentParser, *, needs_license: bool = True) -> None:
+    """Add a flag for each member of `Settings`."""
+    add = parser.add_argument
+    add("--license", metavar="FILE", type=path, required=needs_license, help="the license file")
+    for flag, meaning in {
+        "--options": "the options file (default: that of the VENDOR line, or else VENDOR.opt"
+        " beside the license)",
+        "--server-key": "sign the answers with this key, from `palclient license keygen`",
+        "--tls-cert": "serve TLS with this certificate chain (PEM)",
+        "--tls-key": "its private key, if that is in another file",
+    }.items():
+        add(flag, metavar="FILE", type=path, help=meaning)
+    add_state_dir(parser)
+    add(
+        "--listen",
+        metavar="ADDRESS",
+        help="HOST or HOST:PORT; 0.0.0.0 or :: for all addresses (default: the SERVER line)",
+    )
+    add(
+        "--ttl",
+        metavar="S",
+        type=seconds,
+        help=f"how long the seat of a silent client stays taken (default {DEFAULT_TTL_S:g})",
+    )
+    add(
+        "--trusted-proxy",
+        metavar="ADDRESS",
+        type=address,
+        action="append",
+        default=[],
+        help="believe X-Forwarded-For from this IP address or network; may be repeated",
+    )
+    add(
+        "--alias",
+        metavar="NAME",
+        action="append",
+        default=[],
+        help="another name of this server, for curl and browsers; may be repeated",
+    )
+    add("--node", choices=ROLES, help="the SERVER line, if several have this machine's host ID")
+
+
+def seconds(text: str) -> float:
+    """Read a ttl."""
+    if not SHORTEST_TTL_S <= float(text) <= TTL_LIMIT_S:
+        raise argparse.ArgumentTypeError(f"must be {SHORTEST_TTL_S} to {TTL_LIMIT_S:g}, got {text}")
+    return float(text)
+
+
+def address(text: str) -> str:
+    """Read an IP address or network."""
+    return str(ipaddress.ip_network(text))
+
+
+def settings_of(arguments: argparse.Namespace) -> Settings:
+    """Return the settings that the flags give."""
+    given = {field.name: getattr(arguments, field.name) for field in fields(Settings)}
+    given |= {name: tuple(value) for name, value in given.items() if isinstance(value, list)}
+    return Settings(**given | {"state_dir": state_dir(arguments)})
+
+
+def flags_of(settings: Settings) -> list[str]:
+    """Return the flags that give these settings."""
+    flags = []
+    for field in fields(Settings):
+        value = getattr(settings, field.name)
+        for each in value if isinstance(value, tuple) else (value,):
+            if each is not None:
+                flags += [f"--{field.name.replace('_', '-')}", str(each)]
+    return flags
+
+
+def execute(arguments: argparse.Namespace) -> None:
+    """Serve until a signal stops the server."""
+    from palserver.process import Server
+
+    server = Server(settings_of(arguments))
+    for each in signal.Signals:
+        if each.name in {"SIGINT", "SIGTERM", "SIGBREAK"}:
+            signal.signal(each, lambda *_: server.stop())
+        elif each.name == "SIGHUP":
+            signal.signal(each, lambda *_: server.reread())
+    server.run()

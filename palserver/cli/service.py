@@ -1,0 +1,61 @@
+"""``palserver service``."""
+
+from __future__ import annotations
+
+import argparse
+import getpass
+import re
+import sys
+from dataclasses import replace
+
+from palserver.cli import run
+from palserver.site import systemd
+from palserver.site.state_folder import SERVICE_FOLDER
+
+SUMMARY = "print or install a service that does `palserver run` with these flags"
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the flags of ``run``, and those of the service."""
+    action = parser.add_mutually_exclusive_group()
+    action.add_argument("--install", action="store_true", help="start it now, and at each boot")
+    action.add_argument("--uninstall", action="store_true", help="remove it; its state stays")
+    parser.add_argument(
+        "--name", type=name, default="palserver", help="of the service (default palserver)"
+    )
+    parser.add_argument(
+        "--user",
+        type=name,
+        help="run as this account, by default with the state in /var/lib/NAME (default: as you)",
+    )
+    run.add_arguments(parser, needs_license=False)
+
+
+def name(text: str) -> str:
+    """Read the name of a service or an account."""
+    if not re.fullmatch(r"\w[\w.-]{0,63}", text, re.ASCII):
+        raise ValueError(text)
+    return text
+
+
+def execute(arguments: argparse.Namespace) -> None:
+    """Print, install or remove the service."""
+    if arguments.uninstall:
+        print(f"Removed {systemd.uninstall(arguments.name)}. The state folder stays.")
+        return
+    settings = run.settings_of(arguments)
+    if arguments.license is None:
+        settings = replace(settings, license=systemd.USUAL_LICENSE)
+        print(f"Without --license the service reads {settings.license}.", file=sys.stderr)
+    if arguments.user and not arguments.state_dir:
+        settings = replace(settings, state_dir=SERVICE_FOLDER.with_name(arguments.name))
+    command = [sys.executable, "-m", "palserver", "run", *run.flags_of(settings)]
+    unit = systemd.unit(command, settings.state_dir, arguments.user or getpass.getuser())
+    if not arguments.install:
+        print(unit, end="")
+        return
+    from palserver.site.files import read_files
+
+    read_files(settings)
+    print(f"Installed {systemd.install(arguments.name, unit)}.")
+    print(f"`systemctl status {arguments.name}` shows whether it serves.")

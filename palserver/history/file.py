@@ -1,0 +1,110 @@
+"""``history.db``: one row for each day, feature and user. All calls block."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sqlite3
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from datetime import timedelta
+from pathlib import Path
+
+from palclient.errors import ConfigError
+from palclient.platforms.files import open_private
+from palserver.history.tally import Row, local_day
+
+NAME = "history.db"
+SCHEMA_VERSION = 1
+
+RETENTION = timedelta(days=400)
+"""A year, and the time to negotiate the next one."""
+
+UNWRITTEN_LIMIT = 20_000
+"""Rows that wait in memory while the disk is full; the oldest are dropped."""
+
+_SCHEMA = f"""
+PRAGMA journal_mode = WAL;
+PRAGMA synchronous = NORMAL;
+CREATE TABLE IF NOT EXISTS days (
+    day TEXT, feature TEXT, user TEXT, peak INTEGER, licensed INTEGER, seat_s REAL,
+    checkouts INTEGER, denials INTEGER, queued INTEGER,
+    PRIMARY KEY (day, feature, user)
+) WITHOUT ROWID;
+PRAGMA user_version = {SCHEMA_VERSION};
+"""
+
+_ADD = """
+INSERT INTO days VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (day, feature, user) DO UPDATE SET
+    peak = max(peak, excluded.peak), licensed = max(licensed, excluded.licensed),
+    seat_s = seat_s + excluded.seat_s, checkouts = checkouts + excluded.checkouts,
+    denials = denials + excluded.denials, queued = queued + excluded.queued
+"""
+
+log = logging.getLogger("palserver")
+
+
+class HistoryFile:
+    """Adds rows to the history of a state folder. Seats are served even if that fails."""
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / NAME
+        self._db: sqlite3.Connection | None = None
+        self._unwritten: list[Row] = []
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last rows could not be written."""
+        return bool(self._unwritten)
+
+    def add(self, rows: Sequence[Row]) -> None:
+        """Add rows, and delete those beyond the retention."""
+        rows = [*self._unwritten, *rows]
+        if not rows:
+            return
+        try:
+            with self._db or self._open() as db:
+                db.executemany(_ADD, rows)
+                oldest = local_day(time.time()) - RETENTION
+                db.execute("DELETE FROM days WHERE day < ?", (oldest.isoformat(),))
+            self._unwritten = []
+        except (OSError, sqlite3.Error) as error:
+            if not self.is_failing:
+                advice = "Free space on this disk. If the file is damaged, move it away."
+                log.warning("Cannot write %s: %s. %s", self._path, error, advice)
+            self._unwritten = rows[-UNWRITTEN_LIMIT:]
+            self.close()
+
+    def close(self) -> None:
+        """Close the file."""
+        if self._db is not None:
+            self._db.close()
+            self._db = None
+
+    def _open(self) -> sqlite3.Connection:
+        os.close(open_private(self._path, os.O_RDWR | os.O_CREAT))
+        self._db = sqlite3.connect(self._path, timeout=0.1)
+        _check_version(self._db)
+        self._db.executescript(_SCHEMA)
+        return self._db
+
+
+def read_rows(folder: Path, since: str = "") -> list[Row]:
+    """Return the rows from a day on, such as ``2026-01-31``. Raises ConfigError."""
+    path = folder / NAME
+    try:
+        path.stat()
+        with closing(sqlite3.connect(path)) as db:
+            _check_version(db)
+            return list(map(Row._make, db.execute("SELECT * FROM days WHERE day >= ?", (since,))))
+    except (OSError, sqlite3.Error) as error:
+        raise ConfigError(
+            f"Cannot read {path}: {getattr(error, 'strerror', error)}.",
+            advice="Run this as the user of the server, and with its --state-dir.",
+        ) from error
+
+
+def _check_version(db: sqlite3.Connection) -> None:
+    if db.execute("PRAGMA user_version").fetchone()[0] > SCHEMA_VERSION:
+        raise sqlite3.DatabaseError("a newer palserver has written it")

@@ -1,0 +1,85 @@
+"""Feed the history with what a master does, outside of its requests and in short steps."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from pathlib import Path
+
+from palserver.history.file import HistoryFile
+from palserver.history.tally import ALL_USERS, Tally
+from palserver.licensing.usage_log import UsageEvent
+from palserver.model.seats import Record, SeatRecord
+
+STEPS_AT_ONCE = 500
+"""A few milliseconds of the event loop."""
+
+Change = tuple[Record | None, int]
+"""A record that left the table (-1), or entered it (1)."""
+
+
+class Recorder:
+    """Notes events at once, and counts and writes them in `flush`.
+
+    Use is counted from the seat table and not from the events, so shared seats count once, and
+    lingering ones until they are free.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.file = HistoryFile(folder)
+        self._tally = Tally()
+        # Each job yields after each of its steps.
+        self._jobs: deque[Iterator[None]] = deque()
+
+    def begin_term(self, records: Sequence[Record]) -> None:
+        """Count the seats of this table from now on."""
+        self.note(((record, 1) for record in records), ())
+
+    def note(self, changes: Iterable[Change], events: Iterable[UsageEvent]) -> None:
+        """Note what has just been stored or answered."""
+        self._jobs.append(self._count(changes, events, time.time()))
+
+    def settle(self, limits: Mapping[str, int], *, is_last: bool = False) -> None:
+        """Count the time of held seats until now; ``is_last`` at the end of a term."""
+        self._tally.set_limits(limits, time.time())
+        self._jobs.append(self._settle(time.time(), is_last=is_last))
+
+    async def flush(self) -> None:
+        """Count and write all that was noted before this call."""
+        steps = 0
+        for _ in range(len(self._jobs)):
+            # Another call may work on the same jobs while this one sleeps.
+            while self._jobs:
+                steps += len(list(islice(self._jobs[0], STEPS_AT_ONCE - steps)))
+                if steps < STEPS_AT_ONCE:
+                    self._jobs.popleft()
+                    break
+                steps = 0
+                self.file.add(self._tally.take_rows())
+                await asyncio.sleep(0)
+        self.file.add(self._tally.take_rows())
+
+    def _count(
+        self, changes: Iterable[Change], events: Iterable[UsageEvent], at_s: float
+    ) -> Iterator[None]:
+        for record, seats in changes:
+            # Pools with a blank in their name are not features: the wait queue, for one.
+            if isinstance(record, SeatRecord) and record.grant and " " not in record.feature:
+                self._tally.change(record.feature, record.grant.holder["user"], seats, at_s)
+                self._tally.change(record.feature, ALL_USERS, seats, at_s)
+                yield
+        for event in events:
+            if event.word != "IN":
+                self._tally.count(event.feature, str(event.holder["user"]), event.word, at_s)
+                self._tally.count(event.feature, ALL_USERS, event.word, at_s)
+                yield
+
+    def _settle(self, at_s: float, *, is_last: bool) -> Iterator[None]:
+        for feature, user in list(self._tally.held):
+            self._tally.change(feature, user, 0, at_s)
+            yield
+        if is_last:
+            self._tally.held.clear()

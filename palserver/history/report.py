@@ -1,0 +1,118 @@
+"""Sum the history up by feature, user and day, and write that as text or CSV."""
+
+from __future__ import annotations
+
+import csv
+import io
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from operator import attrgetter
+from typing import Any
+
+from palclient.formats.excerpt import printable
+from palserver.history.tally import ALL_USERS, Row
+from palserver.model.limits import TEXT_LIMIT
+from palserver.model.timing import HOUR_S
+
+Line = dict[str, Any]
+
+NO_USE = "No use is recorded for this period."
+
+CSV_COLUMNS = "by feature user day limit peak hours checkouts denials queued days_at_limit".split()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """Three tables of the same use. ``missing`` says in sentences what they lack."""
+
+    since: str | None
+    until: str | None
+    features: list[Line]
+    users: list[Line]
+    days: list[Line]
+    missing: list[str]
+
+    def tables(self) -> dict[str, list[Line]]:
+        """Return the tables by what they group."""
+        return {"feature": self.features, "user": self.users, "day": self.days}
+
+
+def summarize(rows: Sequence[Row], missing: Iterable[str] = ()) -> Report:
+    """Return the report of these rows, which may come from several servers."""
+    totals = [row for row in rows if row.user == ALL_USERS]
+    days, features = _group(totals, "feature", "day"), _group(totals, "feature")
+    users = _group([row for row in rows if row.user != ALL_USERS], "feature", "user")
+    last_limit = {line["feature"]: line["limit"] for line in days}
+    full = Counter(line["feature"] for line in days if line["peak"] >= line["limit"] > 0)
+    for line in features:
+        line.update(limit=last_limit[line["feature"]], days_at_limit=full[line["feature"]])
+    for line in users:
+        del line["limit"]
+    return Report(
+        since=min((row.day for row in totals), default=None),
+        until=max((row.day for row in totals), default=None),
+        features=features,
+        users=sorted(users, key=lambda line: (line["feature"], -line["hours"])),
+        days=days,
+        missing=list(missing),
+    )
+
+
+def _group(rows: Iterable[Row], *names: str) -> list[Line]:
+    groups, key = defaultdict(list), attrgetter(*names)
+    for row in rows:
+        groups[key(row)].append(row)
+    return [
+        {
+            **{name: getattr(group[0], name) for name in names},
+            "limit": max(row.limit for row in group),
+            "peak": max(row.peak for row in group),
+            "hours": round(sum(row.seat_s for row in group) / HOUR_S, 6),
+            "checkouts": sum(row.checkouts for row in group),
+            "denials": sum(row.denials for row in group),
+            "queued": sum(row.queued for row in group),
+        }
+        for _, group in sorted(groups.items())
+    ]
+
+
+def shown(value: object) -> str:
+    """Return a value for a reader."""
+    return f"{value:.2f}" if isinstance(value, float) else printable(str(value), limit=TEXT_LIMIT)
+
+
+def as_text(report: Report) -> str:
+    """Return the tables in columns."""
+    if not report.features:
+        return NO_USE
+    parts = [f"Use of seats from {report.since} to {report.until}"]
+    for by, lines in report.tables().items():
+        if lines:
+            columns = [_column(name, [line[name] for line in lines]) for name in lines[0]]
+            parts += ["", f"By {by}", *map("  ".join, zip(*columns, strict=True))]
+    return "\n".join(parts)
+
+
+def _column(name: str, values: Sequence[object]) -> list[str]:
+    cells = [name.replace("_", " "), *map(shown, values)]
+    align, width = str.ljust if isinstance(values[0], str) else str.rjust, max(map(len, cells))
+    return [align(cell, width) for cell in cells]
+
+
+def as_csv(report: Report) -> str:
+    """Return all tables as one; the column ``by`` tells them apart."""
+    text = io.StringIO()
+    # All text is quoted: where the separator is a semicolon, one in a name would start a cell.
+    writer = csv.DictWriter(text, CSV_COLUMNS, quoting=csv.QUOTE_NONNUMERIC)
+    writer.writeheader()
+    for by, lines in report.tables().items():
+        for line in lines:
+            writer.writerow({"by": by} | {name: _inert(value) for name, value in line.items()})
+    return text.getvalue()
+
+
+def _inert(value: object) -> object:
+    """Put an apostrophe before text that a spreadsheet would take for a formula."""
+    is_formula = isinstance(value, str) and value.lstrip().startswith(("=", "+", "-", "@"))
+    return f"'{value}" if is_formula else value

@@ -1,0 +1,101 @@
+"""Count the use of seats by day, feature and user. Days are those of the server's time zone."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import UTC, date, datetime, time, timedelta
+from typing import NamedTuple
+
+ALL_USERS = ""
+"""The user in the row of a whole feature. The protocol allows no such name."""
+
+
+class Row(NamedTuple):
+    """The use of a feature by one user, or by all, on one day.
+
+    Rows with the same first three members combine: ``peak`` and ``limit`` by their maximum, the
+    others by their sum. ``limit`` counts the licensed seats.
+    """
+
+    day: str
+    feature: str
+    user: str
+    peak: int
+    limit: int
+    seat_s: float
+    checkouts: int
+    denials: int
+    queued: int
+
+
+class _Sums:
+    __slots__ = ("checkouts", "denials", "limit", "peak", "queued", "seat_s")
+
+    def __init__(self) -> None:
+        self.peak = self.limit = self.checkouts = self.denials = self.queued = 0
+        self.seat_s = 0.0
+
+
+class Tally:
+    """Who holds how many seats, and the sums that `take_rows` has not taken yet.
+
+    Times are seconds since 1970.
+
+    Attributes:
+        held: By feature and user, the seats, and until when their time is counted.
+    """
+
+    def __init__(self) -> None:
+        self.held: dict[tuple[str, str], tuple[int, float]] = {}
+        self._sums: dict[tuple[str, str, str], _Sums] = {}
+        self._day, self._day_from_s, self._day_until_s = "", 0.0, 0.0
+
+    def change(self, feature: str, user: str, seats: int, at_s: float) -> None:
+        """Count the time until ``at_s``, and add ``seats``, which may be negative."""
+        held, since_s = self.held.pop((feature, user), (0, at_s))
+        while since_s < at_s:
+            sums = self._sums_at(feature, user, since_s)
+            sums.seat_s += held * (min(at_s, self._day_until_s) - since_s)
+            sums.peak = max(sums.peak, held)
+            since_s = self._day_until_s
+        held += seats
+        if held > 0:
+            self.held[feature, user] = held, at_s
+        if seats > 0:
+            sums = self._sums_at(feature, user, at_s)
+            sums.peak = max(sums.peak, held)
+
+    def count(self, feature: str, user: str, word: str, at_s: float) -> None:
+        """Count an event, given by its word in the debug log."""
+        sums = self._sums_at(feature, user, at_s)
+        sums.checkouts += word == "OUT"
+        sums.denials += word == "DENIED"
+        sums.queued += word == "QUEUED"
+
+    def set_limits(self, limits: Mapping[str, int], at_s: float) -> None:
+        """Note the licensed seats of each feature."""
+        for feature, limit in limits.items():
+            sums = self._sums_at(feature, ALL_USERS, at_s)
+            sums.limit = max(sums.limit, limit)
+
+    def take_rows(self) -> list[Row]:
+        """Return what was counted since the last call."""
+        taken, self._sums = self._sums, {}
+        return [
+            Row(*key, sums.peak, sums.limit, sums.seat_s, sums.checkouts, sums.denials, sums.queued)
+            for key, sums in taken.items()
+        ]
+
+    def _sums_at(self, feature: str, user: str, at_s: float) -> _Sums:
+        if not self._day_from_s <= at_s < self._day_until_s:
+            day = local_day(at_s)
+            midnight = datetime.combine(day, time())
+            self._day, self._day_from_s = day.isoformat(), midnight.timestamp()
+            self._day_until_s = (midnight + timedelta(days=1)).timestamp()
+        key = self._day, feature, user
+        return self._sums.get(key) or self._sums.setdefault(key, _Sums())
+
+
+def local_day(at_s: float) -> date:
+    """Return the day of a time, in seconds since 1970."""
+    return datetime.fromtimestamp(at_s, UTC).astimezone().date()

@@ -1,0 +1,140 @@
+"""Put a server together, run it, and take it apart in order."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, closing, suppress
+
+from palclient.errors import ConfigError, PalError
+from palclient.platforms.loops import new_server_loop
+from palserver.model.addresses import is_loopback, named
+from palserver.serving.administration import Administration
+from palserver.serving.node import Node
+from palserver.site import machine
+from palserver.site.admin_channel import accept_commands
+from palserver.site.debug_log import DebugLog
+from palserver.site.files import Files, read_files
+from palserver.site.license_lock import LicenseLock
+from palserver.site.settings import Settings
+from palserver.site.state_folder import claim_folder
+from palserver.store.base import Store
+from palserver.store.sqlite import SqliteStore
+from palserver.web.connections import WebServer, raise_descriptor_limit
+
+log = logging.getLogger("palserver")
+
+
+class Server:
+    """A license server. `run` works on any thread, and handles no signals.
+
+    `stop` and `reread` return at once. They may be called from any thread or signal handler, also
+    before `run`. ``on_ready`` is called when the server listens.
+    """
+
+    def __init__(self, settings: Settings, on_ready: Callable[[], None] = lambda: None) -> None:
+        self._settings, self._on_ready = settings, on_ready
+        self._loop = _new_loop()
+        self._stop, self._reread = asyncio.Event(), asyncio.Event()
+
+    def run(self) -> None:
+        """Serve until `stop`. Raises PalError if the server cannot start, or cannot go on."""
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            try:
+                runner.run(self._run())
+            except OSError as error:
+                raise ConfigError(
+                    f"Cannot run with the state folder {self._settings.state_dir}: {error}.",
+                    advice="Free space on its disk, and let this user write all files in it.",
+                ) from error
+
+    def stop(self) -> None:
+        """Answer what was decided, and let `run` return. Held seats stay stored."""
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._stop.set)
+
+    def reread(self) -> None:
+        """Read the files again. The result is in the log."""
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._reread.set)
+
+    async def _run(self) -> None:
+        settings, connections_limit = self._settings, raise_descriptor_limit()
+        files = read_files(settings)
+        async with AsyncExitStack() as stack:
+            lock = stack.enter_context(closing(LicenseLock()))
+            lock.hold(files.license, files.server)
+            stack.enter_context(claim_folder(settings.state_dir))
+            vendor = files.license.features[0].vendor
+            debug_log = stack.enter_context(DebugLog(settings.state_dir, vendor).installed())
+            sockets = list(map(stack.enter_context, machine.listen(files.server, settings.listen)))
+            # Unwound after the store, so that a handover waits for no client.
+            last = await stack.enter_async_context(AsyncExitStack())
+            store = await _open_store(settings, files)
+            stack.push_async_callback(store.close)
+            node = Node(settings, files, store, debug_log, port=sockets[0].getsockname()[1])
+            last.callback(node.history.file.close)
+            last.push_async_callback(node.history.flush)
+            web = WebServer(node, connections_limit)
+            last.push_async_callback(web.close)
+            admin = Administration(node, lock)
+            await stack.enter_async_context(accept_commands(settings.state_dir, admin.execute))
+            await self._serve(node, web, admin, sockets)
+
+    async def _serve(
+        self, node: Node, web: WebServer, admin: Administration, sockets: Sequence[socket.socket]
+    ) -> None:
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(node.run())
+                if not node.files.license.is_triad:
+                    await node.has_served.wait()
+                chores = (web.serve(sockets), node.keep_house(), self._reread_on_demand(admin))
+                tasks = [group.create_task(chore) for chore in chores]
+                _announce(node, sockets)
+                self._on_ready()
+                await self._stop.wait()
+                log.info("Stopping. Held seats are kept.")
+                node.stop()
+                for task in tasks:
+                    task.cancel()
+        except ExceptionGroup as failed:
+            raise failed.exceptions[0] from None
+
+    async def _reread_on_demand(self, admin: Administration) -> None:
+        while await self._reread.wait():
+            self._reread.clear()
+            with suppress(PalError):  # it is logged
+                await admin.execute("reread", {})
+
+
+async def _open_store(settings: Settings, files: Files) -> Store:
+    if files.license.is_triad:
+        raise ConfigError(f"{settings.license} has three SERVER lines.", advice="Add --etcd.")
+    return SqliteStore(settings.state_dir)
+
+
+def _announce(node: Node, sockets: Sequence[socket.socket]) -> None:
+    addresses = [each.getsockname()[:2] for each in sockets]
+    log.info(
+        "%s listens on %s (%s, ttl %g s). State folder: %s",
+        node.config.software,
+        ", ".join(map(named, addresses)),
+        "TLS" if node.files.tls else "no TLS",
+        node.config.ttl_s,
+        node.settings.state_dir,
+    )
+    if all(is_loopback(host) for host, _ in addresses):
+        log.warning("Other machines cannot reach a loopback address. For them: --listen 0.0.0.0")
+
+
+def _new_loop() -> asyncio.AbstractEventLoop:
+    if sys.platform == "win32":
+        return new_server_loop()
+    else:  # noqa: RET505 - for mypy
+        import uvloop
+
+        return uvloop.new_event_loop()

@@ -1,0 +1,1 @@
+"""A running server: it decides in order, stores in batches, and then answers."""

@@ -1,0 +1,191 @@
+"""Serve one term: decide at once, store all that was decided in one batch, then answer."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+
+from palserver.history.recorder import Change
+from palserver.licensing.option_rules import rules_of
+from palserver.licensing.service import Decision, LicenseService
+from palserver.licensing.usage_log import UsageEvent
+from palserver.model import timing
+from palserver.model.node_config import NodeConfig
+from palserver.model.problems import ProblemReply, problem
+from palserver.model.requests import Checkout, Request, Return
+from palserver.model.seats import Record, Version, first_number
+from palserver.store.base import Store, Term
+
+GRACE_S = 24 * timing.HOUR_S
+"""How long held seats are renewed after their license has ended."""
+
+CLOCK_JUMP_S = 60.0
+
+UNSTORED = problem(
+    "electing",
+    "The request was not stored in time; ask again.",
+    retry_after_s=0.1,
+    may_have_acted=True,
+)
+READ_ONLY = problem(
+    "overloaded", "The license server cannot write to its disk; see its log.", retry_after_s=1.0
+)
+
+Pending = asyncio.Future[ProblemReply]
+
+
+class Master:
+    """The license service of a term, and the `WriteLog` of that service.
+
+    The table is ahead of the store by the unwritten records, so both are discarded if a write
+    fails. ``publish`` gets each change and event once it is stored.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        term: Term,
+        config: NodeConfig,
+        publish: Callable[[Sequence[Change], Sequence[UsageEvent]], None],
+    ) -> None:
+        self.term = term.number
+        self.next_version = Version(term.number, 1)
+        self.is_read_only = term.is_read_only
+        self._store, self._table, self._publish = store, term.table, publish
+        self._loop = asyncio.get_running_loop()
+        self._stored_op = 0
+        self._records: list[Record] = []
+        self._changes: list[Change] = []
+        self._events: list[UsageEvent] = []
+        self._waiting: list[tuple[Pending, Decision]] = []
+        self._has_work = asyncio.Event()
+        self._is_ending = False
+        self._expiry: asyncio.Handle | None = None
+        self._expiry_at = timing.NEVER
+        self._table.resize(config.features)
+        self._table.number_from(first_number(term.number))
+        self.service = self._new_service(config)
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether requests may be decided now."""
+        return not self._is_ending and self._store.is_master()
+
+    def unconfirmed_records(self) -> int:
+        """See `WriteLog`."""
+        return len(self._records)
+
+    def serve(self, request: Request, answer: Pending, *, waited_s: float = 0.0) -> None:
+        """Decide on a request. ``answer`` gets the reply when all that it relies on is stored."""
+        if self.is_read_only and self._would_write(request):
+            answer.set_result(READ_ONLY)
+        else:
+            self.submit(
+                self.service.serve(request, waited_s=waited_s, now=time.monotonic()), answer
+            )
+
+    def submit(self, decision: Decision, answer: Pending) -> None:
+        """Carry out a decision that the service has just made."""
+        if not self.is_read_only:
+            self._apply(decision.records, decision.usage)
+        if self.is_read_only or decision.needs_op <= self._stored_op:
+            answer.set_result(decision.reply)
+        else:
+            self._waiting.append((answer, decision))
+
+    def reconfigure(self, config: NodeConfig) -> None:
+        """Serve another license and other options from now on."""
+        rules = rules_of(config.options, config.lines) if config.options else None
+        self.service.reconfigure(config, rules)
+        self._schedule_expiry()
+
+    def tick(self, config: NodeConfig) -> None:
+        """Follow the wall clock of ``config``, and forget old returned ids."""
+        if abs(config.wall_epoch_s - self.service.config.wall_epoch_s) > CLOCK_JUMP_S:
+            # The clock was set, or the machine has slept: borrowed seats end at other times.
+            self.service = self._new_service(config)
+            self._schedule_expiry()
+        self.service.config = config
+        dead_s = timing.held_s(max(config.ttl_s, timing.DEAD_S))
+        self._table.forget_dead(before=time.monotonic() - dead_s)
+
+    def end(self) -> None:
+        """Decide nothing more. `run` returns when the decided requests are answered."""
+        self._is_ending = True
+        self._has_work.set()
+
+    async def run(self) -> None:
+        """Write and answer until the term ends. Raises StoreError."""
+        self._schedule_expiry()
+        try:
+            while self._store.is_master() and (self._records or not self._is_ending):
+                await self._has_work.wait()
+                self._has_work.clear()
+                await self._write_batch()
+        finally:
+            self._is_ending = True
+            if self._expiry is not None:
+                self._expiry.cancel()
+            for answer, _ in self._waiting:
+                if not answer.done():
+                    answer.set_result(UNSTORED)
+
+    async def _write_batch(self) -> None:
+        records, changes, events = self._records, self._changes, self._events
+        self._records, self._changes, self._events = [], [], []
+        last_op = self.next_version.op - 1
+        if records:
+            await self._store.write(records)
+        self._publish(changes, events)
+        if not self._store.is_master():
+            self._is_ending = True
+            return
+        self._stored_op = last_op
+        waiting, self._waiting = self._waiting, []
+        for answer, decision in waiting:
+            if decision.needs_op > last_op:
+                self._waiting.append((answer, decision))
+            elif not answer.done():
+                answer.set_result(decision.reply)
+
+    def _apply(self, records: Sequence[Record], events: Sequence[UsageEvent]) -> None:
+        if records:
+            self._changes += [(self._table.known(record), -1) for record in records]
+            self._changes += [(record, 1) for record in records]
+            self._table.apply(records, time.monotonic())
+            self._records += records
+            self.next_version = Version(self.term, self.next_version.op + 1)
+        if records or events:
+            self._events += events
+            self._has_work.set()
+        self._schedule_expiry()
+
+    def _would_write(self, request: Request) -> bool:
+        if isinstance(request, Checkout):
+            return not self._table.holding(request.id)
+        return isinstance(request, Return)
+
+    def _new_service(self, config: NodeConfig) -> LicenseService:
+        return LicenseService(
+            config,
+            self._table,
+            self,
+            failover=self._store.view().failover_s,
+            now=time.monotonic(),
+            rules=rules_of(config.options, config.lines) if config.options else None,
+            grace_s=GRACE_S,
+        )
+
+    def _schedule_expiry(self) -> None:
+        due = self.service.next_expiry
+        if due < self._expiry_at and not self.is_read_only:
+            if self._expiry is not None:
+                self._expiry.cancel()
+            self._expiry_at = due
+            self._expiry = self._loop.call_later(due - time.monotonic(), self._expire)
+
+    def _expire(self) -> None:
+        self._expiry_at = timing.NEVER
+        if self.is_serving:
+            self._apply(*self.service.expire(time.monotonic()))

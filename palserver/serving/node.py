@@ -1,0 +1,265 @@
+"""One license server through all its terms: it serves as master, and else parks or refers."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from itertools import count
+from typing import Any
+
+from palserver.history.recorder import Change, Recorder
+from palserver.licensing.usage_log import UsageEvent
+from palserver.model.addresses import named
+from palserver.model.alerts import Alert, certificate_alerts, license_alerts
+from palserver.model.digests import digest_configuration, digests_by_part
+from palserver.model.parking import MasterHint, ParkedRequests
+from palserver.model.problems import ProblemReply, utc_text
+from palserver.model.requests import ClientCall, Status
+from palserver.model.timing import HOUR_S, LONG_AGO
+from palserver.serving.configuration import guard_of, node_config, wall_epoch_s
+from palserver.serving.master import Master, Pending
+from palserver.site.debug_log import DebugLog
+from palserver.site.files import Files
+from palserver.site.machine import host_of
+from palserver.site.settings import Settings
+from palserver.store.base import Store, StoreError, Term
+
+TICK_S = 0.25
+RETRY_S = 0.1
+SETTLE_S = 300.0
+"""How often the hours of held seats are added to the history."""
+
+REMIND_S = 24 * HOUR_S
+
+HISTORY_FAILS = Alert(kind="history", text="The usage history cannot be written; see the log.")
+
+log = logging.getLogger("palserver")
+
+
+class Node:
+    """A server without its sockets. It lives on one event loop.
+
+    Attributes:
+        files: What is in force; ``config``, ``guard`` and ``digests`` follow from it.
+        denials: Since the start, by feature and problem. Unknown features have an empty name.
+    """
+
+    def __init__(
+        self, settings: Settings, files: Files, store: Store, debug_log: DebugLog, *, port: int
+    ) -> None:
+        self.settings, self.store = settings, store
+        self.history = Recorder(settings.state_dir)
+        self.denials: Counter[tuple[str, str]] = Counter()
+        self._debug_log, self._port = debug_log, port
+        self._master: Master | None = None
+        self._leading: asyncio.Task[Term] | None = None
+        self.has_served = asyncio.Event()
+        self._is_stopping = False
+        self._parked = ParkedRequests()
+        self._answers: dict[int, Pending] = {}
+        self._numbers = count(1)
+        self._incarnation = time.time_ns() // 1_000_000
+        self._warned_at: dict[Alert, float] = {}
+        self._settled_at = LONG_AGO
+        store.on_change = self._follow_store
+        self.configure(files)
+
+    @property
+    def master(self) -> Master | None:
+        """The present term, while this server may decide."""
+        return self._master if self._master and self._master.is_serving else None
+
+    def configure(self, files: Files) -> None:
+        """Put these files in force."""
+        self.files = files
+        self.config = node_config(self.settings, files)
+        self.guard = guard_of(self.settings, files)
+        self.digests = digest_configuration(self.config, files.options)
+        self.name = named((host_of(files.server), self._port))
+        if self._master:
+            self._master.reconfigure(self.config)
+        self._settled_at = LONG_AGO
+        self._warned_at.clear()
+        for remark in files.remarks():
+            log.warning("%s", remark)
+        for feature, seats in files.features.items():
+            log.info("%s: %d seats", feature, seats)
+        log.info("Options file: %s", files.options.path if files.options else "none")
+        self._warn()
+
+    # --- terms ------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Serve each term that the store hands out, until `stop`."""
+        while not self._is_stopping:
+            self._leading = asyncio.create_task(self.store.lead(self.config.features))
+            await asyncio.wait([self._leading])
+            if not self._is_stopping:
+                await self._serve_term(self._leading.result())
+
+    def stop(self) -> None:
+        """Let `run` return when all decided requests are answered."""
+        self._is_stopping = True
+        if self._master:
+            self._master.end()
+        if self._leading:
+            self._leading.cancel()
+        for parked in self._parked.take_oldest():
+            self._answer_parked(parked.call.token, self._hint().refuse_without_master())
+
+    async def _serve_term(self, term: Term) -> None:
+        self.history.begin_term(term.table.records())
+        self._master = Master(self.store, term, self.config, self._publish)
+        self._settled_at = LONG_AGO
+        self.has_served.set()
+        log.info("CONNECTED, master is %s", host_of(self.files.server))
+        self._follow_store()
+        try:
+            await self._master.run()
+        except StoreError as error:
+            log.error("%s %s", error.message, error.advice)  # noqa: TRY400 - not a defect
+        finally:
+            self.settle_history(is_last=True)
+            self._master = None
+
+    def _follow_store(self) -> None:
+        now, master = time.monotonic(), self.master
+        if master:
+            for parked in self._parked.take_oldest():
+                answer = self._answers[parked.call.token]
+                if not answer.done():
+                    master.serve(parked.call.request, answer, waited_s=now - parked.received_at)
+            return
+        if self._master:
+            self._master.end()
+        for token, reply in self._parked.take_ended(self._hint(), now):
+            self._answer_parked(token, reply)
+
+    # --- clients ----------------------------------------------------------------------------------
+
+    def call(self, call: ClientCall) -> Pending:
+        """Return the future reply to a request. Cancel it to drop a request that is parked."""
+        loop = asyncio.get_running_loop()
+        answer: Pending = loop.create_future()
+        if isinstance(call.request, Status):
+            answer.set_result(ProblemReply(status=200, body=self._status()))
+        elif master := self.master:
+            master.serve(call.request, answer)
+        else:
+            token = next(self._numbers)
+            call = replace(call, token=token, park_s=0.0 if self._is_stopping else call.park_s)
+            if refused := self._parked.admit(call, self._hint(), time.monotonic()):
+                answer.set_result(refused)
+            else:
+                self._answers[token] = answer
+                # A loop may call a little early.
+                timer = loop.call_later(call.park_s + 0.002, self._follow_store)
+                answer.add_done_callback(lambda _: self._forget_parked(token, timer))
+        return answer
+
+    def about(self) -> dict[str, object]:
+        """Return the members of every reply."""
+        view, role = self.store.view(), self.files.role.value
+        return {"node": self.name, "role": role, "cluster": view.cluster, "term": view.term}
+
+    def _answer_parked(self, token: int, reply: ProblemReply) -> None:
+        if not self._answers[token].done():
+            self._answers[token].set_result(reply)
+
+    def _forget_parked(self, token: int, timer: asyncio.Handle) -> None:
+        timer.cancel()
+        self._parked.drop(token)
+        del self._answers[token]
+
+    def _hint(self) -> MasterHint:
+        view = self.store.view()
+        other = None if view.master is self.files.role else view.master
+        return MasterHint(master=other, master_term=view.term, quorum=view.quorum, retry_s=RETRY_S)
+
+    # --- what it reports --------------------------------------------------------------------------
+
+    def state(self) -> str:
+        """Return the ``state`` of the status reply (T9)."""
+        if self.master:
+            return "master"
+        hint = self._hint()
+        if not hint.quorum:
+            return "no_quorum"
+        return "standby" if hint.master else "electing"
+
+    def pools(self) -> Sequence[Any]:
+        """Return the counts of each feature; only a master knows them."""
+        return self._master.service.pools(time.monotonic()) if self._master else ()
+
+    def alerts(self) -> list[Alert]:
+        """Return what needs attention now."""
+        return [
+            *self.store.view().alerts,
+            *([HISTORY_FAILS] if self.history.file.is_failing else []),
+            *certificate_alerts(self.files.certificate_until_s, time.time()),
+            *license_alerts(self.files.lines, time.time()),
+        ]
+
+    def _status(self) -> dict[str, object]:
+        view = self.store.view()
+        master = self.files.role if self.master else self._hint().master
+        return {
+            "state": self.state(),
+            "quorum": view.quorum,
+            "master": master.value if master else None,
+            "incarnation": self._incarnation,
+            "seq": next(self._numbers),
+            "triad": list(self.config.triad),
+            "primary_is_master": self.config.primary_is_master,
+            "heartbeat_interval_s": view.heartbeat_interval_s,
+            "failover_s": view.failover_s,
+            "server_time": utc_text(time.time()),
+            "protocol": "1",
+            "software": self.config.software,
+            "configuration": digests_by_part(self.digests),
+            "hears": [role.value for role in view.hears],
+            "warnings": [asdict(alert) for alert in self.alerts()],
+        }
+
+    def _publish(self, changes: Sequence[Change], events: Sequence[UsageEvent]) -> None:
+        self.history.note(changes, events)
+        if events:
+            self._debug_log.write([event.text for event in events])
+        for event in events:
+            if event.word == "DENIED":
+                feature = event.feature if event.feature in self.config.features else ""
+                self.denials[feature, str(event.details["type"]).rpartition(":")[2]] += 1
+
+    # --- housekeeping -----------------------------------------------------------------------------
+
+    async def keep_house(self) -> None:
+        """Follow the clock, write the history, and warn, until cancelled."""
+        while True:
+            await asyncio.sleep(TICK_S)
+            if abs(wall_epoch_s() - self.config.wall_epoch_s) > TICK_S:
+                self.config = replace(self.config, wall_epoch_s=wall_epoch_s())
+            if master := self.master:
+                master.tick(self.config)
+            self._follow_store()
+            self._warn()
+            if abs(time.time() - self._settled_at) >= SETTLE_S:
+                self.settle_history()
+            await self.history.flush()
+
+    def settle_history(self, *, is_last: bool = False) -> None:
+        """Add the hours of held seats, and the licensed counts, to the history."""
+        self._settled_at = time.time()
+        limits = {pool["feature"]: pool["total"] for pool in self.pools()}
+        self.history.settle(limits, is_last=is_last)
+
+    def _warn(self) -> None:
+        """Log each alert when it appears, and then daily."""
+        self._warned_at = {each: self._warned_at.get(each, LONG_AGO) for each in self.alerts()}
+        for alert, warned_at in self._warned_at.items():
+            if time.time() >= warned_at + REMIND_S:
+                self._warned_at[alert] = time.time()
+                log.warning("%s", alert.text)

@@ -1,0 +1,91 @@
+"""Keep a second server on this machine from granting the same seats.
+
+Each feature has a lock, named after what its signature covers. So another port, folder, user or
+selection of lines makes no difference, and a license cannot run beside its successor.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack
+from hashlib import sha256
+from pathlib import Path
+
+from palclient.errors import ConfigError
+from palclient.formats.license.hostid import normalize_hostid
+from palclient.formats.license.model import LicenseFile
+from palclient.formats.license.server_lines import ServerLine
+from palclient.formats.license.signing import read_sign
+from palclient.platforms.files import try_lock
+
+
+class LicenseLock:
+    """The locks of this process. The system releases them when it ends."""
+
+    def __init__(self) -> None:
+        self._held: dict[str, Callable[[], None]] = {}
+
+    def hold(self, license_file: LicenseFile, server: ServerLine) -> None:
+        """Hold the locks of this license only. Raises ConfigError, and then changes nothing."""
+        wanted = _lock_names(license_file, server)
+        with ExitStack() as undo:
+            for name, feature in wanted.items():
+                if name not in self._held:
+                    self._held[name] = _take(name, feature)
+                    undo.callback(self._release, name)
+            undo.pop_all()
+        for name in self._held.keys() - wanted.keys():
+            self._release(name)
+
+    def close(self) -> None:
+        """Release all locks."""
+        for name in list(self._held):
+            self._release(name)
+
+    def _release(self, name: str) -> None:
+        self._held.pop(name)()
+
+
+def _lock_names(license_file: LicenseFile, server: ServerLine) -> dict[str, str]:
+    """Return the features by the names of their locks."""
+    alike = [each for each in license_file.servers if _identity(each) == _identity(server)]
+    names = {}
+    for line in license_file.features:
+        publisher, _ = read_sign(line.sign or "") or (b"", b"")
+        parts = _identity(server), alike.index(server), publisher, line.vendor, line.name
+        names[f"palserver-{sha256(ascii(parts).encode()).hexdigest()[:32]}"] = line.name
+    return names
+
+
+def _identity(server: ServerLine) -> object:
+    return sorted(map(normalize_hostid, server.hostid.split())), server.key
+
+
+def _take(name: str, feature: str) -> Callable[[], None]:
+    """Take a lock, and return what releases it."""
+    with ExitStack() as held:
+        try:
+            if _lock(name, held):
+                return held.pop_all().close
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise ConfigError(f"Cannot lock the license of {feature}: {error}.") from error
+    raise ConfigError(
+        f"Another palserver on this machine already serves this license ({feature}).",
+        advice="Stop it first. To give it a new license, run `palserver reread`.",
+    )
+
+
+def _lock(name: str, held: ExitStack) -> bool:
+    if sys.platform == "linux":
+        # A name without a file: a service may have a /tmp of its own, and old files are deleted.
+        held.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0{name}")
+        return True
+    else:  # noqa: RET505 - for mypy
+        shared = Path(os.environ["PROGRAMDATA"] if os.name == "nt" else "/var/tmp")  # noqa: S108
+        descriptor = os.open(shared / f"{name}.lock", os.O_RDONLY | os.O_CREAT, 0o644)
+        return try_lock(held.enter_context(os.fdopen(descriptor, "rb"))) is not False

@@ -1,0 +1,134 @@
+"""Find the SERVER line of this machine (T12), and bind its address (T13). All calls block."""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import socket
+from collections.abc import Sequence
+from contextlib import ExitStack
+
+from palclient.errors import ConfigError
+from palclient.formats.license.hostid import is_hostid_of
+from palclient.formats.license.machine import machine_ids
+from palclient.formats.license.model import LicenseFile
+from palclient.formats.license.server_lines import ServerLine
+from palserver.licensing.license_file import WRONG_HOST
+from palserver.model.addresses import DEFAULT_PORTS, is_loopback
+from palserver.model.roles import Role
+
+BACKLOG = 2048
+DISCARD_PORT = 9
+
+
+def host_of(server: ServerLine) -> str:
+    """Return the host of a SERVER line; FLEXnet's ``this_host`` is this machine's name."""
+    return socket.gethostname() if server.host.lower() == "this_host" else server.host.strip("[]")
+
+
+def own_hostids(license_file: LicenseFile) -> list[str]:
+    """Return the host IDs of this machine."""
+    name = socket.gethostname()
+    hostids = [*(own.hostid for own in machine_ids()), f"HOSTNAME={name}"]
+    for server in license_file.servers:
+        if "INTERNET=" in server.hostid.upper():
+            hostids += [f"INTERNET={address}" for address in own_addresses(host_of(server))]
+    return hostids
+
+
+def own_line(
+    license_file: LicenseFile, hostids: Sequence[str], node: str | None
+) -> tuple[Role, ServerLine]:
+    """Return the one SERVER line that fits ``hostids`` and ``--node``. Raises ConfigError."""
+    lines = zip(Role, license_file.servers, strict=False)
+    fitting = [
+        (role, server)
+        for role, server in lines
+        if node in {None, role.value} and is_hostid_of(server.hostid, hostids)
+    ]
+    if not fitting:
+        raise ConfigError(
+            f"{license_file.path} has no SERVER line for a {node} with this machine's host ID.",
+            advice="Correct --node, or leave it out.",
+            code=WRONG_HOST,
+        )
+    if len(fitting) > 1:
+        fitting = [each for each in fitting if own_addresses(host_of(each[1]))] or fitting
+    if len(fitting) > 1:
+        advice = f"Add --node, one of: {', '.join(role.value for role, _ in fitting)}."
+        raise ConfigError("This machine fits several SERVER lines.", advice=advice)
+    return fitting[0]
+
+
+def own_addresses(host: str) -> list[str]:
+    """Return those addresses of a host that this machine has."""
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        return []
+    return list(filter(is_own, dict.fromkeys(str(address[0]) for *_, address in found)))
+
+
+def is_own(address: str) -> bool:
+    """Return whether this machine has an address.
+
+    A connection to a local address has that address as its source. Binding is not a reliable test,
+    because some systems allow binding non-local addresses. No packet is sent.
+    """
+    try:
+        with socket.socket(_family(address), socket.SOCK_DGRAM) as probe:
+            probe.connect((address, DISCARD_PORT))
+            return is_loopback(address) or probe.getsockname()[0] == address
+    except OSError:
+        return False
+
+
+def split_address(text: str) -> tuple[str, int | None]:
+    """Read HOST or HOST:PORT.
+
+    >>> split_address("[::1]:27000"), split_address("::1"), split_address("lic1")
+    (('::1', 27000), ('::1', None), ('lic1', None))
+    """
+    found = re.fullmatch(r"(\[.*\]|[^:]+):([0-9]{1,5})", text)
+    return (found[1].strip("[]"), int(found[2])) if found else (text.strip("[]"), None)
+
+
+def listen(server: ServerLine, wanted: str | None) -> list[socket.socket]:
+    """Return listening sockets for a SERVER line, or for ``--listen``. Raises ConfigError."""
+    host, port = split_address(wanted) if wanted else (host_of(server), None)
+    port = port or server.port
+    addresses = [host] if host in {"0.0.0.0", "::"} else own_addresses(host)  # noqa: S104
+    if not addresses:
+        raise ConfigError(
+            f"Cannot listen on {host}: it is not a name or address of this machine.",
+            advice="Correct the host on the SERVER line, which is not signed, or name an address:"
+            " --listen 0.0.0.0 means all of them.",
+        )
+    cause = ""
+    for each in [port] if port else DEFAULT_PORTS:
+        try:
+            with ExitStack() as bound:
+                sockets = [bound.enter_context(_bind(address, each)) for address in addresses]
+                bound.pop_all()
+                return sockets
+        except OverflowError:
+            cause = "there is no such port"
+        except OSError as error:
+            is_taken = error.errno == errno.EADDRINUSE
+            cause = "it is already in use" if is_taken else os.strerror(error.errno or 0)
+    raise ConfigError(
+        f"Cannot listen on port {port or '27000 to 27009'} of {host}: {cause}.",
+        advice="Stop the program that has the port, or write another one on the SERVER line and"
+        " in the clients' SERVERNAME. The port is not signed.",
+    )
+
+
+def _bind(address: str, port: int) -> socket.socket:
+    return socket.create_server(
+        (address, port), family=_family(address), backlog=BACKLOG, dualstack_ipv6=address == "::"
+    )
+
+
+def _family(address: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in address else socket.AF_INET

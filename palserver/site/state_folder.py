@@ -1,0 +1,49 @@
+"""The folder with a server's seats, history and log. Whoever can read it is the administrator."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from platformdirs import user_state_path
+
+from palclient.errors import ConfigError
+from palclient.platforms.files import make_private_directory, open_private, restrict, try_lock
+
+SERVICE_FOLDER = Path("/var/lib/palserver")
+"""That of a service with an account of its own."""
+
+
+def default_state_dir() -> Path:
+    """Return this user's state folder, or that of the service if only this exists."""
+    own = user_state_path("palserver", appauthor=False)
+    return SERVICE_FOLDER if not own.exists() and os.access(SERVICE_FOLDER, os.R_OK) else own
+
+
+@contextmanager
+def claim_folder(folder: Path) -> Iterator[None]:
+    """Create the folder if it is missing, and keep other servers out. Raises ConfigError."""
+    try:
+        make_private_directory(folder)
+        # A folder that has other uses keeps its permissions. Each file of the server is private.
+        if not any(folder.iterdir()) and os.access(folder, os.W_OK):
+            restrict(folder)
+        lock = open(folder / "lock", "ab", opener=open_private)  # noqa: SIM115
+    except OSError as error:
+        raise ConfigError(
+            f"Cannot use the state folder {folder}: {error.strerror or error}.",
+            advice="Name a folder on a local disk that this user owns: --state-dir DIR",
+        ) from error
+    with lock:
+        is_locked = try_lock(lock)
+        if is_locked is None:
+            advice = "Name a folder on a local disk: --state-dir DIR"
+            raise ConfigError(f"Files in {folder} cannot be locked.", advice=advice)
+        if not is_locked:
+            raise ConfigError(
+                f"Another palserver is already running with the state folder {folder}.",
+                advice="Stop it first. A server for another license needs its own --state-dir.",
+            )
+        yield

@@ -1,0 +1,113 @@
+"""Write and install the systemd unit of a server."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+
+from palclient.errors import ConfigError, PalError
+from palserver.site.state_folder import SERVICE_FOLDER
+
+UNITS = Path("/etc/systemd/system")
+USUAL_LICENSE = Path("/etc/palserver/license.dat")
+SYSTEMCTL_S = 120
+
+_ADVICE = "This needs root, on a machine with systemd. Without --install the unit is printed."
+
+_UNIT = """\
+[Unit]
+Description=palserver license server
+Wants=network-online.target
+After=network-online.target
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+User={user}
+ExecStart={start}
+ExecReload={reload}
+Restart=on-failure
+RestartSec=2
+{state}UMask=0077
+LimitNOFILE=65536
+NoNewPrivileges=yes
+PrivateDevices=yes
+ProtectSystem=yes
+ProtectKernelTunables=yes
+ProtectKernelModules=yes
+ProtectControlGroups=yes
+RestrictNamespaces=yes
+RestrictSUIDSGID=yes
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def unit(command: Sequence[str], state_dir: Path, user: str) -> str:
+    """Return a unit for a command that begins with ``PYTHON -m palserver run``."""
+    reload = [*command[:3], "reread", "--state-dir", str(state_dir)]
+    state = ""
+    if state_dir.parent == SERVICE_FOLDER.parent:
+        state = f"StateDirectory={_word(state_dir.name)}\nStateDirectoryMode=0700\n"
+    return _UNIT.format(user=user, start=_line(command), reload=_line(reload), state=state)
+
+
+def _line(command: Sequence[str]) -> str:
+    # Variables are expanded in the arguments only.
+    arguments = [_word(each.replace("$", "$$")) for each in command[1:]]
+    return " ".join([_word(command[0]), *arguments])
+
+
+def _word(text: str) -> str:
+    """Quote as systemd.syntax(7) says."""
+    if not text.isprintable():
+        raise ConfigError(f"A unit cannot contain {text!r}.", advice="Use another name.")
+    if re.fullmatch(r"[\w/.:,@=+-]+", text):
+        return text
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'
+
+
+def install(name: str, text: str) -> Path:
+    """Write a unit, enable it and start it anew. Returns its file. Raises PalError."""
+    path = UNITS / f"{name}.service"
+    # It fails without systemd or the right to use it, before anything is written.
+    _systemctl("daemon-reload")
+    try:
+        if path.exists():
+            _check_ours(path)
+        path.write_text(text, "utf-8")
+    except OSError as error:
+        raise PalError(f"Cannot write {path}: {error.strerror}.", advice=_ADVICE) from error
+    _systemctl("enable", path.name)
+    _systemctl("restart", path.name)
+    return path
+
+
+def uninstall(name: str) -> Path:
+    """Stop and remove a unit. Returns its file. Raises PalError."""
+    path = UNITS / f"{name}.service"
+    try:
+        _check_ours(path)
+        _systemctl("disable", "--now", path.name)
+        path.unlink()
+    except OSError as error:
+        raise PalError(f"Cannot remove {path}: {error.strerror}.") from error
+    _systemctl("daemon-reload")
+    return path
+
+
+def _check_ours(path: Path) -> None:
+    if b"palserver run" not in path.read_bytes():
+        raise ConfigError(f"{path} is not a unit of palserver.", advice="Use another --name.")
+
+
+def _systemctl(*arguments: str) -> None:
+    command = ["systemctl", *arguments]
+    try:
+        subprocess.run(command, capture_output=True, text=True, check=True, timeout=SYSTEMCTL_S)
+    except (OSError, subprocess.SubprocessError) as error:
+        cause = str(getattr(error, "stderr", "") or error).strip()
+        raise PalError(f"`{' '.join(command)}` failed: {cause}", advice=_ADVICE) from error

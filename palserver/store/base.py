@@ -1,0 +1,75 @@
+"""What a server needs from the place that keeps its seats and says who is master."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from palclient.errors import PalError
+from palserver.model.alerts import Alert
+from palserver.model.roles import Role
+from palserver.model.seats import Record, Table
+
+
+class StoreError(PalError):
+    """A write failed, or it is unknown whether it happened. The table must be loaded again."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Term:
+    """A mastership.
+
+    Attributes:
+        table: The stored seats, dated by ``time.monotonic``. The master changes it from now on.
+        is_read_only: The store cannot write. Held seats are renewed, and nothing else changes.
+    """
+
+    number: int
+    table: Table
+    is_read_only: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class View:
+    """What a store knows of its cluster now: the members of the status reply."""
+
+    cluster: str
+    term: int
+    master: Role | None
+    quorum: bool = True
+    hears: tuple[Role, ...] = ()
+    failover_s: float = 0.0
+    heartbeat_interval_s: float = 0.0
+    alerts: tuple[Alert, ...] = ()
+
+
+class Store(Protocol):
+    """Hands out terms, and stores their records. Used on one event loop.
+
+    Attributes:
+        on_change: Set by the server. The store calls it when `view` or `is_master` has changed.
+    """
+
+    on_change: Callable[[], None]
+
+    async def lead(self, features: Mapping[str, int]) -> Term:
+        """End the last term, if any, and wait until this server is master. May be cancelled.
+
+        ``features`` has the seats of each pool. A PalError ends the server.
+        """
+
+    async def write(self, records: Sequence[Record]) -> None:
+        """Make records durable, in order; those of one version all or not at all.
+
+        Called for one batch at a time. Raises StoreError, which ends the term.
+        """
+
+    def is_master(self) -> bool:
+        """Whether the last term lasts. Asked before each decision and answer; does not block."""
+
+    def view(self) -> View:
+        """Return what is known of the cluster. Asked for each answer; does not block."""
+
+    async def close(self) -> None:
+        """Give up the mastership, and release everything. No write is under way."""

@@ -1,0 +1,182 @@
+"""``seats.db``: the cluster id, the term and the seat table in SQLite.
+
+SQLite takes a missing file for an empty one, drops a damaged write-ahead log without an error, and
+does not notice a changed byte in a row. So each row has a checksum, and ``seats.mark`` has the
+version of the last commit. The mark is not flushed: after a power cut it is only too low.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import secrets
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from zlib import crc32
+
+from palclient.errors import ConfigError
+from palclient.platforms.files import open_private
+from palserver.model.json_fields import from_json, to_json
+from palserver.model.record_codec import record_from_json, record_to_json
+from palserver.model.seats import DEAD_LIMIT, FRESH, DeadId, Record, Version
+
+NAME = "seats.db"
+SCHEMA_VERSION = 1
+
+SCHEMA = f"""
+CREATE TABLE cluster (id TEXT NOT NULL, term INTEGER NOT NULL, spare BLOB);
+CREATE TABLE seats (
+    feature TEXT, number INTEGER, record BLOB NOT NULL, crc INTEGER NOT NULL,
+    PRIMARY KEY (feature, number)
+) WITHOUT ROWID;
+CREATE TABLE returned (number INTEGER PRIMARY KEY, record BLOB NOT NULL, crc INTEGER NOT NULL);
+PRAGMA user_version = {SCHEMA_VERSION};
+"""
+
+SPARE_BYTES = 64 * 1024
+"""Written with a new term, which so begins only if there is room for grants as well."""
+
+RESTORED_TERMS = 1_000
+"""Skipped after a restore from a backup: clients ignore a term below one that they have seen."""
+
+PRUNED_AT_ONCE = 100
+LOCKED_S = 1.0
+
+log = logging.getLogger("palserver")
+
+
+class SeatFile:
+    """The database of a state folder, opened in a new term. All calls block.
+
+    Raises ConfigError if it is damaged, from a later version, or cannot be written.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.path = folder / NAME
+        self._mark_path = folder / "seats.mark"
+        self._unpruned = PRUNED_AT_ONCE
+        with self._explained(), ExitStack() as opened:
+            self._marked = self._read_mark()
+            os.close(open_private(self.path, os.O_RDWR | os.O_CREAT))
+            if self._marked is not None and not self.path.stat().st_size:
+                raise ValueError("it is missing or empty")
+            self._db = sqlite3.connect(self.path, timeout=LOCKED_S)
+            opened.callback(self._db.close)
+            self.cluster, self.term = self._read_cluster()
+            self.begin_term()
+            self._mark = open_private(self._mark_path, os.O_RDWR | os.O_CREAT)
+            opened.pop_all()
+
+    def begin_term(self) -> None:
+        """Raise the stored term. Raises sqlite3.Error."""
+        # On a full disk this can make room: the log is then written from its start again.
+        with suppress(sqlite3.OperationalError):
+            self._db.execute("PRAGMA wal_checkpoint")
+        with self._db:
+            update = "UPDATE cluster SET term = ?, spare = randomblob(?)"
+            self._db.execute(update, (self.term + 1, SPARE_BYTES))
+        self.term += 1
+
+    def records(self) -> Iterator[Record]:
+        """Yield all records. Raises ConfigError if one is damaged or missing."""
+        newest = FRESH
+        with self._explained():
+            (verdict,) = self._db.execute("PRAGMA quick_check(1)").fetchone()
+            if verdict != "ok":
+                raise ValueError(verdict.splitlines()[-1])
+            query = "SELECT record, crc FROM seats UNION ALL SELECT record, crc FROM returned"
+            for content, crc in self._db.execute(query):
+                if not isinstance(content, bytes) or crc32(content) != crc:
+                    raise ValueError("a record does not match its checksum")
+                record = record_from_json(from_json(content))
+                newest = max(newest, record.version)
+                yield record
+            if newest < (self._marked or FRESH):
+                raise ValueError("it lacks the newest records")
+
+    def write(self, records: Sequence[Record]) -> None:
+        """Write records in one transaction, and flush it. Raises sqlite3.Error."""
+        seats, returned = [], []
+        for record in records:
+            content = to_json(record_to_json(record)).encode("ascii")
+            if isinstance(record, DeadId):
+                returned.append((content, crc32(content)))
+            else:
+                seats.append((record.feature, record.index, content, crc32(content)))
+        with self._db as db:
+            db.executemany("REPLACE INTO seats VALUES (?, ?, ?, ?)", seats)
+            db.executemany("INSERT INTO returned VALUES (NULL, ?, ?)", returned)
+            self._unpruned += len(returned)
+            if self._unpruned >= PRUNED_AT_ONCE:
+                self._unpruned = 0
+                db.execute(
+                    "DELETE FROM returned WHERE number <= (SELECT max(number) FROM returned) - ?",
+                    (DEAD_LIMIT,),
+                )
+        self._marked = records[-1].version
+        with suppress(OSError):
+            os.lseek(self._mark, 0, os.SEEK_SET)
+            os.write(self._mark, b"%16d %16d\n" % self._marked)
+
+    def close(self) -> None:
+        """Close the files."""
+        self._db.close()
+        os.close(self._mark)
+
+    def _read_mark(self) -> Version | None:
+        try:
+            term, op = map(int, self._mark_path.read_bytes().split())
+        except FileNotFoundError:
+            return None
+        except ValueError:
+            return FRESH
+        return Version(term, op)
+
+    def _read_cluster(self) -> tuple[str, int]:
+        (version,) = self._db.execute("PRAGMA user_version").fetchone()
+        if version > SCHEMA_VERSION:
+            raise ConfigError(
+                f"{self.path} has format {version}, and this palserver reads {SCHEMA_VERSION}.",
+                advice="Install the newer palserver that wrote it.",
+            )
+        # Without fullfsync, macOS leaves a commit in the cache of the drive.
+        self._db.executescript(
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;"
+        )
+        if version == 0 and self._marked is None:
+            cluster = secrets.token_hex(16)
+            with self._db:
+                self._db.executescript(f"BEGIN; {SCHEMA}")
+                self._db.execute("INSERT INTO cluster VALUES (?, 0, NULL)", (cluster,))
+            log.info("Created %s: no seat is held or borrowed.", self.path)
+            return cluster, 0
+        ((cluster, term),) = self._db.execute("SELECT id, term FROM cluster")
+        if self._marked is None:
+            log.warning("%s is taken as a backup: any later grants are forgotten.", self.path)
+            term += RESTORED_TERMS
+        return cluster, term
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
+        except ConfigError:
+            raise
+        except (OSError, ValueError, sqlite3.Error) as error:
+            code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
+            is_intact = code not in {
+                sqlite3.SQLITE_ERROR,
+                sqlite3.SQLITE_CORRUPT,
+                sqlite3.SQLITE_NOTADB,
+            }
+            if is_intact or isinstance(error, OSError):
+                advice = "Free space on this disk, and let this user write the state folder."
+                raise ConfigError(f"Cannot use {self.path}: {error}.", advice=advice) from error
+            raise ConfigError(
+                f"{self.path} is damaged: {error}.",
+                advice="Move the files seats.* out of this folder, and restore seats.db from a"
+                " backup. Without one the server starts empty: running programs claim their seats"
+                " again, but borrowed seats are no longer counted.",
+            ) from error

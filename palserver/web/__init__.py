@@ -1,0 +1,1 @@
+"""HTTP on Starlette and uvicorn: the protocol, health, metrics, limits on connections."""

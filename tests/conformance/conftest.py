@@ -1,0 +1,37 @@
+"""The servers that the suite runs against. Each serves `FEATURES` and `OPTIONS`, with `TTL_S`."""
+
+import pytest
+
+from fakeserver import FakeTriad
+from tests.children import LIMIT_S
+from tests.conformance.site import FEATURES, OPTIONS, TTL_S, master, standby  # noqa: F401
+from tests.servers import PalServer, Wire
+
+
+def fakeserver(folder):
+    """Yield the master and a standby of a fake triad."""
+    lines = [f"SERVER 127.0.0.1 ANY {port}" for port in (27000, 27001, 27002)] + ["VENDOR acme"]
+    lines[0] += " PRIMARY_IS_MASTER"
+    lines += [f"FEATURE {name} acme 1.0 {rest}" for name, rest in FEATURES.items()]
+    files = {"license_file": folder / "license.dat", "options_file": folder / "acme.opt"}
+    files["license_file"].write_text("\n".join([*lines, ""]))
+    files["options_file"].write_text(OPTIONS)
+    with FakeTriad(**files, ports=[0, 0, 0], heartbeat_s=0.3, ttl_s=TTL_S) as triad:
+        yield Wire(triad.wait_until_serving(LIMIT_S).port), Wire(triad.tertiary.port)
+        assert triad.wait_for_master(LIMIT_S) is triad.primary
+        assert [node.last_words for node in triad.nodes] == [""] * 3
+
+
+def palserver(folder):
+    """Yield a single server, and no standby."""
+    with PalServer(folder) as server:
+        server.write_license(**FEATURES)
+        server.options.write_text(OPTIONS)
+        yield server.start("--ttl", TTL_S), None
+    assert "Traceback" not in server.log
+
+
+@pytest.fixture(scope="module", params=[fakeserver, palserver])
+def nodes(request, tmp_path_factory):
+    """The master, and a standby or None."""
+    yield from request.param(tmp_path_factory.mktemp("site"))
