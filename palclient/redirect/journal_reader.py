@@ -38,6 +38,7 @@ _OUTCOMES = {each.name.lower(): each for each in ChangeState if each is not Chan
 
 
 def make_room(states: bytearray, number: int) -> None:
+    """Extend ``states`` with open changes up to this number."""
     states.extend(bytes(max(0, number + 1 - len(states))))
 
 
@@ -120,7 +121,7 @@ def read_journal(path: str, *, with_changes: bool = True) -> JournalContent:
                         changes.append((line["n"], change))
                         targets.append((os.path.normcase(change.target), line["n"]))
     except OSError as error:
-        raise explain_unreadable(path, error) from error
+        raise _explain_unreadable(path, error) from error
     except ConfigError:
         raise
     except (KeyError, TypeError, ValueError, RecursionError) as error:
@@ -185,7 +186,7 @@ def _explain_invalid(path: str, line: int) -> ConfigError:
     )
 
 
-def explain_unreadable(path: str, error: OSError) -> ConfigError:
+def _explain_unreadable(path: str, error: OSError) -> ConfigError:
     advice = "Check the name; each run prints where its journal is."
     message = f"{path}: cannot read the journal: {explain(error)}."
     return ConfigError(message, path=path, advice=advice)
