@@ -19,7 +19,6 @@ from fakeserver.runtime.state_lines import (
     encode_line,
     flush_folder,
     read_line,
-    refuse_foreign,
     refuse_unknown_format,
     write_all,
 )
@@ -36,11 +35,10 @@ def read_format(path: Path) -> int | None:
     return None
 
 
-def migrate_table(path: Path, *, cluster: str) -> None:
+def migrate_table(path: Path) -> None:
     """Convert a log of format 1. Raises StateRefused; no record is lost then."""
     first, *lines = path.read_bytes().splitlines(keepends=True)
     header, batches = read_line(first), [read_line(line) for line in lines]
-    refuse_foreign(header, path, cluster=cluster)
     if None in batches[:-1]:
         raise StateRefused(
             f"The state in {path} was altered: line {batches.index(None) + 2} does not fit its"

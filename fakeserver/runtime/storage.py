@@ -91,7 +91,7 @@ class Storage:
         if ballot is None:
             return DiskImage()
         if table_format == FIRST_FORMAT:
-            migrate_table(self._folder / TABLE, cluster=self._cluster)
+            migrate_table(self._folder / TABLE)
         header, table, torn = self.table.load()
         rebooted = not is_same_boot(str(header.get("boot")), self._boot)
         unflushed = header.get("fsync") is not True

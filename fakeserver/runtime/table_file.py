@@ -25,7 +25,7 @@ from fakeserver.runtime.state_lines import (
     checked,
     encode_line,
     flush_folder,
-    refuse_foreign,
+    refuse_unknown_format,
     write_all,
 )
 from palserver.model.record_codec import records_from_json, records_to_json
@@ -78,8 +78,8 @@ class TableFile:
                     )
             for fields in _parsed(contents):
                 if "format" in fields:
-                    # Only the ballot decides: a fresh node begins its log before it adopts an id.
-                    refuse_foreign(fields, self._path, cluster=fields.get("cluster"))
+                    # The cluster is not checked: a fresh node begins its log before it adopts one.
+                    refuse_unknown_format(fields, self._path)
                     header = fields
                 else:
                     log.apply(_entry(fields))

@@ -10,6 +10,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client
 from tests.compat.releases import TODAY, home, released
+from tests.servers import PalServer
 
 pytestmark = pytest.mark.real
 
@@ -46,6 +47,32 @@ def test_an_application_works_with_a_fake_triad(commit, settings, old, tmp_path)
         with started(sources["client"], tmp_path, "application", *keys) as application:
             assert application.stdout.readline() == "holding\n"
             servers.stdin.write("kill\n")
+            assert application.wait(120) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit,is_signed", [("87c3004", False), ("e0d88e9", True)])
+def test_a_released_application_works_with_palserver(commit, is_signed, tmp_path):
+    """The release also makes the license and the keys. The lease outlasts a kill of the server."""
+    old, keys, flags = released(commit), [], ["--ttl", "20"]
+
+    def license_command(line):
+        return old.run("command", "license", *line.split(), cwd=tmp_path).strip()
+
+    with PalServer(tmp_path) as server:
+        options = f"--servers {server.servername} --vendor {server.vendor} --hostids ANY"
+        if is_signed:
+            keys = [license_command("keygen publisher.pem")]
+            options += f" --borrow 24 --server-keys {license_command('keygen server.pem')}"
+            flags += ["--server-key", tmp_path / "server.pem"]
+        server.license.unlink()
+        license_command(f"new {server.license.name} {options} --feature F=3 --key publisher.pem")
+        (tmp_path / "t.ini").write_text(f"[License]\nSERVERNAME={server.servername}\n")
+        server.start(*flags)
+        with started(old, tmp_path, "application", *keys) as application:
+            assert application.stdout.readline() == "holding\n"
+            server.kill()
+            server.start(*flags)
             assert application.wait(120) == 0
 
 

@@ -2,8 +2,6 @@
 
 import json
 import socket
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -83,9 +81,7 @@ def test_a_key_of_a_release_signs_what_the_release_accepts(commit):
     """The release makes the key now, so that no private key is in the repository."""
 
     def old(line):
-        program = "import sys, palclient.cli; sys.exit(palclient.cli.main())"
-        command = [sys.executable, "-c", program, *line.split()]
-        subprocess.run(command, env=released(commit).env(), check=True, timeout=60)
+        released(commit).run("command", *line.split())
 
     options = "--servers 27000@lic1 --hostids 0000000000a1 --feature F=1 --key key.pem"
     old(f"license new old.dat {options}")
