@@ -89,7 +89,8 @@ class Grant(Value):
     seats are granted again. In seconds: the grant ends after ``ttl_s`` without renewal, the server
     asks for a renewal every ``renew_s``, and the request was parked for ``waited_s`` before it was
     served. ``granted_at`` is RFC 3339, in UTC, as is ``borrowed_until``, which is empty unless the
-    seats are borrowed.
+    seats are borrowed. ``license_expires`` (``2030-12-31``; empty for none) and ``vendor_string``
+    are those of their license line.
     """
 
     id: str
@@ -107,6 +108,8 @@ class Grant(Value):
     term: int
     waited_s: float = 0.0
     borrowed_until: str = ""
+    license_expires: str = ""
+    vendor_string: str = ""
 
 
 class BorrowedSeat(Value):

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fakeserver.model.config import Credentials, Settings
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.authentication import issued_file
+from fakeserver.runtime.license_source import stand_in
 from palclient.errors import ConfigError
 from palclient.platforms.files import open_private
 from palserver.model.roles import Role
@@ -64,6 +64,7 @@ def new_credentials(
     features: Mapping[str, int],
     is_signed: bool,
     has_tls: bool,
+    license_files: Collection[str] = (),
 ) -> TriadCredentials:
     """Create the secret of a triad, and keys and certificates if requested."""
     secret = secrets.token_hex(16)
@@ -71,7 +72,7 @@ def new_credentials(
     license_until = None
     publisher_keys: tuple[str, ...] = ()
     if is_signed:
-        keys, license_until, publisher_keys = _signing_keys(features)
+        keys, license_until, publisher_keys = _signing_keys(features, license_files)
     license_text = license_until("permanent") if license_until else ""
     certificates: tuple[str, ...] = ("", "", "")
     authority = ca_file = None
@@ -184,11 +185,13 @@ def _read_or_create(path: Path) -> str:
 
 
 def _signing_keys(
-    features: Mapping[str, int],
+    features: Mapping[str, int], license_files: Collection[str]
 ) -> tuple[tuple[str, ...], Callable[[str], str], tuple[str, ...]]:
     """Return the private keys of the nodes, ``license_until``, and the publisher's public key."""
+    from palclient.formats.license.reader import read_license_file
     from palclient.formats.license.signing import new_key
     from palserver.licensing.license_file import format_license
+    from palserver.licensing.served_lines import licensed_lines
 
     publisher, servers = new_key(), [new_key() for _ in Role]
     lines = [
@@ -196,7 +199,17 @@ def _signing_keys(
         for number, (role, key) in enumerate(zip(Role, servers, strict=True), start=1)
     ]
     private = tuple(key.private.private_bytes_raw().hex() for key in servers)
-    license_until = partial(format_license, lines, features, publisher, "999.0")
+    terms = {
+        stand_in(name, line)
+        for path in license_files
+        for name, pool in licensed_lines(read_license_file(path)).items()
+        for line in pool
+    }
+
+    def license_until(expiry: str) -> str:
+        more = sorted(terms) if expiry == "permanent" else ()
+        return format_license(lines, features, publisher, "999.0", expiry, more=more)
+
     return private, license_until, (publisher.public.hex(),)
 
 

@@ -66,8 +66,14 @@ class TriadLauncher:
                 "is_persistent": state_dir is not None,
             }
             hosts = [port.address[0] for port in ports]
+            files = [own.get("license_file") for own in config.of_role.values()]
             self.credentials = new_credentials(
-                self.folder, hosts, features=config.features, is_signed=signed, has_tls=tls
+                self.folder,
+                hosts,
+                features=config.features,
+                is_signed=signed,
+                has_tls=tls,
+                license_files={str(path) for path in files if path},
             )
             self.processes: list[AnyNode] = []
             for role, port, own in zip(ROLES, ports, self.credentials.nodes, strict=True):

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from datetime import date
 from typing import TYPE_CHECKING
 
 from fakeserver.model.config import Settings
 from fakeserver.runtime.clock import wall_epoch_s
 from palclient.errors import LicenseFileError
 from palserver.model.addresses import named
+from palserver.model.license_lines import LicensedLine, last_day
 from palserver.model.node_config import DEFAULT_VENDOR, NodeConfig
 from palserver.model.roles import Role
 
@@ -71,6 +73,13 @@ def read_license(settings: Settings) -> LicenseSource:
         "not_enforced": served_lines.not_enforced(read, None),
     }
     lines = served_lines.licensed_lines(read)
+    signed = settings.credentials.license_text
+    if signed and signed != read.text:
+        # Clients refuse terms that the test publisher has not signed, as after an edit of the file.
+        lines = {
+            name: tuple(replace(line, shows_terms=stand_in(name, line) in signed) for line in pool)
+            for name, pool in lines.items()
+        }
     features = {feature: sum(line.seats for line in each) for feature, each in lines.items()}
     server_lines = repr(
         (license_file.places(read), read.primary_is_master, read.heartbeat_interval_s)
@@ -78,6 +87,17 @@ def read_license(settings: Settings) -> LicenseSource:
     daemon = read.vendors[0].name if read.vendors else DEFAULT_VENDOR
     config = replace(config, features=features, lines=lines, server_lines=server_lines)
     return LicenseSource(config=config, facts=facts, daemon=daemon, file=read)
+
+
+def stand_in(name: str, line: LicensedLine) -> str:
+    """Return the license line with which the test publisher (``signed=True``) signs these terms."""
+    from palclient.formats.license.feature_lines import format_date
+
+    day = last_day(line.until_s)
+    expiry = day if day == "permanent" else format_date(date.fromisoformat(day))
+    return (
+        f'INCREMENT {name} {DEFAULT_VENDOR} 999.0 {expiry} 1 VENDOR_STRING="{line.vendor_string}"'
+    )
 
 
 def read_options(path: str | None) -> OptionsFile | None:

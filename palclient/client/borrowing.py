@@ -247,6 +247,8 @@ def use_seat(
             stored.release()
             reasons.append(str(error))
             continue
+        if session.verifier is not None:
+            seat = replace(seat, answer=session.verifier.completed(seat.evidence()).body.decode())
         record = LeaseRecord(seat.grant(request, seat.until - at), request, sent_at=now)
         # Both times come from this computer, so no margin is needed.
         record.valid_until = now + seat.until - at

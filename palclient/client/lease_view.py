@@ -14,7 +14,7 @@ from palclient.models import Endpoint, Grant, LeaseState
 from palclient.transport import monotonic
 
 if TYPE_CHECKING:
-    from datetime import datetime
+    from datetime import date, datetime
 
 
 class BaseLease:
@@ -84,6 +84,22 @@ class BaseLease:
 
         until = self._record.grant.borrowed_until
         return datetime.fromisoformat(until) if until else None
+
+    @property
+    def license_expires(self) -> date | None:
+        """The last valid day of the license, as it was at the grant; None if it is permanent.
+
+        With ``publisher_keys``, this and `vendor_string` are from a line that the publisher signed.
+        """
+        from datetime import date
+
+        day = self._record.grant.license_expires
+        return date.fromisoformat(day) if day else None
+
+    @property
+    def vendor_string(self) -> str:
+        """The VENDOR_STRING of the license line of the seats; empty if it has none."""
+        return self._record.grant.vendor_string
 
     def expires_in(self) -> float:
         """Return the seconds until the lease expires without a renewal; 0 if it is not valid."""

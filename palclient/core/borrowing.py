@@ -21,7 +21,14 @@ from palclient.core.json_fields import (
     read_text,
     reject_member,
 )
-from palclient.core.protocol import CheckoutRequest, Granted, NodeInfo, ReturnReply, ReturnRequest
+from palclient.core.protocol import (
+    CheckoutRequest,
+    Granted,
+    NodeInfo,
+    ReturnReply,
+    ReturnRequest,
+    read_license_expires,
+)
 from palclient.core.server_selection import Served, Unanswered
 from palclient.models import Grant
 from palclient.values import Value, replace
@@ -233,6 +240,8 @@ class SeatFile(Value):
             cluster=str(body["cluster"]),
             term=int(body["term"]),
             borrowed_until=datetime.fromtimestamp(self.until, UTC).isoformat(timespec="seconds"),
+            license_expires=read_license_expires(body),
+            vendor_string=read_text(body, "vendor_string", ""),
         )
 
 
@@ -283,6 +292,8 @@ def _is_complete(seat: SeatFile) -> bool:
             _read_time(body, "borrowed_until")
             for name in ("version", "granted_at", "node", "cluster"):
                 read_text(body, name)
+            read_license_expires(body)
+            read_text(body, "vendor_string", "")
             for name in ("seq", "term"):
                 read_int(body, name)
     except (ValueError, TypeError, OverflowError, OSError, RecursionError, InvalidReplyError):

@@ -25,6 +25,7 @@ from palclient.core.json_fields import (
     read_text,
     reject_member,
 )
+from palclient.formats.versions import version_key
 from palclient.models import Grant, Holder, Role
 from palclient.values import Value, replace
 
@@ -249,6 +250,8 @@ class CheckoutRequest(Value):
             cluster=sender.cluster,
             term=sender.term,
             waited_s=_read_waited_s(body, answer),
+            license_expires=read_license_expires(body),
+            vendor_string=read_text(body, "vendor_string", ""),
         )
 
     def mismatch(self, grant: Grant) -> str:
@@ -257,18 +260,23 @@ class CheckoutRequest(Value):
             return str(reject_member("nonce", f'"{self.nonce}" as in the request', grant.nonce))
         if grant.version == self.version:
             return ""
-        asked, granted = _parse_version(self.version), _parse_version(grant.version)
+        asked, granted = version_key(self.version), version_key(grant.version)
         if asked and granted and granted < asked:
             return str(reject_member("version", f"at least {self.version}", grant.version))
         return ""
 
 
-def _parse_version(version: str) -> tuple[float, ...]:
-    """Return a version as FLEXnet compares it: 8.10 is 8.1; empty if it is not a number."""
-    parts = version.split(".")
-    if not all(part.isascii() and part.isdecimal() and len(part) <= 10 for part in parts):
-        return ()
-    return (float(version),) if len(parts) <= 2 else tuple(map(float, parts))
+def read_license_expires(body: Mapping[str, Any]) -> str:
+    """Return the last day of a grant's license; empty if it has none, or names none."""
+    text = read_text(body, "license_expires", "permanent")
+    if text == "permanent":
+        return ""
+    from datetime import date
+
+    try:
+        return date.fromisoformat(text).isoformat()
+    except ValueError:
+        raise reject_member("license_expires", 'a day or "permanent"', text) from None
 
 
 def _read_waited_s(body: Mapping[str, Any], answer: Answered) -> float:

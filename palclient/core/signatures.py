@@ -8,7 +8,7 @@ and a server's key signs the answer. Whatever does not fit counts as no answer.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import date
 from hashlib import sha256
 
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 MAX_LICENSES = 16
 UNSIGNED = "its answer is not signed"
 BORROWS = "/v1/borrows/"
+_NO_TERMS = {"license_expires": "permanent", "vendor_string": ""}
 
 
 class SignedLicense(Value):
@@ -30,11 +31,26 @@ class SignedLicense(Value):
 
     ``seats`` has the lines of each feature, as (count, expiry); None stands for no limit.
     ``tampered`` has the features that also have a line which the publisher has not signed.
+    ``terms`` has the same lines as ``seats``, as (expiry, vendor string).
     """
 
     server_keys: frozenset[str]
-    seats: Mapping[str, tuple[tuple[int | None, date | None], ...]]
+    seats: Mapping[str, Sequence[tuple[int | None, date | None]]]
     tampered: frozenset[str]
+    terms: Mapping[str, Sequence[tuple[date | None, str]]]
+
+    def terms_of(self, grant: Mapping[str, Any], today: date) -> dict[str, str] | None:
+        """Return the terms of the first current line that agrees with a grant; None if none does.
+
+        The server's signature is not enough for them: its key belongs to the customer.
+        """
+        for expiry, vendor_string in self.terms.get(str(grant.get("feature")), ()):
+            terms = {"license_expires": str(expiry or "permanent"), "vendor_string": vendor_string}
+            # The server's day ends in UTC, which may be tomorrow here.
+            is_current = expiry is None or (today - expiry).days <= 1
+            if is_current and all(grant.get(name, value) == value for name, value in terms.items()):
+                return terms
+        return None
 
     def objection(self, feature: str, count: int, today: date) -> str:
         """Return why the license does not cover these seats; empty if it does."""
@@ -153,7 +169,19 @@ class Verifier:
             is_new = request.method == "PUT" and self._used.isdisjoint(features.values())
             return _reject(answer, covered, lacks_feature=is_new)
         self._used |= found.seats.keys() & features.values()
-        return covered
+        # The file of a borrowed seat needs the bytes that were signed.
+        return self.completed(covered) if is_grant and not is_borrowed else covered
+
+    def completed(self, answer: Answered) -> Answered:
+        """Return a verified grant with the terms of its license, if the server left them out."""
+        grant = _read_members(answer.body)
+        found = self._licenses.get(answer.signature.partition(".")[0])
+        if found is None or grant.keys() >= _NO_TERMS.keys():
+            return answer
+        terms = found.terms_of(grant, self._today())
+        if terms is None or terms == _NO_TERMS:
+            return answer
+        return replace(answer, body=json.dumps(grant | terms).encode())
 
     def objection(self, answer: Answered, seat_id: str) -> str:
         """Return why the answer in the file of a borrowed seat does not count; empty if it does."""
@@ -210,7 +238,10 @@ def _check_grant(found: SignedLicense, answer: Answered, today: date) -> str:
     count = grant.get("count")
     if not isinstance(count, int):
         return "its grant has no count of seats"
-    return found.objection(str(grant.get("feature")), count, today)
+    objection = found.objection(str(grant.get("feature")), count, today)
+    if not objection and grant.keys() & _NO_TERMS and found.terms_of(grant, today) is None:
+        return "its grant has an expiry date or a vendor string that the publisher has not signed"
+    return objection
 
 
 def _hash_request(nonce: str, request: HttpRequest) -> str:

@@ -9,6 +9,7 @@ from datetime import date
 
 from palclient.formats.excerpt import clip, printable
 from palclient.formats.license.feature_lines import NEVER, parse_date
+from palclient.formats.versions import version_key
 from palclient.models import FeatureUsage, Holder, Reservation, SeatHolder
 
 # strftime would translate them.
@@ -47,7 +48,7 @@ class Feature:
 
     def finish(self) -> FeatureUsage:
         """Return the usage. ``lmstat`` counts free seats that are reserved as in use."""
-        about = max(self._licenses, key=lambda one: _parse_version(one["version"]), default=None)
+        about = max(self._licenses, key=lambda one: version_key(one["version"]), default=None)
         days = (_read_expiry(one["expiry"]) for one in self._licenses if one["expiry"])
         reserved = sum(one.count for one in self._reservations)
         if used := self._head.get("used"):
@@ -70,11 +71,6 @@ class Feature:
             expires=max(days, default=""),
             note="" if "total" in self._head else clip(self._head.get("note") or "seats unknown"),
         )
-
-
-def _parse_version(version: str) -> list[float]:
-    """Order versions as decimal numbers, so that 8.10 is 8.1."""
-    return [float(number) for number in re.findall(r"\d+(?:\.\d+)?", version)]
 
 
 def _read_expiry(text: str) -> str:

@@ -7,11 +7,9 @@ from collections.abc import Collection
 from datetime import date
 
 from palclient.core.flow import Answered, Call, Failed
-from palclient.core.signatures import SignedLicense, Verifier
-from palclient.errors import LicenseFileError
-from palclient.formats.license.feature_lines import FeatureLine
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.signing import Signature, check_signature, verify
+from palclient.core.signatures import Verifier
+from palclient.formats.license.signing import verify
+from palclient.transport.signed_license import read_signed_license
 from palclient.values import replace
 
 TYPE_CHECKING = False
@@ -27,33 +25,6 @@ def new_verifier(publisher_keys: Collection[bytes]) -> Verifier:
         verify=verify,
         today=date.today,
     )
-
-
-def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedLicense | None:
-    """Read the lines that one of the publisher's keys has signed; None if there are none."""
-    try:
-        license_file = read_license_file(text.encode())
-    except (LicenseFileError, UnicodeEncodeError):
-        return None
-    tampered = set()
-    seats: dict[str, tuple[tuple[int | None, date | None], ...]] = {}
-    for line in license_file.features:
-        if line.superseded_by is not None:
-            continue
-        if any(
-            check_signature(license_file, line, by=key) is Signature.FITS for key in publisher_keys
-        ):
-            seats[line.name] = (*seats.get(line.name, ()), _get_seats(line))
-        else:
-            tampered.add(line.name)
-    if not seats:
-        return None
-    keys = frozenset(server.key for server in license_file.servers if server.key)
-    return SignedLicense(server_keys=keys, seats=seats, tampered=frozenset(tampered))
-
-
-def _get_seats(line: FeatureLine) -> tuple[int | None, date | None]:
-    return line.count or None, line.expiry
 
 
 class SignedTransport:

@@ -6,7 +6,7 @@ cannot share a mistake.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from palclient.errors import ConfigError
@@ -184,11 +184,14 @@ def format_license(
     publisher: SigningKey | None,
     version: str,
     expiry: str,
+    *,
+    more: Iterable[str] = (),
 ) -> str:
     """Return a license file with these SERVER lines. Without a ``publisher`` it is unsigned."""
     lines = [*servers, f"VENDOR {DEFAULT_VENDOR}"]
     for name, seats in features.items():
         lines.append(f"FEATURE {name} {DEFAULT_VENDOR} {version} {expiry} {seats}")
+    lines += more
     if publisher is not None:
         unsigned = read_license_file("\n".join([*lines, ""]).encode())
         for feature in unsigned.features:

@@ -523,7 +523,7 @@ def _refuse_other_request(state: str) -> Decision:
 def _lease_body(seat: SeatRecord, line: LicensedLine | None, waited_s: float) -> dict[str, object]:
     grant = grant_of(seat)
     more = {"borrowed_until": utc_text(grant.borrowed_until)} if grant.borrowed_until else {}
-    if line is not None:
+    if line is not None and line.shows_terms:
         more |= {"license_expires": last_day(line.until_s), "vendor_string": line.vendor_string}
     return more | {
         "id": grant.id,

@@ -46,7 +46,7 @@ class Groups:
         self._owners: dict[str, str] = {}
         # The ids by group and count, so that the largest guest is found without a scan.
         self._guests: dict[str, dict[int, dict[str, None]]] = {}
-        for seat in table.held():
+        for seat in table.held() if table.has_groups else ():
             if seat.grant and (group := seat.grant.group):
                 self._add(group, seat, seat.grant)
 

@@ -32,6 +32,7 @@ class LicensedLine:
         package: The package that it is a component of, or empty.
         suite: The same, if each of its seats also needs a seat of that package.
         is_overdraft: These are the extra seats of the line's OVERDRAFT.
+        shows_terms: Whether grants name its end and its ``vendor_string``.
     """
 
     version: str
@@ -46,6 +47,7 @@ class LicensedLine:
     package: str = ""
     suite: str = ""
     is_overdraft: bool = False
+    shows_terms: bool = True
 
     def is_valid_at(self, wall_s: float) -> bool:
         """Whether the line has started and has not expired."""

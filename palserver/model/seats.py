@@ -189,6 +189,7 @@ class Table:
 
     Attributes:
         seq: The number of the last grant.
+        has_groups: Whether a grant ever had a group. If not, a new master need not look for any.
     """
 
     def __init__(
@@ -204,6 +205,7 @@ class Table:
         # By time of death. A plain dict finds its first entry more slowly with each removal.
         self._dead: OrderedDict[str, tuple[DeadId, float]] = OrderedDict()
         self.seq = 0
+        self.has_groups = False
         self.apply(records, now)
 
     def without(self, records: Collection[Record]) -> Table:
@@ -213,7 +215,7 @@ class Table:
         copy._held, copy._more = self._held.copy(), self._more.copy()
         copy._pools.update({feature: pool.copy() for feature, pool in self._pools.items()})
         copy._dead = self._dead.copy()
-        copy.seq = self.seq
+        copy.seq, copy.has_groups = self.seq, self.has_groups
         seats = [record for record in records if isinstance(record, SeatRecord)]
         for record in records:
             if isinstance(record, DeadId):
@@ -342,6 +344,7 @@ class Table:
             if grant is None:
                 continue
             self._pools[record.feature].add(record.index, grant.version)
+            self.has_groups = self.has_groups or bool(grant.group)
             if grant.count == 1 and grant.id not in self._held:
                 self._held[grant.id] = record
             else:

@@ -395,3 +395,39 @@ def test_a_wrong_publisher_key_is_refused_at_once(keys: object) -> None:
     """K1."""
     with pytest.raises(ConfigError, match="publisher_keys"):
         Client("1@lic1", publisher_keys=keys)  # type: ignore[arg-type]
+
+
+SOLD = (
+    'PACKAGE P palisade 1.0 COMPONENTS="X:1.0:2"\n'
+    'FEATURE P palisade 1.0 31-dec-2999 2 OVERDRAFT=1 VENDOR_STRING="trial"\n'
+)
+
+
+def package_license():
+    """Return a license with six seats of X, from a package with overdraft."""
+    return sign_license(license_text().partition("FEATURE")[0] + SOLD, PUBLISHER)
+
+
+def test_components_and_overdraft_count_as_far_as_they_are_signed():
+    """K5. This server names no terms, so they come from the license."""
+    text = package_license().replace(" OVERDRAFT", " overdraft=9 vendor_string=pro OVERDRAFT")
+    with client_of(SigningMaster(text)) as client:
+        with client.checkout("X", count=6) as lease:
+            assert (str(lease.license_expires), lease.vendor_string) == ("2999-12-31", "trial")
+        with pytest.raises(NoServerReachable, match="only 6 seats"):
+            client.checkout("X", count=7, timeout=0)
+
+
+def test_a_changed_package_licenses_no_component():
+    """K5: although its enabling line is intact."""
+    text = package_license().replace("X:1.0:2", "X:1.0:9")
+    assert refusal(SigningMaster(text)) == "its license has no signed line for X"
+
+
+@pytest.mark.parametrize("terms", [b'"vendor_string":"pro"', b'"license_expires":"permanent"'])
+def test_a_server_cannot_improve_on_the_terms_of_its_license(terms):
+    """K5: the customer has the key of the server."""
+    master = SigningMaster(package_license())
+    answer = master.master.answer
+    master.master.answer = lambda request: answer(request).replace(b'"seq"', terms + b',"seq"')
+    assert "that the publisher has not signed" in refusal(master)

@@ -1,0 +1,48 @@
+"""Read what a publisher has signed of a server's license."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from datetime import date
+
+from palclient.core.signatures import SignedLicense
+from palclient.errors import LicenseFileError
+from palclient.formats.license.feature_lines import FeatureLine, PackageLine
+from palclient.formats.license.packages import entitlements
+from palclient.formats.license.reader import read_license_file
+from palclient.formats.license.signing import Signature, check_signature
+
+
+def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedLicense | None:
+    """Read the lines that one of the publisher's keys has signed; None if there are none.
+
+    A component needs two signatures: that of its PACKAGE line, and that of the enabling line.
+    """
+    try:
+        read = read_license_file(text.encode())
+    except (LicenseFileError, UnicodeEncodeError):
+        return None
+    lines: list[FeatureLine | PackageLine] = [*read.features, *read.packages]
+    signed = {
+        line.line
+        for line in lines
+        if any(check_signature(read, line, by=key) is Signature.FITS for key in publisher_keys)
+    }
+    tampered = set()
+    seats: dict[str, list[tuple[int | None, date | None]]] = {}
+    terms: dict[str, list[tuple[date | None, str]]] = {}
+    for each in entitlements(read):
+        line = each.line
+        if line.line in signed and (each.package is None or each.package.line in signed):
+            count = each.count + each.overdraft if each.count else None
+            seats.setdefault(each.name, []).append((count, line.expiry))
+            vendor_string = line.attribute("VENDOR_STRING") or ""
+            terms.setdefault(each.name, []).append((line.expiry, vendor_string))
+        else:
+            tampered.add(each.name)
+    if not seats:
+        return None
+    # Seats that were added to a suite would let more of its components run at once.
+    tampered |= {each.name for each in entitlements(read) if each.line.name in tampered}
+    keys = frozenset(server.key for server in read.servers if server.key)
+    return SignedLicense(server_keys=keys, seats=seats, tampered=frozenset(tampered), terms=terms)
