@@ -16,7 +16,8 @@ def main(*, is_redirect_tool: bool = False) -> int:
     except KeyboardInterrupt:
         # What `palclient.cli` would print, which is not loaded yet.
         if "--json" in sys.argv and sys.argv[1] != "exec":
-            print('{"error": "Interrupted.", "code": null, "advice": "", "exit_code": 130}')  # noqa: T201
+            failure = '{"error": "Interrupted.", "code": null, "advice": "", "exit_code": 130}'
+            print(failure)  # noqa: T201
         print("Interrupted.", file=sys.stderr)  # noqa: T201
         return 130
     return run()
