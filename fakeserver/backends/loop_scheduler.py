@@ -19,6 +19,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any
 
+from palclient.platforms.loops import RESOLUTION_S, fire_timers_on_time
 from palserver.model.timing import NEVER
 
 WaitSelector: type[selectors.BaseSelector] = getattr(
@@ -29,7 +30,6 @@ WaitSelector: type[selectors.BaseSelector] = getattr(
 # Epoll and kqueue objects can be polled themselves.
 CAN_NEST_SELECTORS = hasattr(selectors.DefaultSelector, "fileno")
 CLOSE_LIMIT_S = 5.0  # usually takes a millisecond
-RESOLUTION_S = time.get_clock_info("monotonic").resolution
 
 log = logging.getLogger("fakeserver")
 
@@ -98,6 +98,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
         self.step_selector = StepSelector()
         self._turn_s: float | None = None
         super().__init__(self.step_selector)
+        fire_timers_on_time(self)
 
     def time(self) -> float:
         """Return the loop's time; during a turn, the time of its start."""

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
+
+RESOLUTION_S = min(time.get_clock_info("monotonic").resolution, 1e-6)
+"""How early a timer may run, after `fire_timers_on_time`."""
 
 
 def new_server_loop() -> asyncio.AbstractEventLoop:
@@ -15,4 +19,15 @@ def new_server_loop() -> asyncio.AbstractEventLoop:
         loop = asyncio.ProactorEventLoop(ServerProactor())
     else:
         loop = asyncio.new_event_loop()
+    fire_timers_on_time(loop)
     return loop
+
+
+def fire_timers_on_time(loop: asyncio.AbstractEventLoop) -> None:
+    """Keep a loop from running timers a tick of its clock early.
+
+    On Windows before Python 3.13 a tick is 16 ms. Code that finds its deadline not reached yet, and
+    sets its timer again, would spin for that long.
+    """
+    if sys.platform == "win32":
+        vars(loop)["_clock_resolution"] = RESOLUTION_S

@@ -21,10 +21,10 @@ from tests import hostile
 from tests.canned import CannedMaster
 from tests.children import LIMIT_S, READ_LINE, Child, wait_until
 
-pytestmark = [
-    pytest.mark.real,
-    pytest.mark.skipif(sys.platform == "win32", reason="Windows neither forks nor sends signals"),
-]
+if sys.platform == "win32":
+    pytest.skip("POSIX only: fork and signals", allow_module_level=True)
+
+pytestmark = [pytest.mark.real]
 
 
 @pytest.fixture(scope="module")

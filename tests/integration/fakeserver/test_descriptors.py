@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import resource
 import socket
 import sys
 from collections.abc import Iterator
@@ -15,6 +14,8 @@ import pytest
 from fakeserver import FakeNode, FakeTriad
 from palclient import Client
 from palserver.model.limits import PARK_LIMIT_S
+
+resource = pytest.importorskip("resource", reason="POSIX only: limits of descriptors")
 
 pytestmark = [
     pytest.mark.real,

@@ -34,12 +34,10 @@ from palserver.model.timing import default_ttl_s
 from tests.children import wait_until
 from tests.privileges import as_nobody
 
-pytestmark = [
-    pytest.mark.real,
-    pytest.mark.skipif(
-        shared_fork_server() is None, reason="the fork server needs Linux 5.3 or later"
-    ),
-]
+if shared_fork_server() is None:
+    pytest.skip("needs fork and pidfd of Linux 5.3", allow_module_level=True)
+
+pytestmark = [pytest.mark.real]
 
 LIMIT_S = 45.0
 ROOT = Path(__file__).resolve().parents[3]

@@ -32,8 +32,8 @@ vars(main_thread.sys).update(vars(sys), platform=sys.platform.replace("linux", "
 
 @pytest.fixture
 def triad():
-    """A triad whose seats do not expire during a test."""
-    with FakeTriad(features={"X": 1}, ttl_s=600, in_process=True) as triad:
+    """A triad whose seats and master outlast a test, also on a busy machine."""
+    with FakeTriad(features={"X": 1}, ttl_s=600, heartbeat_s=5, in_process=True) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 

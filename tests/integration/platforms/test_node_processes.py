@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.real, windows_only]
 
 FREEZE_AND_DIE = """
 import os, fakeserver
-with fakeserver.FakeTriad(features={"X": 1}) as triad:
+with fakeserver.FakeTriad(features={"X": 1}, heartbeat_s=1) as triad:
     triad.wait_until_serving(45)
     triad.primary.pause()
     print(triad.wait_for_master(45) is triad.secondary, triad.primary.port, flush=True)
@@ -28,7 +28,7 @@ with fakeserver.FakeTriad(features={"X": 1}) as triad:
 @pytest.fixture(scope="module")
 def triad():
     """A triad of processes with TLS."""
-    with FakeTriad(features={"X": 1}, tls=True) as triad:
+    with FakeTriad(features={"X": 1}, tls=True, heartbeat_s=2) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 

@@ -33,3 +33,12 @@ def test_a_port_outlives_connections_that_are_reset(caplog):
     with asyncio.Runner(loop_factory=new_server_loop) as runner:
         assert runner.run(main()) == b"hello"
     assert not caplog.records
+
+
+def test_no_timer_runs_early():
+    """The clock of Windows ticks every 16 ms, and asyncio would not wait for less."""
+    with asyncio.Runner(loop_factory=new_server_loop) as runner:
+        for _ in range(5):
+            before = runner.get_loop().time()
+            runner.run(asyncio.sleep(0.002))
+            assert runner.get_loop().time() > before

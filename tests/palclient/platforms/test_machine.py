@@ -12,7 +12,7 @@ from palclient.client import borrowed_files
 from palclient.core.borrowing import Owner, SeatFile
 from palclient.formats.license.machine import machine_ids
 from palclient.platforms import machine, macos
-from tests.systems import windows_only
+from tests.systems import needs_posix, windows_only
 
 MAC = {
     "/usr/sbin/ioreg": '  {\n    "IOPlatformUUID" = "0A1B2C3D-0000-4000-8000-00000000000F"\n  }\n',
@@ -58,7 +58,8 @@ def test_a_seat_that_is_bound_to_the_address_stays_valid(bound_to, is_own):
     assert (not seat.foreign(borrowed_files.get_owner(seat))) is is_own
 
 
-@pytest.mark.skipif(not Path("/bin/ps").exists(), reason="POSIX only: ps")
+@needs_posix("ps")
+@pytest.mark.skipif(not Path("/bin/ps").exists(), reason="ps is not installed")
 def test_ps_gives_the_parents_of_processes():
     """That of Linux stands in for that of macOS."""
     assert macos.read_parents()[os.getpid()] == os.getppid()
