@@ -232,4 +232,6 @@ class ClientClosed(PalError):
 
 def explain(error: Exception) -> str:
     """Return the text of a system error without its number and path, to quote it in a message."""
+    if getattr(error, "winerror", None) in {2, 3}:
+        return "No such file or directory"  # as `open` says, also on Windows
     return getattr(error, "strerror", None) or str(error) or type(error).__name__

@@ -64,7 +64,7 @@ class Visit:
             self.server.saw_end.set()
 
     def reset(self) -> None:
-        """Close with a RST instead of a FIN."""
+        """Close with a RST instead of a FIN. Wine sends a FIN first."""
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER, 1, 0))
         self.sock.close()
 
@@ -111,6 +111,8 @@ class Server:
         for visit in self.visits:
             with suppress(OSError):
                 visit.sock.shutdown(socket.SHUT_RDWR)
+            if sys.platform == "win32":  # only this ends a recv() there
+                visit.sock.close()
         for thread in self._threads:
             thread.join(JOIN_S)
             assert not thread.is_alive(), f"{thread.name} did not end"
@@ -312,3 +314,11 @@ def deaf_port(host: str = "127.0.0.1", port: int = 0) -> Iterator[int]:
         finally:
             for sock in waiting:
                 sock.close()
+
+
+def skip_if_unavailable(behave: Behaviour) -> None:
+    """Skip a test that must tell this behavior from others, where the system cannot."""
+    from tests.systems import skip_without_resets
+
+    if behave is resets:
+        skip_without_resets()

@@ -21,6 +21,12 @@ def wine_gap(gap):
     return pytest.mark.skipif(IS_WINE, reason=f"gap of Wine: {gap}")
 
 
+def skip_without_resets():
+    """Skip a test that must tell a reset from an orderly end."""
+    if IS_WINE:
+        pytest.skip("gap of Wine: it sends a FIN before each reset")
+
+
 def is_private(path):
     """Whether nobody has access to ``path`` but this user, administrators and the system."""
     if not IS_WINDOWS:

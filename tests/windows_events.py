@@ -26,6 +26,23 @@ def interrupt(process):
         process.send_signal(signal.SIGINT)
 
 
+def ask_to_end(process):
+    """Send SIGTERM, or on Windows Ctrl-C."""
+    if IS_WINDOWS:
+        interrupt(process)
+    else:
+        process.terminate()
+
+
+def is_running(pid):
+    """Whether a process of Windows has not ended. ``os.kill(pid, 0)`` would send it Ctrl-C."""
+    try:
+        process = win32api.OpenProcess(win32con.SYNCHRONIZE, False, pid)
+    except win32api.error:
+        return False
+    return win32event.WaitForSingleObject(process, 0) == win32event.WAIT_TIMEOUT
+
+
 def send_console_event(pid, event):
     """Run the console handlers of a process on a new thread, as its console does, and wait."""
     # System libraries have the same address in all processes.

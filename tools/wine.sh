@@ -26,10 +26,12 @@ boot() {
 
 run() {
     boot
-    # Programs inherit the environment, in which these name files of Linux.
-    env -u TMPDIR -u SSL_CERT_FILE -u SSL_CERT_DIR -u PYTHONDONTWRITEBYTECODE \
+    # Programs inherit the environment, in which these name files of Linux. Python does not start
+    # with a file of Linux as its output.
+    env -u TMPDIR -u SSL_CERT_FILE -u SSL_CERT_DIR -u PIP_CERT -u PIP_FIND_LINKS \
+        -u PYTHONDONTWRITEBYTECODE \
         PYTHONPATH="Z:${root//\//\\}" PYTHONPYCACHEPREFIX='C:\pycache' \
-        TCL_LIBRARY='C:\Python\Library\lib\tcl8.6' wine "$@"
+        TCL_LIBRARY='C:\Python\Library\lib\tcl8.6' wine "$@" </dev/null 2>&1 | cat
 }
 
 fail() {
@@ -71,7 +73,7 @@ install_packages() {
         --platform win_amd64 --python-version 3.11 --only-binary :all: --no-deps \
         --target "$packages" --require-hashes -r "$root/requirements/wine.txt"
     (cd "$root" && run python -m pip --isolated install -qq --no-index --no-deps \
-        --no-build-isolation --editable . </dev/null 2>&1 | cat)
+        --no-build-isolation --editable .)
     wanted >"$home/installed"
 }
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Self
 from palclient.cli.arguments import add_server_arguments, number_of_seconds
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_message
+from palclient.errors import explain
 from palclient.events import Lost, Reacquired
 from palclient.platforms.console import call_at_session_end
 from palclient.platforms.processes import ProcessTree, end_tree, get_exit_status, start_command
@@ -167,7 +168,7 @@ class ChildProcess:
             tree = ProcessTree(self._words) if self._may_stop else None
             self._process = tree.root if tree else start_command(self._words)
         except OSError as error:
-            print_message(f"palclient: {self._words[0]}: {error.strerror}")
+            print_message(f"palclient: {self._words[0]}: {explain(error)}")
             is_missing = isinstance(error, FileNotFoundError)
             return ExitCode.COMMAND_NOT_FOUND if is_missing else ExitCode.CANNOT_RUN
         # Windows cannot send Ctrl-C to one process.

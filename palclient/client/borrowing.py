@@ -111,7 +111,7 @@ def return_flow(
     for stored, seat in found:
         shown = _describe(session.verifier, stored)
         if not _has_ended(stored):
-            problem = seat.foreign(get_owner())
+            problem = seat.foreign(get_owner(seat))
             if not problem and not stored.take():
                 problem = "a program uses it; end that program first"
             if problem:
@@ -195,7 +195,7 @@ def _describe(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
 def _find_problem(verifier: Verifier | None, seat: SeatFile) -> str:
     """Return why a seat cannot be used now; empty if it can."""
     check = None if verifier is None else verifier.objection
-    return seat.objection(get_owner(), read_clock(), check)
+    return seat.objection(get_owner(seat), read_clock(), check)
 
 
 # --- checkouts without a server -------------------------------------------------------------------

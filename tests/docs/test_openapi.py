@@ -32,6 +32,7 @@ from palserver.model import problems
 from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role as ServerRole
 from palserver.wire import codec as server_wire
+from tests.systems import wine_gap
 
 REFERENCE = Path(__file__).resolve().parents[2] / "docs" / "reference"
 ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
@@ -167,6 +168,7 @@ def problems_of(node: object) -> Iterator[tuple[int, str]]:
             yield from problems_of(child)
 
 
+@wine_gap("pydantic, built with a recent Rust, does not load")
 def test_the_document_is_valid() -> None:
     """OpenAPI 3.1: references lead somewhere, schemas are schemas, parameters are declared."""
     # Imported here because it takes a second.

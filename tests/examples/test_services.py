@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 import socket
-import subprocess
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,8 +12,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.children import ROOT, Child, wait_until
-from tests.systems import IS_WINDOWS
-from tests.windows_events import interrupt
+from tests.windows_events import ask_to_end
 
 
 @pytest.fixture(scope="module")
@@ -49,8 +47,7 @@ def test_the_service_answers_and_returns_its_seat(triad: FakeTriad) -> None:
             triad.wait_for_master()
             client.sendall(b"4\n")
             assert client.recv(100) == b"16.0\n"
-            end = interrupt if IS_WINDOWS else subprocess.Popen.terminate
-            end(child.process)
+            ask_to_end(child.process)
             assert child.end() == 0
             assert child.complained == ""
     assert in_use(triad) == 0

@@ -336,7 +336,10 @@ def test_config_reports_what_outranks_a_missing_servername(
     )
     assert run_config(options, environment=there) == 2
     printed = capsys.readouterr().err
-    assert "config directory of the user: /none/palclient/palclient.ini: no such file" in printed
+    assert (
+        f"config directory of the user: /none/palclient{os.sep}palclient.ini: no such file"
+        in printed
+    )
     assert "note: LM_LICENSE_FILE is 27000@old (environment); palclient ignores it" in printed
     assert printed.endswith(
         "note: HKLM\\SOFTWARE\\FLEXlm License Manager\\PALISADE_LICENSE_FILE is 27000@older"

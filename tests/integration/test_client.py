@@ -43,6 +43,7 @@ from palclient import (
     ServerNameError,
 )
 from palclient.events import Event
+from palclient.platforms import MAX_WAIT_S
 from palclient.runtime import thread_loop
 from palclient.runtime.thread_loop import LONG_SLICE_S
 from palclient.runtime.threads import run
@@ -771,7 +772,7 @@ def test_wait_lost_looks_at_the_clock_again_while_a_seat_lasts_for_years(
 
         monkeypatch.setattr(lease._session.changed, "wait", wait)
         assert lease.wait_lost()
-        assert waits == [LONG_SLICE_S] * 2
+        assert waits == [min(LONG_SLICE_S, MAX_WAIT_S)] * 2
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")

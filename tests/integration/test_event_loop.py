@@ -10,11 +10,11 @@ import gc
 import logging
 import os
 import socket
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import httpx
@@ -54,7 +54,7 @@ TURNS = 2000
 
 GET = HttpRequest(method="GET", target="/v1/status")
 needs_descriptors = pytest.mark.skipif(
-    not Path("/proc/self/fd").exists(), reason="open descriptors are counted in /proc"
+    sys.platform != "linux", reason="open descriptors are counted in /proc"
 )
 
 
@@ -153,6 +153,7 @@ def test_each_invalid_reply_has_the_same_outcome_as_on_threads(
     behave: hostile.Behaviour, outcome: Outcome, words: str
 ) -> None:
     """Protocol page, "Problems", last row; the same table."""
+    hostile.skip_if_unavailable(behave)
 
     async def test(transport: Transport) -> None:
         with hostile.Server(behave) as server:
@@ -230,7 +231,7 @@ def test_a_refused_connection_is_reported_at_once_as_unsent() -> None:
 
 
 @pytest.mark.skipif(
-    not Path("/proc/self/fd").exists(),
+    sys.platform != "linux",
     reason="only Linux drops connection requests when the queue is full",
 )
 def test_a_node_that_drops_syns_is_abandoned_at_connect_by() -> None:

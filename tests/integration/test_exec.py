@@ -92,7 +92,7 @@ def test_arguments_after_two_hyphens_belong_to_the_command(
         else ["X", "--servers", triad.servername]
     )
     assert cli.main(["exec", *own, "--", *command]) == 0
-    assert capfd.readouterr().out == f"{words}\n"
+    assert capfd.readouterr().out == f"{words}{os.linesep}"
 
 
 WRONG: list[tuple[list[str], int, str]] = [

@@ -209,6 +209,7 @@ def test_three_faulty_servers_are_each_listed_at_the_deadline(
 
     If no node is left, the error lists each attempt with its reason.
     """
+    hostile.skip_if_unavailable(failure.behave)
     with triad_of(failure.behave, failure.behave, failure.behave) as (servers, servername):
         client = new_client(servername)
         with pytest.raises(NoServerReachable) as caught:

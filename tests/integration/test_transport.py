@@ -11,7 +11,6 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -39,7 +38,7 @@ needs_linux = pytest.mark.skipif(
     sys.platform != "linux", reason="only Linux drops connection requests when the queue is full"
 )
 needs_descriptors = pytest.mark.skipif(
-    not Path("/proc/self/fd").exists(), reason="open descriptors are counted in /proc"
+    sys.platform != "linux", reason="open descriptors are counted in /proc"
 )
 
 PUT = HttpRequest(method="PUT", target="/v1/checkouts/x", body=b'{"feature":"F"}')
@@ -147,6 +146,7 @@ def test_each_invalid_reply_has_its_outcome_and_reason(
 
     Replies are limited to 4 MiB.
     """
+    hostile.skip_if_unavailable(behave)
     with hostile.Server(behave) as server:
         end = failed(transport, call_to(server.port))
     assert (end.call_id, end.outcome, end.sent) == (7, outcome, True)

@@ -15,9 +15,11 @@ def build_command_line(words: list[str]) -> str:
     """Return the line that runs a program or a batch file with these arguments.
 
     Raises:
-        OSError: an argument cannot be passed to a batch file.
+        OSError: there is no such batch file, or an argument cannot be passed to it.
     """
     program = _find_program(words[0])
+    if os.path.isdir(program):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), program)
     # Windows ignores dots and spaces at the end of a name.
     if not program.lower().rstrip(". ").endswith(_BATCH):
         return subprocess.list2cmdline([program, *words[1:]])

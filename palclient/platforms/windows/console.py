@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msvcrt
+import signal
 import sys
 from ctypes import byref
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPVOID
@@ -22,6 +23,14 @@ def enable_escapes(descriptor: int) -> bool:
     """Switch a console to escape sequences. False for an old console, and for NUL."""
     handle, mode = msvcrt.get_osfhandle(descriptor), DWORD()
     return bool(_get_mode(handle, byref(mode)) and _set_mode(handle, mode.value | _PROCESS_ESCAPES))
+
+
+def send_break(group: int) -> None:
+    """Send Ctrl-Break to a process group, if it shares our console.
+
+    Without a console, ``os.kill`` of Python 3.11 would go on to kill the process.
+    """
+    declare("kernel32.GenerateConsoleCtrlEvent", BOOL, DWORD, DWORD)(signal.CTRL_BREAK_EVENT, group)
 
 
 def is_readable(pipe: int) -> bool:

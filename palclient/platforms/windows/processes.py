@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
-from contextlib import suppress
 from typing import Any
 
 assert sys.platform == "win32"
 
 from palclient.platforms.windows.commands import build_command_line
+from palclient.platforms.windows.console import send_break
 from palclient.platforms.windows.jobs import Job
 
 _PYTHON: str = getattr(sys, "_base_executable", sys.executable)
@@ -77,8 +76,7 @@ class ProcessTree:
     def ask_to_end(self) -> None:
         """Send Ctrl-Break, and close windows."""
         if self._has_leader:
-            with suppress(OSError, SystemError):  # there is no console
-                self.root.send_signal(signal.CTRL_BREAK_EVENT)
+            send_break(self.root.pid)
         self.root.close_windows()
 
     def kill(self) -> None:

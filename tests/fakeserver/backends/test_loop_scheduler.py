@@ -7,6 +7,7 @@ import selectors
 import socket
 import sys
 import threading
+import time
 from collections.abc import Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
@@ -179,6 +180,7 @@ def test_the_clock_stands_still_in_a_turn() -> None:
     try:
         for _ in range(2):
             loop.call_soon(lambda: seen.append(loop.time()))
+            loop.call_soon(time.sleep, 0.04)  # more than a tick of any clock
         loop.take_turn()
         assert seen[0] == seen[1] < loop.time()
     finally:
@@ -222,7 +224,7 @@ def test_a_suspended_loop_does_not_wake_the_thread(monkeypatch: pytest.MonkeyPat
     """Input for a suspended loop does not wake the thread."""
     waits: list[int] = []
 
-    class Counting(selectors.PollSelector):
+    class Counting(module.WaitSelector):
         def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
             waits.append(1)
             return super().select(timeout)

@@ -12,6 +12,7 @@ import pytest
 
 from fakeserver.http.listener import ACCEPTS_PER_TURN, Listener
 from fakeserver.http.ports import bound
+from tests.systems import needs_posix
 
 LIMIT_S = 10.0
 
@@ -37,6 +38,7 @@ class Crowded:
 
 
 @pytest.mark.parametrize("has_room", [False, True])
+@needs_posix("a limit of descriptors")
 def test_without_a_descriptor_a_client_is_refused_or_waits_for_a_closed_connection(
     has_room: bool,  # noqa: FBT001 - a parameter of the test
 ) -> None:

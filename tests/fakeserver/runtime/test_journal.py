@@ -16,6 +16,7 @@ from fakeserver.runtime.journal import (
     read_log_lines,
     read_report,
 )
+from tests.systems import needs_posix
 
 
 @pytest.fixture
@@ -26,6 +27,7 @@ def recorder(tmp_path: Path) -> Iterator[Recorder]:
     writing.close()
 
 
+@needs_posix("tzset")
 def test_the_debug_log_has_times_and_now_and_then_the_date(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

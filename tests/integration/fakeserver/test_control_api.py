@@ -9,7 +9,6 @@ import http.client
 import json
 import re
 import shutil
-import signal
 import socket
 import subprocess
 import sys
@@ -27,6 +26,7 @@ from palclient import cli
 from palclient.cli.triad import help_text, parse_command
 from tests.integration import probing
 from tests.integration.probing import LIMIT_S, wait_for
+from tests.windows_events import ask_to_end
 
 pytestmark = pytest.mark.real
 
@@ -384,7 +384,7 @@ def test_without_a_terminal_end_of_input_does_not_quit() -> None:
                 )[0]
                 == 200
             )
-        hand.send_signal(signal.SIGTERM)
+        ask_to_end(hand)
         out, err = hand.communicate(timeout=LIMIT_S)
     assert (hand.returncode, out, err) == (0, "", "")
 
@@ -436,7 +436,7 @@ def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
             timeout=LIMIT_S,
             check=False,
         )
-        hand.send_signal(signal.SIGTERM)
+        ask_to_end(hand)
         hand.communicate(timeout=LIMIT_S)
     assert (done.returncode, done.stderr) == (0, "")
     _, grant, _, again, usage, *_ = done.stdout.split("---\n")

@@ -22,6 +22,7 @@ from fakeserver.backends import launcher
 from fakeserver.http.ports import bound
 from fakeserver.runtime.clock import now_s
 from palclient import Client
+from palclient.platforms.loops import new_server_loop
 from tests.integration.fakeserver.test_triad import (
     LIMIT_S,
     in_use,
@@ -29,6 +30,7 @@ from tests.integration.fakeserver.test_triad import (
     take_seat,
     wait_until,
 )
+from tests.loops import run_on
 
 pytestmark = pytest.mark.real
 
@@ -192,7 +194,7 @@ def test_replies_are_not_delayed_by_nagles_algorithm() -> None:
             writer.close()
             return await taken
 
-    assert not asyncio.run(delays())
+    assert not run_on(new_server_loop, delays())
 
 
 @pytest.mark.parametrize("comes", ["before", "late"])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
-import os
 import signal
 import socket
 import struct
@@ -53,6 +52,7 @@ from palserver.model.roles import Role
 from palserver.model.seats import SeatRecord, Version
 from palserver.wire import codec
 from tests.hostile import LINGER
+from tests.systems import needs_posix
 
 LIMIT_S = 45.0
 ID = "5f0c3a52-5b1e-4f8e-9a35-1f2f7f6e0001"
@@ -294,6 +294,7 @@ def test_a_log_is_compacted_while_the_node_answers(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@needs_posix("removing an open file")
 def test_no_reply_is_sent_after_a_failed_write(tmp_path: Path) -> None:
     """G2, E7: the node stops, prints the reason and refuses pending requests."""
     folder = tmp_path / "node"
@@ -749,7 +750,7 @@ def test_signals_stop_a_node_cleanly(tmp_path: Path) -> None:
 
     async def main() -> None:
         async with served(tmp_path) as (node, _, _):
-            os.kill(os.getpid(), signal.SIGTERM)
+            signal.raise_signal(signal.SIGTERM)
             await node.wait_event(Stop)
 
     try:

@@ -15,6 +15,7 @@ from fakeserver.http.peer_client import HANDSHAKE_LIMIT_S, HEAD_LIMIT_BYTES, Lin
 from fakeserver.http.ports import bound
 from fakeserver.http.resolver import PeerResolver
 from palserver.wire.codec import PEER_LIMIT_BYTES
+from tests.loops import run_on
 
 LIMIT_S = 45.0
 SHORT_S = 0.3
@@ -469,12 +470,11 @@ def test_a_closed_link_sends_nothing(when: str) -> None:
             assert link.link.is_idle
             await asyncio.sleep(0.01)
             assert not [task for task in asyncio.all_tasks() if task.get_name().startswith("link")]
-            assert asyncio.all_tasks() == {
-                asyncio.current_task()
-            }  # the peer has seen the end of the connection
+            async with asyncio.timeout(LIMIT_S):  # the peer sees the end of the connection
+                await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
         assert link.replies.empty()
 
-    asyncio.run(main())
+    run_on(asyncio.SelectorEventLoop, main())  # that of Windows has a task for accepting
     assert b"late" not in peer.bodies
 
 

@@ -26,6 +26,8 @@ import pytest
 from fakeserver import FakeNode, FakeTriad, FakeTriadError, NotServing
 from fakeserver.model.events import SaveBallot
 from fakeserver.runtime.storage import Storage
+from tests.systems import needs_posix
+from tests.windows_events import ask_to_end, is_running
 
 pytestmark = pytest.mark.real
 
@@ -77,6 +79,8 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
 
 def is_alive(pid: int) -> bool:
     """Return whether a process runs; a zombie does not."""
+    if sys.platform == "win32":
+        return is_running(pid)
     with suppress(FileNotFoundError):  # only Linux has /proc
         return ") Z " not in Path(f"/proc/{pid}/stat").read_text(encoding="ascii")
     try:
@@ -210,6 +214,7 @@ def test_the_new_master_continues_both_logs(tmp_path: Path) -> None:
     )
 
 
+@needs_posix("sessions")
 def test_nodes_are_detached_from_the_users_terminal(whole: FakeTriad) -> None:
     """Each node has its own session, so Ctrl-C reaches only the user's program.
 
@@ -508,7 +513,7 @@ def test_palclient_triad_prints_its_servername_and_ends_on_a_signal() -> None:
         port = int(value.removeprefix("SERVERNAME=").partition("@")[0])
         assert section == "[Network]\n"
         socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S).close()
-        by_hand.terminate()
+        ask_to_end(by_hand)
         assert by_hand.wait(LIMIT_S) == 0
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S)
