@@ -16,6 +16,7 @@ export WINEPREFIX=$home/prefix WINEARCH=win64 WINEDEBUG=${WINEDEBUG:--all}
 export WINEPATH='C:\Python;C:\Python\Scripts;C:\Python\Library\bin'
 # No installers, debugger or menu entries; Microsoft's C runtime instead of Wine's.
 export WINEDLLOVERRIDES='mscoree=;mshtml=;winedbg.exe=;winemenubuilder.exe=;ucrtbase=n,b'
+WINEDLLOVERRIDES+=';mountmgr.sys=' # each stat() would ask it, which slows imports by a third
 export LC_ALL=C.UTF-8 # Wine decodes file names with it
 
 # Wine's background processes would keep the pipes of the first program open.

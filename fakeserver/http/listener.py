@@ -165,12 +165,11 @@ class Listener:
 
 def _is_scarce(connection: socket.socket) -> bool:
     """Whether few descriptors are left. A new one has the lowest number that is free."""
-    if sys.platform == "win32":
-        return False
-    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if limit == resource.RLIM_INFINITY:
-        return False
-    return connection.fileno() >= limit - min(SPARE_DESCRIPTORS, limit // 4)
+    if sys.platform != "win32":
+        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if limit != resource.RLIM_INFINITY:
+            return connection.fileno() >= limit - min(SPARE_DESCRIPTORS, limit // 4)
+    return False
 
 
 @cache

@@ -213,15 +213,14 @@ def reap_orphans(child: int) -> None:
 
     Else they stay in the process table, which has a limit.
     """
-    if sys.platform != "linux":
-        return
-    while True:
-        time.sleep(REAP_S)
-        # WNOWAIT leaves the child itself to the thread that waits for it.
-        looking = os.WEXITED | os.WNOHANG | os.WNOWAIT
-        with suppress(ChildProcessError):
-            while (ended := os.waitid(os.P_ALL, 0, looking)) and ended.si_pid != child:
-                os.waitpid(ended.si_pid, 0)
+    if sys.platform == "linux":
+        while True:
+            time.sleep(REAP_S)
+            # WNOWAIT leaves the child itself to the thread that waits for it.
+            looking = os.WEXITED | os.WNOHANG | os.WNOWAIT
+            with suppress(ChildProcessError):
+                while (ended := os.waitid(os.P_ALL, 0, looking)) and ended.si_pid != child:
+                    os.waitpid(ended.si_pid, 0)
 
 
 def _shares_terminal() -> bool:

@@ -210,27 +210,26 @@ class SignalReports:
 
         A signal that comes during the fork waits until the child has closed them.
         """
-        if sys.platform == "win32":
-            return
-        before = threading.local()  # the signal mask of each thread that forks
+        if sys.platform != "win32":
+            before = threading.local()  # the signal mask of each thread that forks
 
-        def block() -> None:
-            before.mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+            def block() -> None:
+                before.mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
 
-        def unblock() -> None:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before.mask)
+            def unblock() -> None:
+                signal.pthread_sigmask(signal.SIG_SETMASK, before.mask)
 
-        def let_go() -> None:
-            with suppress(ValueError):
-                current = signal.set_wakeup_fd(-1)
-                if current != descriptor:
-                    signal.set_wakeup_fd(current)
-            for end in self._sockets:
-                end.close()
-            self._lock, self._sockets = new_lock(), ()
-            unblock()
+            def let_go() -> None:
+                with suppress(ValueError):
+                    current = signal.set_wakeup_fd(-1)
+                    if current != descriptor:
+                        signal.set_wakeup_fd(current)
+                for end in self._sockets:
+                    end.close()
+                self._lock, self._sockets = new_lock(), ()
+                unblock()
 
-        os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=let_go)
+            os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=let_go)
 
 
 _reports = SignalReports()

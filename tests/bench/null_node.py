@@ -13,6 +13,7 @@ import selectors
 import socket
 import ssl
 import sys
+import threading
 from typing import Any
 
 CLUSTER = "00000000-0000-4000-8000-000000000000"
@@ -142,4 +143,8 @@ def reply(status: bytes, body: str) -> bytes:
 if __name__ == "__main__":
     node = NullNode(certificate=sys.argv[1] if sys.argv[1:] else None)
     print(node.port, flush=True)
-    node.serve(sys.stdin)
+    # Windows selects only sockets.
+    ended, ending = socket.socketpair()
+    threading.Thread(target=lambda: (sys.stdin.read(1), ending.close()), daemon=True).start()
+    with ended:
+        node.serve(ended)

@@ -119,7 +119,7 @@ def is_quiet(transport: Transport) -> bool:
 
 def watched(loop: asyncio.AbstractEventLoop) -> int:
     """Return the number of descriptors that an asyncio loop watches."""
-    return len(loop._selector.get_map()) if isinstance(loop, asyncio.SelectorEventLoop) else 0  # type: ignore[attr-defined]
+    return len(loop._selector.get_map()) if isinstance(loop, asyncio.SelectorEventLoop) else 0
 
 
 def on_a_loop(test: Callable[[Transport], Awaitable[None]]) -> None:

@@ -73,6 +73,8 @@ def seen(command: str, given: str, folder: Path) -> str:
         return _seen_by_search(text, folder).replace(str(folder), "").replace("\\", "/")
     except ConfigError as error:
         message = str(error).replace(str(folder), "")
+        if verb == "find":
+            message = message.replace("\\", "/")
         return (
             f"{message}\nsuggestion: {error.suggestion}"
             if isinstance(error, ServerNameError) and error.suggestion

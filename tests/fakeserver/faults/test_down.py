@@ -7,10 +7,12 @@ import pytest
 from fakeserver import FakeTriad
 from tests.fakeserver.faults.outside import STATUS, answers, connected, read_on
 from tests.integration.probing import wait_for
+from tests.systems import wine_gap
 
 pytestmark = pytest.mark.real
 
 
+@wine_gap("it sends a FIN before each reset")
 def test_a_port_refuses_connections_until_heal(triad: FakeTriad) -> None:
     """F, down: new connections are refused, open ones are reset, and the process continues."""
     pid = triad.primary.pid

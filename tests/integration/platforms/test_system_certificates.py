@@ -1,0 +1,42 @@
+"""TLS through truststore, where the system checks the certificates instead of OpenSSL."""
+
+import pytest
+
+from fakeserver import FakeTriad
+from palclient import Client, PalError
+from tests.children import LIMIT_S
+from tests.systems import windows_only
+
+pytestmark = windows_only
+
+
+@pytest.fixture
+def triad():
+    """A triad with TLS."""
+    with FakeTriad(features={"X": 1}, heartbeat_s=5, in_process=True, tls=True) as triad:
+        triad.wait_until_serving(LIMIT_S)
+        yield triad
+
+
+def test_a_client_connects_again(triad, monkeypatch):
+    """A resumed session would have no chain. The stand-in spares the system's store our CA."""
+    chains = []
+    monkeypatch.setattr(
+        "truststore._api._verify_peercerts_impl", lambda _, chain, **__: chains.append(chain)
+    )
+    with Client(triad.tertiary.endpoint, tls=True) as client:
+        for _ in range(3):
+            assert client.status(timeout=LIMIT_S).nodes[0].reachable
+            triad.tertiary.down()
+            triad.tertiary.heal()
+    assert len(chains) >= 3
+    assert all(chains)
+
+
+def test_a_certificate_that_the_system_rejects_gets_our_advice(triad):
+    """The system has error codes of its own."""
+    with (
+        Client(triad.tertiary.endpoint, tls=True) as client,
+        pytest.raises(PalError, match="CAFILE"),
+    ):
+        client.usage(timeout=5)
