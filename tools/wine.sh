@@ -61,8 +61,9 @@ install_python() {
             wine reg add 'HKCU\Software\Wine\Drivers' /v Graphics /d null /f && # needs no screen
             wineserver --wait
     } </dev/null >"$home/log" 2>&1 || fail "Wine did not start: see $home/log"
+    # micromamba writes the prefix into _tkinter.pyd, and a long one breaks that file.
     micromamba create --yes --quiet --prefix "$python" --platform win-64 \
-        --override-channels --channel conda-forge python=3.11
+        --relocate-prefix /Python --override-channels --channel conda-forge python=3.11
     # micromamba lays out some packages for Linux, and lib would hide Lib.
     rm -rf "${python:?}/lib" "${python:?}/bin"
     touch "$home/created"

@@ -523,10 +523,11 @@ def test_the_demo_keeps_every_promise(tmp_path: Path) -> None:
     browser = tmp_path / "browser"
     browser.write_text(BROWSER.format(python=sys.executable, seen=str(tmp_path / "seen")), "utf-8")
     browser.chmod(0o700)
-    with Child(MAIN, "demo", "--json", "--page", environment={"BROWSER": str(browser)}) as child:
+    page = [] if sys.platform == "win32" else ["--page"]  # there the system opens its browser
+    with Child(MAIN, "demo", "--json", *page, environment={"BROWSER": str(browser)}) as child:
         assert child.end() == 0
-    assert re.fullmatch(r"Page: http://127\.0\.0\.1:\d+/\n", child.complained)
-    if sys.platform != "win32":  # there the system opens its browser
+    if page:
+        assert re.fullmatch(r"Page: http://127\.0\.0\.1:\d+/\n", child.complained)
         assert '"master": "primary"' in (tmp_path / "seen").read_text("utf-8")
     printed = json.loads("\n".join(child.said))
     promises = [step for step in printed["steps"] if "promise" in step]

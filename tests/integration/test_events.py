@@ -561,11 +561,13 @@ def test_hundreds_of_leases_share_a_thread_and_use_at_most_1_kib_each() -> None:
         gc.collect()
         tracemalloc.start()
         try:
-            before = tracemalloc.get_traced_memory()[0]
             for index in range(1, number + 1):
                 held[index] = client.checkout("X")
             gc.collect()
-            each_bytes = (tracemalloc.get_traced_memory()[0] - before) / number
+            # On Windows the renewal thread has 144 KiB while it waits, for any number of leases.
+            waiting = tracemalloc.Filter(False, "*wakeup.py")
+            kept = tracemalloc.take_snapshot().filter_traces([waiting] * (sys.platform == "win32"))
+            each_bytes = sum(trace.size for trace in kept.traces) / number
         finally:
             tracemalloc.stop()
         renewal_threads = [

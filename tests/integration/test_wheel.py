@@ -101,7 +101,7 @@ def install(wheel: Path, extras: frozenset[str], folder: Path) -> Installed:
     )
     (folder / "elsewhere").mkdir()
     installed = Installed(path=folder / "env", elsewhere=folder / "elsewhere")
-    pip("--python", installed.programs / "python", "install", "--no-deps", "--no-compile", wheel)
+    pip("--python", installed.path, "install", "--no-deps", "--no-compile", wheel)
     (metadata,) = installed.packages.glob("palclient-*.dist-info/METADATA")
     asked = [
         line.partition(":")[2]
@@ -172,8 +172,11 @@ def test_the_wheel_contains_nothing_else(plain: Installed) -> None:
 def test_every_module_of_the_client_imports_without_an_extra(plain: Installed) -> None:
     """Design page "architecture", budgets. Only ``palclient.qt`` and the integrations need more."""
     names = plain.python("""
-        import importlib, palclient, pkgutil
+        import importlib, palclient, pkgutil, sys
+        foreign = ".platforms.posix" if sys.platform == "win32" else ".platforms.windows."
         for module in pkgutil.walk_packages(palclient.__path__, "palclient."):
+            if foreign in module.name:
+                continue
             try:
                 importlib.import_module(module.name)
             except palclient.ConfigError as error:

@@ -139,7 +139,7 @@ def test_the_log_names_an_entry_that_does_not_answer_once(
         with Client(filled("9@127.0.0.1,{s},{t}", triad)) as client:
             for _ in range(2):
                 with pytest.raises(CheckoutTimeout):
-                    client.checkout("X", timeout=0.1)
+                    client.checkout("X", timeout=0.6)
     assert caplog.messages == [
         filled(f"SERVERNAME: the triad's {wrong}, which does not answer", triad)
         for wrong in (

@@ -18,9 +18,9 @@ assert sys.platform == "win32"
 
 import _overlapped  # type: ignore[import-not-found]
 
-_PAUSE_S = 0.1  # after an error that is not the client's, such as a lack of memory
-# ERROR_NETNAME_DELETED, ERROR_CONNECTION_ABORTED, WSAECONNABORTED, WSAECONNRESET, WSAENOTCONN
-_CLIENT_IS_GONE = frozenset({64, 1236, 10053, 10054, 10057})
+# A lasting error, such as a lack of memory, must not keep the loop busy.
+_FAILURES_PER_PAUSE = 100
+_PAUSE_S = 0.05
 
 
 class _Connection(socket.socket):
@@ -50,12 +50,13 @@ class ServerProactor(asyncio.IocpProactor):
 
     async def _accept_next(self, listener: socket.socket) -> tuple[socket.socket, Any]:
         while True:
-            try:
-                return await self._accept_once(listener)
-            except OSError as error:
-                if listener.fileno() < 0:
-                    raise
-                await asyncio.sleep(0 if error.winerror in _CLIENT_IS_GONE else _PAUSE_S)
+            for _ in range(_FAILURES_PER_PAUSE):
+                try:
+                    return await self._accept_once(listener)
+                except OSError:
+                    if listener.fileno() < 0:
+                        raise
+            await asyncio.sleep(_PAUSE_S)
 
     async def _accept_once(self, listener: socket.socket) -> tuple[socket.socket, Any]:
         # asyncio sets TCP_NODELAY only if the protocol is given.

@@ -253,7 +253,7 @@ def run_palclient_triad(*arguments: str) -> subprocess.Popen[str]:
 @pytest.mark.parametrize("leaves", ["quit", "exit"])
 def test_palclient_triad_prints_an_ini_runs_typed_commands_and_quits(leaves: str) -> None:
     """Issue "the triad in full": use from other languages; API, command line."""
-    with run_palclient_triad("--feature", "X=1") as hand:
+    with run_palclient_triad("--feature", "X=1", "--heartbeat", "1") as hand:
         out, err = hand.communicate(
             "status\n\nkill tertiary\nsink primary\nslow"
             f" primary\njournal\nhelp\n{leaves}\nstatus\n",

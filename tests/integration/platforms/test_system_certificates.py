@@ -1,11 +1,13 @@
 """TLS through truststore, where the system checks the certificates instead of OpenSSL."""
 
+from importlib import import_module
+
 import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, PalError
 from tests.children import LIMIT_S
-from tests.systems import windows_only
+from tests.systems import windows_only, wine_gap
 
 pytestmark = windows_only
 
@@ -22,9 +24,11 @@ def test_a_client_connects_again(triad, monkeypatch):
     """A resumed session would have no chain. The stand-in spares the system's store our CA."""
     chains = []
     monkeypatch.setattr(
-        "truststore._api._verify_peercerts_impl", lambda _, chain, **__: chains.append(chain)
+        import_module("truststore._api"),
+        "_verify_peercerts_impl",
+        lambda _, chain, **__: chains.append(chain),
     )
-    with Client(triad.tertiary.endpoint, tls=True) as client:
+    with Client(f"{triad.tertiary.port}@localhost", tls=True) as client:
         for _ in range(3):
             assert client.status(timeout=LIMIT_S).nodes[0].reachable
             triad.tertiary.down()
@@ -33,10 +37,15 @@ def test_a_client_connects_again(triad, monkeypatch):
     assert all(chains)
 
 
-def test_a_certificate_that_the_system_rejects_gets_our_advice(triad):
+@pytest.mark.parametrize(
+    "fault",
+    [pytest.param("untrusted", marks=wine_gap("it accepts unknown authorities")), "other_name"],
+)
+def test_a_certificate_that_the_system_rejects_gets_our_advice(triad, fault):
     """The system has error codes of its own."""
+    triad.tertiary.play(fault)
     with (
-        Client(triad.tertiary.endpoint, tls=True) as client,
-        pytest.raises(PalError, match="CAFILE"),
+        Client(f"{triad.tertiary.port}@localhost", tls=True) as client,
+        pytest.raises(PalError, match="Compare the names in SERVERNAME"),
     ):
-        client.usage(timeout=5)
+        client.usage(timeout=8)

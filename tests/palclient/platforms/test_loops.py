@@ -6,22 +6,10 @@ import struct
 
 from palclient.platforms.loops import new_server_loop
 from tests.hostile import LINGER
-from tests.systems import IS_WINE
 
 
-def test_a_port_outlives_connections_that_are_reset(caplog, monkeypatch):
+def test_a_port_outlives_connections_that_are_reset(caplog):
     """A port scanner or a health check resets connections before they are accepted."""
-    if IS_WINE:  # its clients send a FIN first, so a stand-in reports the first resets
-        from palclient.platforms.windows.proactor import _Connection
-
-        codes = [64, 10054, 10057, 10055]
-
-        def getpeername(sock):
-            if codes:
-                raise OSError(None, "failed", None, codes.pop())
-            return socket.socket.getpeername(sock)
-
-        monkeypatch.setattr(_Connection, "getpeername", getpeername)
 
     class Greeter(asyncio.Protocol):
         def connection_made(self, transport):
