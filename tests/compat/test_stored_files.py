@@ -96,7 +96,7 @@ def seat_file(monkeypatch):
     """The borrowed seat of e0d88e9, on its owner's computer, an hour after it was borrowed."""
     content = (STORED / "e0d88e9/borrowed.json").read_bytes()
     members = json.loads(content)
-    monkeypatch.setattr(borrowing, "get_owner", lambda: Owner(machine="machine", user="user"))
+    monkeypatch.setattr(borrowing, "get_owner", lambda *_: Owner(machine="machine", user="user"))
     monkeypatch.setattr(borrowing, "read_clock", lambda: members["used_at"] + 3600)
     path = borrowed_files.get_directory() / f"{members['id']}.json"
     path.parent.mkdir(parents=True)

@@ -172,12 +172,12 @@ def test_a_queue_position_survives_a_failover() -> None:
             "PUT",
             f"/v1/checkouts/{name}",
             ASKED | {"queue": True},
-            **{"Prefer": "wait=10", "After-Term": "1"},
+            **{"Prefer": "wait=10", "After-Term": str(term)},
         )
 
     with FakeTriad(features={"X": 1}, ttl_s=30) as triad:
         triad.wait_until_serving(LIMIT_S)
-        take_seat(triad.primary, holding)
+        term = take_seat(triad.primary, holding)[1]["term"]
         assert [queue_up(triad.primary, name)[1]["position"] for name in (first, second)] == [1, 2]
         triad.primary.kill()
         assert queue_up(triad.secondary, second)[1]["position"] == 2
@@ -190,10 +190,10 @@ def test_the_new_master_continues_both_logs(tmp_path: Path) -> None:
     name = str(uuid.uuid4())
     with FakeTriad(features={"X": 1}, state_dir=tmp_path) as triad:
         triad.wait_until_serving(LIMIT_S)
-        take_seat(triad.primary, name)
+        term = take_seat(triad.primary, name)[1]["term"]
         assert triad.secondary.log_lines() == ()
         triad.primary.kill()
-        take_seat(triad.secondary, name, after_term=1)
+        take_seat(triad.secondary, name, after_term=term)
         ask(triad.secondary, "DELETE", f"/v1/checkouts/{name}")
         lines = triad.report()
         assert [(line["role"], line["event"]) for line in lines] == [
