@@ -58,7 +58,7 @@ def borrowed_seat():
     from palclient.client import borrowed_files, borrowing
     from palclient.core.borrowing import Owner
 
-    borrowing.get_owner = lambda: Owner(machine="machine", user="user")
+    borrowing.get_owner = lambda *_: Owner(machine="machine", user="user")
     borrowed_files.get_directory = Path.cwd
     with FakeTriad({"F": 4}, signed=True) as triad:
         facts["publisher_key"] = key = triad.publisher_keys[0]
