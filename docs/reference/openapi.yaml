@@ -624,6 +624,13 @@ components:
                 must have in common.
               type: object
               additionalProperties: {type: string}
+            warnings:
+              description: What needs the administrator, such as a license that ends soon.
+              type: array
+              items:
+                type: object
+                required: [kind, text]
+                properties: {kind: {type: string}, text: {type: string}}
             hears:
               description: The other nodes that recently answered this one.
               type: array

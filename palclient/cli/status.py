@@ -136,6 +136,8 @@ def _show(report: Report, options: argparse.Namespace) -> int:
             if finding.mismatch.value != "no-answer":
                 print_message(f"warning: {finding.message}")
         report_outranking(report.outranking)
+    if not options.json:
+        _print_warnings(triad)
     if report.saved.is_serving if report.saved else triad.master is not None:
         return ExitCode.OK
     is_reached = any(node.reachable for node in triad.nodes)
@@ -176,6 +178,12 @@ def _read(options: argparse.Namespace) -> Report:
     if not saved.status.nodes:
         print_message(f"note: {name} names no server.")
     return Report(saved.status, saved.usage, name, saved=saved)
+
+
+def _print_warnings(triad: TriadStatus) -> None:
+    for node in triad.nodes:
+        for _, text in node.warnings:
+            print_message(f"warning: {node.endpoint}: {text}")
 
 
 def _print_status(triad: TriadStatus, *, is_saved: bool) -> None:
@@ -290,6 +298,7 @@ def _encode_node(node: NodeStatus) -> dict[str, object]:
         "outcome": node.outcome,
         "took_s": round(node.took_s, 6),
         "server_time": node.server_time,
+        "warnings": [{"kind": kind, "text": text} for kind, text in node.warnings],
     }
 
 

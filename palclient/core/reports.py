@@ -75,6 +75,7 @@ class StatusReply(Value):
     server_time: str = ""
     configuration: tuple[tuple[str, str], ...] = ()
     hears: tuple[Role | None, ...] | None = None
+    warnings: tuple[tuple[str, str], ...] = ()
 
     @property
     def serves(self) -> bool:
@@ -112,6 +113,7 @@ class StatusRequest(Value):
             server_time=read_printable(body, "server_time", ""),
             configuration=_read_digests(body.get("configuration", {})),
             hears=read_array(body, "hears", _read_role) if "hears" in body else None,
+            warnings=read_array(body, "warnings", _read_warning)[:MAX_PARTS],
         )
 
 
@@ -119,6 +121,11 @@ def _read_digests(value: Any) -> tuple[tuple[str, str], ...]:
     parts = as_object(value, "configuration")
     names = sorted(parts)[:MAX_PARTS]
     return tuple((printable(name, limit=MAX_TEXT), read_printable(parts, name)) for name in names)
+
+
+def _read_warning(value: Any) -> tuple[str, str]:
+    warning = as_object(value, "warnings")
+    return read_printable(warning, "kind"), read_printable(warning, "text")
 
 
 def _read_role(value: Any) -> Role | None:
@@ -207,6 +214,7 @@ def _read_node_status(context: RequestContext, call: Call, event: Answered | Fai
         server_time=reply.server_time,
         configuration=reply.configuration,
         hears=reply.hears,
+        warnings=reply.warnings,
     )
 
 

@@ -279,3 +279,9 @@ TTL = CheckKind(
         ),
     },
 )
+WARNINGS = CheckKind(
+    code="PAL-D17",
+    name="warnings",
+    subject="no server warns of its storage, or of a license or certificate that ends soon",
+    reasons={"warning": _warning("Tell the administrator of this server. Its log has more.")},
+)

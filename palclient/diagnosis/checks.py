@@ -482,13 +482,23 @@ def _is_overloaded(error: PalError) -> bool:
 
 def _check_ttl(facts: Facts) -> Assessment:
     master = facts.triad.master if facts.triad is not None else None
-    if facts.grant is None or master is None or not master.failover_s:
+    if facts.grant is None or master is None:
         return Skip(why="no seat was taken")
+    if not master.failover_s:
+        return Skip(why="a single server has no failover")
     ttl_s, failover_s = facts.grant.ttl_s, master.failover_s
     words = f"{ttl_s:.3g} s, and a failover takes up to {failover_s:.3g} s"
     if outlasts(ttl_s, failover_s):
         return words, []
     return "", [("short", f"{words}; that needs at least {least_ttl_s(failover_s):.3g} s")]
+
+
+def _check_warnings(facts: Facts) -> Assessment:
+    if not any(node.reachable for node in facts.nodes):
+        return _FLEXNET if facts.flexnet is not None else _NO_ANSWER
+    return "none", [
+        ("warning", f"{node.endpoint}: {text}") for node in facts.nodes for _, text in node.warnings
+    ]
 
 
 CHECKS: tuple[tuple[CheckKind, Callable[[Facts], Assessment]], ...] = (
@@ -508,5 +518,6 @@ CHECKS: tuple[tuple[CheckKind, Callable[[Facts], Assessment]], ...] = (
     (catalog.FEATURES, _check_features),
     (catalog.SEAT, _check_seat),
     (catalog.TTL, _check_ttl),
+    (catalog.WARNINGS, _check_warnings),
 )
 """All checks, in the order of their codes: the first failure is the cause of those after it."""

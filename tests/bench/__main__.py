@@ -21,6 +21,7 @@ from tests.bench import (
     redirect,
     renewals,
     scale,
+    server,
     triad,
     trust,
     warm,
@@ -52,6 +53,8 @@ PARTS: dict[str, Callable[[int], Sequence[Row | Figure]]] = {
     "load": triad.loads,
     "barrier": triad.barriers,
     "scale": scale.failovers,
+    "server": server.durable,
+    "server-seats": server.held_seats,
     "renewals": renewals.storms,
     "baseline": baseline.builds,
 }

@@ -1,0 +1,13 @@
+"""A server that is not started yet."""
+
+import pytest
+
+from tests.servers import PalServer
+
+
+@pytest.fixture
+def server(tmp_path):
+    """Three seats of F, which can be borrowed."""
+    with PalServer(tmp_path) as server:
+        yield server
+    assert "Traceback" not in server.log

@@ -1,0 +1,195 @@
+"""New files, a stuck user, the end of a license, monitoring, and a year of use."""
+
+import json
+import signal
+import time
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from palclient import Client, cli
+from tests.children import LIMIT_S, wait_until
+from tests.servers import DAY_S
+
+pytestmark = pytest.mark.real
+
+
+def metrics(server):
+    """Return the samples by name, without the prefix, and the values of their labels."""
+    families = text_string_to_metric_families(server.ask("GET", "/metrics").body)
+    return {
+        " ".join([sample.name.removeprefix("palserver_"), *sample.labels.values()]): sample.value
+        for family in families
+        for sample in family.samples
+    }
+
+
+def test_reread_keeps_holders_and_refuses_bad_files(server):
+    """With fewer seats, nothing is granted until use is below the count."""
+    server.start()
+    held = [server.take().body["id"] for _ in range(3)]
+    server.write_license(F="permanent 2", G="permanent 1")
+    server.options.write_text("EXCLUDE G\n")
+    refused = server.command("reread")
+    assert (refused.returncode, "old files stay in force" in refused.stderr) == (2, True)
+    assert server.pool()["total"] == 3
+    server.options.write_text("EXCLUDE G USER bob\n")
+    assert json.loads(server.command("reread", "--json").stdout)["features"] == {"F": 2, "G": 1}
+    assert all(map(server.renews, held))
+    assert server.take(feature="G", user="bob").problem == "excluded"
+    assert server.take(feature="G").status == 201
+    server.give_back(held[0])
+    assert server.take().problem == "seats-taken"
+    server.give_back(held[1])
+    assert [server.take().status, server.take().status] == [201, 409]
+
+
+@pytest.mark.skipif(not hasattr(signal, "SIGHUP"), reason="needs SIGHUP")
+def test_sighup_rereads(server):
+    """A file that is still being copied is refused."""
+    server.start().license.write_text("")
+    server.process.send_signal(signal.SIGHUP)
+    server.wait_for_log("old files stay in force")
+    server.write_license(F="permanent 9")
+    server.process.send_signal(signal.SIGHUP)
+    wait_until(lambda: server.pool()["total"] == 9, "the new license")
+
+
+def test_a_removed_client_loses_its_lease(server):
+    """It does not claim the seat again."""
+    with Client(server.start("--ttl", 6).servername) as client:
+        lease = client.checkout("F")
+        user = server.pool()["holders"][0]["holder"]["user"]
+        assert server.command("remove", "F", user).returncode == 0
+        assert lease.wait_lost(LIMIT_S)
+        assert server.pool()["in_use"] == 0
+    server.wait_for_log("(REMOVED)")
+
+
+def test_a_removal_lasts_seven_days_and_a_borrowed_seat_needs_force(server):
+    """Other hosts of the user keep their seats."""
+    server.start()
+    stuck, other = server.take().body["id"], server.take(host="pc8").body["id"]
+    server.take(user="bob", for_s=3600)
+    assert server.command("remove", "F", "ann", "pc7").stdout == "Removed ann@pc7: 1 seat of F\n"
+    assert server.renews(other)
+    refused = server.command("remove", "F", "bob")
+    assert (refused.returncode, "--force" in refused.stderr) == (1, True)
+    assert server.command("remove", "F", "bob", "--force").returncode == 0
+    assert server.pool()["in_use"] == 1
+    server.kill()
+    claim = server.start(ahead_s=6.99 * DAY_S).take(stuck)
+    assert (claim.status, claim.problem) == (410, "id-returned")
+
+
+def test_a_command_needs_the_secret_of_the_state_folder(server):
+    """Knowing the port is not enough."""
+    held, path = server.start().take().body["id"], server.state / "admin.json"
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"secret": "0" * 64}))
+    assert server.command("remove", "F", "ann").returncode == 5
+    assert server.renews(held)
+
+
+def test_the_end_of_a_license(server, capsys):
+    """It is announced everywhere, and held seats outlast it by 24 hours."""
+    last = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0) + timedelta(days=20)
+    end_s, words = last.timestamp() + DAY_S, f"A license of F expires on {last:%Y-%m-%d}"
+    server.write_license(F=f"{last:%d-%b-%Y} 3", G=f"{last + timedelta(days=12):%d-%b-%Y} 3")
+    held = server.start(ahead_s=0).take().body["id"]
+    assert f"WARNING: {words}" in server.log
+    for command in (["status"], ["status", "--json"], ["status", "--lmstat"], ["doctor"]):
+        assert cli.main([*command, "--servers", server.servername]) == 0
+        assert words in " ".join("".join(capsys.readouterr()).split())
+    found = metrics(server)
+    assert (found["license_expiry_timestamp_seconds F"], found["warnings"]) == (end_s, 1)
+    server.execute(f"ahead_s = {end_s + DAY_S - 600 - time.time()}")
+    server.wait_for_log("A license of F expired")
+    assert (server.renews(held), server.take().problem) == (True, "expired")
+    server.execute("ahead_s += 600")
+    wait_until(lambda: not server.renews(held), "the cutoff")
+    assert server.take(held).problem == "expired"
+
+
+@pytest.mark.parametrize("proxy", [None, "192.0.2.1", "127.0.0.0/8"])
+def test_rules_by_address_use_the_real_one(server, proxy):
+    """Neither the holder's host counts, nor what a client writes before the proxy's entry."""
+    server.write_license(F="permanent 9", G="permanent 9")
+    server.options.write_text("INCLUDE F INTERNET 198.51.100.*\nEXCLUDE G INTERNET 127.*.*.*\n")
+    server.start(*(["--trusted-proxy", proxy] if proxy else []))
+    assert server.take(host="198.51.100.7").problem == "not-included"
+    assert server.take(feature="G").problem == "excluded"
+    assert server.take(headers={"X-Forwarded-For": "198.51.100.7, 203.0.113.9"}).status == 403
+    forwarded = server.take(headers={"X-Forwarded-For": "198.51.100.7"})
+    assert forwarded.status == (201 if proxy == "127.0.0.0/8" else 403)
+
+
+def test_monitoring(server, capsys):
+    """Metrics have no name that a client chose."""
+    server.start("--alias", "lic.example").take(count=3, user="zelda")
+    server.take(queue=True)
+    server.take()
+    server.take(feature="zelda")
+    assert server.ask("GET", "/healthz").status == 200
+    assert metrics(server).items() >= {
+        ("seats_issued F", 3),
+        ("seats_used F", 3),
+        ("seats_queued F", 1),
+        ("denials_total F seats-taken", 1),
+        ("role_info primary master", 1),
+    }
+    assert "zelda" not in server.ask("GET", "/metrics").body
+    assert server.ask("GET", "/v1/usage", headers={"Host": "lic.example"}).status == 200
+    assert cli.main(["status", "--lmstat", "--servers", server.servername]) == 0
+    assert "Total of 3 licenses issued;  Total of 3 licenses in use" in capsys.readouterr().out
+
+
+def test_the_report_counts_across_a_kill_and_without_the_server(server):
+    """Seats that are still held count too; two windows that share a seat count once."""
+    server.write_license(F="permanent 3 DUP_GROUP=U")
+    server.start(ahead_s=0)
+    ann = server.take(count=2).body["id"]
+    assert [server.take(user=user).status for user in ("bob", "bob", "eve")] == [201, 201, 409]
+    server.execute("ahead_s = 36_000")
+    server.give_back(ann)
+    assert "eve" in server.command("report").stdout
+    server.kill()
+    server.start(ahead_s=36_000).execute("ahead_s += 72_000")
+    report = json.loads(server.command("report", "--json").stdout)
+    users = [(u["user"], u["peak"], round(u["hours"]), u["denials"]) for u in report["users"]]
+    assert users == [("bob", 1, 30, 0), ("ann", 2, 20, 0), ("eve", 0, 0, 1)]
+    (feature,) = report["features"]
+    assert [round(feature[name]) for name in ("limit", "peak", "hours")] == [3, 3, 50]
+    assert {day["limit"] for day in report["days"]} == {3}
+    server.kill()
+    last = json.loads(server.command("report", "--json", "--since", report["until"]).stdout)
+    assert last["days"] == report["days"][-1:]
+
+
+def test_a_damaged_history_stops_no_checkout(server):
+    """It is named, with its remedy."""
+    server.state.mkdir()
+    (server.state / "history.db").write_bytes(b"x" * 5000)
+    assert server.start().take().status == 201
+    server.wait_for_log("move it away")
+    server.kill()
+    assert "history.db" in server.command("report").stderr
+    (server.state / "history.db").unlink()
+    assert "ann" in server.start().command("report").stdout
+
+
+def test_a_year_passes(server):
+    """Logs rotate, old history goes, and so does a borrowed seat."""
+    server.start("--ttl", 1, ahead_s=0).take(user="early", for_s=DAY_S)
+    server.execute("import logging; logging.root.handlers[0].maxBytes = 200")
+    server.execute("palserver.site.debug_log.LIMIT_BYTES = 200; ahead_s += 2 * 86_400")
+    wait_until(lambda: server.pool()["in_use"] == 0, "the end of the borrowed seat")
+    for _ in range(36):
+        server.execute(f"ahead_s += {10 * DAY_S}")
+        server.give_back(server.take().body["id"])
+    logs = list(server.state.glob("debug.log*"))
+    assert len(logs) == 10
+    assert max(path.stat().st_size for path in logs) < 400
+    assert "early" in server.command("report").stdout
+    server.execute(f"ahead_s += {45 * DAY_S}")
+    assert "early" not in server.command("report").stdout

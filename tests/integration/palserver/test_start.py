@@ -1,0 +1,198 @@
+"""A server starts with safe defaults, or says why it does not."""
+
+import json
+import os
+import re
+import shutil
+import socket
+import ssl
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import trustme
+
+from palclient import Client, cli
+from palclient.formats.license.signing import read_key
+from palserver import cli as server_cli
+from palserver.process import Server
+from palserver.site import systemd
+from palserver.site.settings import Settings
+from tests.children import LIMIT_S
+from tests.servers import HOST, PalServer, palserver
+from tests.systems import is_private
+
+pytestmark = pytest.mark.real
+
+
+def sign(server):
+    """Write a signed license; return the file of the server's key and the publisher's key."""
+    own, publisher = (str(server.license.with_name(name)) for name in ("own.pem", "publisher.pem"))
+    server.license.unlink()
+    assert cli.main(["license", "keygen", own]) == 0
+    flags = f"--servers {server.servername} --hostids ANY --feature F=3 --server-keys".split()
+    public = read_key(own).public.hex()
+    assert (
+        cli.main(["license", "new", str(server.license), *flags, public, "--key", publisher]) == 0
+    )
+    return own, read_key(publisher).public.hex()
+
+
+def test_the_defaults_are_safe(server):
+    """Also: the debug log has FLEXnet's layout, and an orderly stop keeps the seats."""
+    grant = server.start().take().body
+    assert (grant["ttl_s"], server.status()["failover_s"]) == (120, 0)
+    server.wait_for_log("OUT:")
+    assert re.search(
+        rf'^\d\d:\d\d:\d\d \({server.vendor}\) OUT: "F" ann@pc7$', server.log, re.MULTILINE
+    )
+    assert "TIMESTAMP" in server.log.splitlines()[0]
+    assert "loopback" in server.log
+    assert (server.state / "debug.log").read_text() == server.log
+    assert is_private(server.state)
+    if os.name == "posix":
+        assert all(map(is_private, server.state.iterdir()))
+        server.process.terminate()
+        assert server.process.wait(LIMIT_S) == 0
+    server.kill()
+    assert server.start().renews(grant["id"])
+
+
+def test_it_runs_on_a_thread_and_another_one_stops_it(server):
+    """A Windows service does this."""
+    ready = threading.Event()
+    inside = Server(Settings(license=server.license, state_dir=server.state), ready.set)
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(inside.run)
+        try:
+            assert ready.wait(LIMIT_S)
+            assert server.take().status == 201
+        finally:
+            inside.stop()
+        running.result(LIMIT_S)
+    assert server.start().pool()["in_use"] == 1
+
+
+def test_a_wrong_host_id_is_refused(server):
+    """The remedy is a new license."""
+    server.write_license(hostid="0200DEADBEEF")
+    assert re.search(r"host ID.*\(-9\)\n.*license hostid", server.refused("--node", "primary"))
+
+
+def test_a_changed_line_and_a_foreign_key_are_refused(server):
+    """Neither would be accepted by a client."""
+    sign(server)
+    assert "KEY=" in server.refused("--server-key", server.license.with_name("publisher.pem"))
+    server.license.write_text(server.license.read_text().replace("permanent 3", "permanent 30"))
+    assert re.search(r"changed after it was signed.*\nRestore", server.refused())
+
+
+def test_a_port_in_use_is_refused(server):
+    """The port is named."""
+    with socket.create_server((HOST, server.port)):
+        assert f"port {server.port} of {HOST}: it is already in use" in server.refused()
+
+
+def test_an_unusable_folder_is_refused(server):
+    """Here it is a file."""
+    server.state.write_text("")
+    assert re.search(r"Cannot use the state folder.*\n.*--state-dir", server.refused())
+
+
+def test_a_bad_options_line_is_refused(server):
+    """Skipping it could let everybody in."""
+    server.options.write_text("# who may\nINCLUDE F USR ann\n")
+    assert f"{server.options}, line 2" in server.refused()
+
+
+def test_a_license_runs_once_on_a_machine(server, tmp_path):
+    """Another port, folder, temporary folder or selection of lines does not help."""
+    server.write_license(F="permanent 3", G="permanent 1")
+    server.start()
+    with PalServer(tmp_path / "other") as other:
+        assert "already running with the state folder" in other.refused("--state-dir", server.state)
+        other.start()
+        other.vendor = server.vendor
+        other.write_license(G="permanent 1")
+        assert "already serves" in other.command("reread").stderr
+        other.kill()
+        assert "already serves" in other.refused(env={"TMPDIR": str(tmp_path)})
+        server.kill()
+        other.start()
+
+
+def test_a_restriction_that_is_not_enforced_is_not_served(server):
+    """Also: a denial does not show where the files are."""
+    server.write_license(F="permanent 3", G="permanent 3 USER_BASED=2", OLD="1-jan-2020 1")
+    assert server.start().take(feature="G").problem == "feature-unknown"
+    assert re.search("line 4 is not served: .*USER_BASED", server.log)
+    denials = [server.take(version="2.0"), server.take(feature="OLD")]
+    assert [each.problem for each in denials] == ["version-not-covered", "expired"]
+    assert server.license.parent.name not in str([denials, server.status()])
+
+
+def test_signed_answers_over_tls_and_a_new_certificate(server, tmp_path):
+    """A certificate that ends soon is warned of, and `reread` replaces it."""
+    key, publisher = sign(server)
+    authority, pem, trust = trustme.CA(), tmp_path / "tls.pem", ssl.create_default_context()
+    authority.configure_trust(trust)
+
+    def issue(days):
+        leaf = authority.issue_cert(HOST, not_after=datetime.now(UTC) + timedelta(days=days))
+        leaf.private_key_and_cert_chain_pem.write_to_path(pem)
+        return ssl.PEM_cert_to_DER_cert(leaf.cert_chain_pems[0].bytes().decode())
+
+    issue(29)
+    server.start("--server-key", key, "--tls-cert", pem)
+    assert "WARNING: The TLS certificate expires" in server.log
+    with Client(server.servername, tls=trust, publisher_keys=[publisher]) as client:
+        with client.checkout("F") as lease:
+            assert lease.valid
+        assert [kind for kind, _ in client.status().master.warnings] == ["certificate"]
+        newer = issue(32)
+        assert server.command("reread").returncode == 0
+        assert client.status().master.warnings == ()
+    with trust.wrap_socket(server.connect(), server_hostname=HOST) as connection:
+        assert connection.getpeercert(binary_form=True) == newer
+        connection.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
+        with connection.makefile() as reply:
+            assert "\npalserver_certificate_expiry_timestamp_seconds " in reply.read()
+
+
+@pytest.mark.parametrize(
+    "words, code",
+    [("reread", 5), ("remove F ann", 5), ("remove F", 2), ("report", 2), ("report --since May", 2)],
+)
+def test_failures_have_the_exit_codes_and_json_of_palclient(words, code, tmp_path, capsys):
+    """No server has ever used this folder."""
+    assert server_cli.main([*words.split(), "--json", "--state-dir", str(tmp_path)]) == code
+    said = json.loads(capsys.readouterr().out)
+    assert (said["exit_code"], bool(said["error"]), bool(said["advice"])) == (code, True, True)
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
+@pytest.mark.parametrize("flags", [[], ["--user", "daemon"]])
+def test_systemd_accepts_the_unit(flags, tmp_path):
+    """A path stays text."""
+    unit = tmp_path / "palserver.service"
+    unit.write_text(palserver("service", "--license", '/a b/50%n "$HOME".dat', *flags).stdout)
+    assert r'--license "/a b/50%%n \"$$HOME\".dat" --state-dir' in unit.read_text()
+    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=True)
+    assert b"palserver" not in done.stderr
+
+
+@pytest.mark.skipif(os.name != "posix", reason="needs systemd")
+def test_only_its_own_unit_is_installed_and_removed(server, tmp_path, monkeypatch):
+    """systemctl is a stand-in."""
+    calls = []
+    monkeypatch.setattr(systemd, "UNITS", tmp_path)
+    monkeypatch.setattr(systemd, "_systemctl", lambda *words: calls.append(words[0]))
+    assert server_cli.main(["service", "--install", "--license", str(server.license)]) == 0
+    assert str(server.license) in (tmp_path / "palserver.service").read_text()
+    assert server_cli.main(["service", "--uninstall"]) == 0
+    (tmp_path / "mail.service").write_text("[Service]\n")
+    assert server_cli.main(["service", "--uninstall", "--name", "mail"]) == 2
+    assert calls == ["daemon-reload", "enable", "restart", "disable", "daemon-reload"]
+    assert [path.stem for path in tmp_path.glob("*.service")] == ["mail"]

@@ -1,0 +1,128 @@
+"""No acknowledged grant is lost: kills, a full disk, and damaged files."""
+
+import shutil
+import sqlite3
+import sys
+from contextlib import closing
+
+import pytest
+
+from tests.children import wait_until
+from tests.proof.kills import kill_under_load
+from tests.servers import new_id
+
+pytestmark = pytest.mark.real
+
+
+def test_a_kill_keeps_held_borrowed_returned_and_queued(server):
+    """The cluster id does not depend on the address."""
+    server.start()
+    returned, queued = server.take().body["id"], new_id()
+    server.give_back(returned)
+    held, borrowed = server.take(count=2).body, server.take(for_s=3600).body
+    assert server.take(queued, queue=True).status == 202
+    server.kill()
+    server.license.write_text(server.license.read_text().replace("127.0.0.1", "localhost"))
+    again = server.start().take(held["id"], count=2)
+    assert (again.status, again.body["seq"]) == (200, held["seq"])
+    assert (again.body["cluster"], again.body["term"]) == (held["cluster"], held["term"] + 1)
+    kept = server.take(borrowed["id"], for_s=3600).body
+    assert (kept["seq"], kept["borrowed_until"]) == (borrowed["seq"], borrowed["borrowed_until"])
+    assert server.take(returned).problem == "id-returned"
+    assert server.take(queue=True).body["position"] == 2
+    server.give_back(held["id"])
+    assert server.take(queued, queue=True).body["seq"] > borrowed["seq"]
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("kills", [2, pytest.param(200, marks=pytest.mark.slow)])
+def test_kills_under_load(server, kills):
+    """Clients compete for fewer seats than they want."""
+    found = kill_under_load(server, kills)
+    assert (found["over-issued"], found["lost"]) == (0, 0)
+    assert min(found["granted"], found["checked"]) >= kills
+
+
+def test_renewals_write_nothing(server):
+    """Nor do repeated checkouts."""
+    held = server.start().take().body["id"]
+    server.command("report")
+    before = {path: path.read_bytes() for path in server.state.iterdir()}
+    assert all(server.renews(held) and server.take(held).status == 200 for _ in range(20))
+    assert {path: path.read_bytes() for path in server.state.iterdir()} == before
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
+def test_a_full_disk_stops_grants_and_keeps_leases(server):
+    """A limit on the size of files fails each write."""
+    from resource import RLIM_INFINITY, RLIMIT_FSIZE, prlimit
+
+    held, refused = server.start().take().body["id"], new_id()
+    prlimit(server.process.pid, RLIMIT_FSIZE, (0, RLIM_INFINITY))
+    assert [server.take(refused).status, server.take().status] == [503, 503]
+    server.wait_for_log("Free space on this disk, or repair it")
+    assert server.renews(held)
+    assert not server.renews(refused)
+    assert server.ask("GET", "/healthz").status == 503
+    assert server.status()["warnings"][0]["kind"] == "store"
+    assert server.command("remove", "F", "ann").returncode == 1
+    prlimit(server.process.pid, RLIMIT_FSIZE, (RLIM_INFINITY, RLIM_INFINITY))
+    wait_until(lambda: server.take(refused).status == 201, "a grant")
+    server.kill()
+    assert server.start().pool()["in_use"] == 2
+
+
+def run_sql(path, statement):
+    """Change a database."""
+    with closing(sqlite3.connect(path)) as db:
+        db.executescript(statement)
+
+
+def change_bytes(path, change):
+    """Change a database after its log was moved into it."""
+    run_sql(path, "PRAGMA wal_checkpoint")
+    path.write_bytes(change(path.read_bytes()))
+
+
+DAMAGES = {
+    "deleted": lambda db: db.unlink(),
+    "emptied": lambda db: db.write_bytes(b""),
+    "log deleted": lambda db: db.with_name("seats.db-wal").unlink(),
+    "overwritten": lambda db: change_bytes(db, lambda old: b"x" * len(old)),
+    "cut": lambda db: change_bytes(db, lambda old: old[:6000]),
+    "one byte": lambda db: change_bytes(db, lambda old: old.replace(b"pc7", b"pc8")),
+    "no table": lambda db: run_sql(db, "DROP TABLE seats"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_a_damaged_database_is_refused(server, damage):
+    """Also at the next start, which a service manager makes by itself."""
+    server.start().take(for_s=3600)
+    server.kill()
+    DAMAGES[damage](server.state / "seats.db")
+    for _ in range(2):
+        assert "seats.db is damaged" in server.refused()
+    assert "seats.db is damaged" in (server.state / "debug.log").read_text()
+    for path in server.state.glob("seats.*"):
+        path.unlink()
+    assert "no seat is held or borrowed" in server.start().log
+
+
+def test_a_backup_is_served_in_a_higher_term(server, tmp_path):
+    """Clients would ignore a lower one. A file of a later format is refused."""
+    db, backup = server.state / "seats.db", tmp_path / "backup.db"
+    server.start().take(for_s=3600)
+    run_sql(db, f"VACUUM INTO '{backup}'")
+    server.kill()
+    last = server.start().take().body
+    server.kill()
+    run_sql(db, "PRAGMA user_version = 2")
+    assert "newer palserver" in server.refused()
+    shutil.copy(backup, db)
+    assert "lacks the newest records" in server.refused()
+    (server.state / "seats.mark").unlink()
+    shutil.copy(backup, db)
+    assert server.start().pool()["in_use"] == 1
+    assert server.take().body["seq"] > last["seq"]
