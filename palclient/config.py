@@ -13,6 +13,8 @@ from palclient.folders import is_frozen as is_frozen
 from palclient.formats.excerpt import clip, printable
 from palclient.formats.ini import IniDocument, IniWarning, explain_missing, read_ini
 from palclient.formats.ini_settings import find_ignored, list_unused
+from palclient.formats.proxy import Proxy
+from palclient.formats.proxy_settings import PROXY_VARIABLE, ProxySettings, read_proxy_settings
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.values import Value, quoted, replace
@@ -28,7 +30,7 @@ _SERVERNAME_VARIABLE = "PALCLIENT_SERVERNAME"
 _INI_VARIABLE = "PALCLIENT_INI"
 _TLS_VARIABLE = "PALCLIENT_TLS"
 _CA_VARIABLE = "PALCLIENT_CAFILE"
-VARIABLES = (_SERVERNAME_VARIABLE, _INI_VARIABLE, _TLS_VARIABLE, _CA_VARIABLE)
+VARIABLES = (_SERVERNAME_VARIABLE, _INI_VARIABLE, _TLS_VARIABLE, _CA_VARIABLE, PROXY_VARIABLE)
 _YES = frozenset({"yes", "true", "on", "1"})
 _NO = frozenset({"no", "false", "off", "0"})
 
@@ -78,6 +80,7 @@ class Config(Value):
         size_bytes: The size of that file, as it was read.
         warnings: The warnings about that file.
         tls: Whether to use TLS.
+        proxy: Whether to use a proxy.
         ignored: A message for each TLS, CAFILE or PROXY without effect, with its file and line.
     """
 
@@ -89,6 +92,7 @@ class Config(Value):
     size_bytes: int | None = None
     warnings: tuple[IniWarning, ...] = ()
     tls: TlsSettings = TlsSettings()
+    proxy: ProxySettings = ProxySettings()
     ignored: tuple[str, ...] = ()
 
     def list_warnings(self) -> list[str]:
@@ -124,6 +128,7 @@ def find_servername(
     ini_names: Iterable[str] | None = None,
     environment: Environment | None = None,
     surroundings: Environment | None = None,
+    proxy: str | Proxy | None = None,
 ) -> Config:
     """Find the SERVERNAME in force (I4). Blocks while it reads files.
 
@@ -139,6 +144,7 @@ def find_servername(
             ``palclient.ini``. Files without SERVERNAME are skipped.
         environment: For tests: replaces the environment of this process.
         surroundings: The older name of ``environment``.
+        proxy: Overrides the configured proxy, as for ``Client``.
 
     Raises:
         ServerNameError: The first value found is invalid (N1 to N6).
@@ -152,7 +158,8 @@ def find_servername(
     tls = _read_tls_settings(environment, document)
     if document is None and (servers is None or ini is not None):
         config = replace(config, ignored=_list_bypassed(config, ini, search, environment))
-    return replace(config, tls=tls) if tls.source or tls.ca_source else config
+    route, ignored = read_proxy_settings(proxy, environment.environ, document)
+    return replace(config, tls=tls, proxy=route, ignored=(*config.ignored, *ignored))
 
 
 def check_search(app: str | None, ini_names: Iterable[str] | None) -> tuple[str, tuple[str, ...]]:

@@ -23,12 +23,6 @@ ROOT = Path(__file__).resolve().parents[1]
 LIMIT_S = 45.0
 POLL_S = 0.005
 
-LATE_S = 5.0 if "PYTEST_XDIST_WORKER" in os.environ else 0.0
-"""How late a deadline may be met while tests run side by side; half of the default timeout.
-
-``make test-all`` runs one test at a time, and checks the deadlines without this allowance.
-"""
-
 READ_LINE = """
 import select, sys
 while not select.select([sys.stdin], [], [], 0.05)[0]:

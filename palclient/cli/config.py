@@ -102,6 +102,9 @@ def _print_config(found: Config) -> None:
     if found.tls.ca_file:
         print_result(f"CAFILE={found.tls.ca_file}")
         print_result(f"from {found.tls.ca_source}")
+    if found.proxy.source:
+        print_result(f"PROXY={found.proxy.choice}")
+        print_result(f"from {found.proxy.source}")
 
 
 def _as_json(
@@ -113,6 +116,7 @@ def _as_json(
         "trail": [{"place": step.place, "found": step.found} for step in found.trail],
         "tls": found.tls.wanted,
         "ca_file": found.tls.ca_file,
+        "proxy": str(found.proxy.choice),
         "warnings": [each.removeprefix(f"{found.path}, ") for each in found.list_warnings()],
         "overridden": overridden
         and {"path": overridden.path, "servername": str(overridden.servername)},

@@ -374,7 +374,9 @@ def _verify(values: Iterable[str], options: argparse.Namespace) -> None:
 
     try:
         for value in [options.to] if options.to else dict.fromkeys(values):
-            require_triad(parse_servername(value), only_master=options.verify == "master")
+            require_triad(
+                parse_servername(value), only_master=options.verify == "master", paths=options.paths
+            )
     except (TriadUnavailable, ConfigError) as error:
         if not options.force:
             raise

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from palclient.client.client import Client
+from palclient.config import find_servername
 from palclient.core.identity import Mismatch, compare_identity
 from palclient.errors import ConfigError, NoQuorum, NoServerReachable
+from palclient.formats.ini import read_ini
+from palclient.formats.proxy import Proxy
+from palclient.formats.proxy_settings import read_proxy_settings
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -24,19 +30,24 @@ _TLS_ADVICE = "If they use TLS, set PALCLIENT_TLS=yes, or PALCLIENT_CAFILE to th
 
 
 def require_triad(
-    servername: ServerName, *, only_master: bool = False, timeout_s: float = TIMEOUT_S
+    servername: ServerName,
+    *,
+    only_master: bool = False,
+    timeout_s: float = TIMEOUT_S,
+    paths: Sequence[str] = (),
 ) -> None:
     """Raise unless the servers are those that SERVERNAME says, in order, and one is master.
 
     Blocks for at most ``timeout_s`` seconds. With ``only_master`` one of the servers must be
-    master; the others are not checked.
+    master; the others are not checked. ``paths`` are those that will be redirected.
 
     Raises:
         NoServerReachable: no server answers, or not all three do.
         NoQuorum: some answer, and none is master.
         ConfigError: a server does not match its entry in SERVERNAME.
     """
-    with Client(servername) as client:
+    with Client(servername, proxy=_find_proxy(paths)) as client:
+        hint = client.config.proxy.hint
         nodes = client.status(timeout=timeout_s).nodes
     states = "".join(
         f"\n    {node.endpoint!s:<28} {node.state}{f' ({node.detail})' if node.detail else ''}"
@@ -46,18 +57,34 @@ def require_triad(
     has_master = any(node.is_serving for node in nodes)
     if not any(node.reachable for node in nodes):
         message = f"{servername}: none of these servers answers.{states}"
-        raise NoServerReachable(message, advice=f"{_ADVICE} {_TLS_ADVICE}")
+        raise NoServerReachable(message, advice=f"{_ADVICE} {_TLS_ADVICE} {hint}".rstrip())
     findings = () if only_master else compare_identity(servername, nodes)
     what = "".join(f"\n    {finding.message}" for finding in findings)
     if any(finding.mismatch not in _SILENT for finding in findings):
         message = f"{servername}: these are not the three servers of a triad, in order.{what}"
-        raise ConfigError(message, advice=_advise(servername, nodes))
+        advice = _advise(servername, nodes)
+        if findings[0].mismatch is Mismatch.ONE_ADDRESS:
+            advice += " For a load balancer, use --verify=master."
+        raise ConfigError(message, advice=advice)
     if not has_master:
         raise NoQuorum(f"{servername}: none of these servers is master.{states}", advice=_ADVICE)
     if findings:
         message = f"{servername}: not all of these servers answer.{what}"
         advice = f"{_advise(servername, nodes)} If the value is right: {_START}"
         raise NoServerReachable(message, advice=f"{advice} --verify=master asks for a master only.")
+
+
+def _find_proxy(paths: Sequence[str]) -> Proxy | str:
+    """Return the proxy of the variable, of the only file to redirect, or of this computer."""
+    document = None
+    if len(paths) == 1:
+        with suppress(ConfigError):  # a folder, or a file that the plan reports
+            document = read_ini(paths[0])
+    settings, _ = read_proxy_settings(None, os.environ, document)
+    if not settings.source:
+        with suppress(ConfigError):  # this computer need not be a client
+            settings = find_servername().proxy
+    return settings.choice
 
 
 def _advise(servername: ServerName, nodes: Sequence[NodeStatus]) -> str:

@@ -26,7 +26,7 @@ from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
 from palclient.runtime import threads
 from palclient.runtime.event_loop import LoopRun, require_loop, run
 from palclient.runtime.loop_event_dispatch import LoopEventDispatcher
-from palclient.transport import AnyTransport, Transport, monotonic
+from palclient.transport import AnyTransport, monotonic
 from palclient.transport.httpx_adapter import AsyncHttpxTransport, check_transport
 
 if TYPE_CHECKING:
@@ -43,16 +43,14 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
     One client may be used on several loops, also in different threads. The constructor does no I/O;
     it raises ConfigError for invalid arguments. The configuration is read on first use, which
-    blocks the loop while the file is read.
+    blocks the loop while the file is read and httpx is imported.
     """
 
     _new_dispatcher = LoopEventDispatcher
 
-    def _transport_for(
-        self, injected: AsyncTransport | AsyncHttpxClient | None
+    def _adapter_for(
+        self, injected: AsyncTransport | AsyncHttpxClient
     ) -> Callable[[Trust | None], AnyTransport]:
-        if injected is None:
-            return lambda trust: Transport(trust=trust)
         return partial(AsyncHttpxTransport, check_transport(injected, is_async=True))
 
     def checkout(

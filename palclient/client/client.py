@@ -25,7 +25,8 @@ from palclient.client.session import CHECKIN_S
 from palclient.events import Listener
 from palclient.models import FeatureUsage, TriadStatus
 from palclient.runtime.threads import run
-from palclient.transport import AnyTransport, Transport, monotonic
+from palclient.transport import AnyTransport, monotonic
+from palclient.transport.httpx_adapter import HttpxTransport, check_transport
 
 if TYPE_CHECKING:
     from palclient.models import BorrowedSeat
@@ -60,15 +61,13 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
             killed: ``"return"`` them, or ``"keep"`` them, for a worker that makes itself a daemon.
         tls: True requires TLS with a certificate that the system trusts; or the path of a file with
             trusted certificates, or an ``ssl.SSLContext``. Without it the configuration decides.
+        proxy: The URL of an HTTP proxy, ``"system"`` or ``"none"``. Without it the configuration
+            decides, whose default is none.
     """
 
-    def _transport_for(
-        self, injected: BlockingTransport | BlockingClient | None
+    def _adapter_for(
+        self, injected: BlockingTransport | BlockingClient
     ) -> Callable[[Trust | None], AnyTransport]:
-        if injected is None:
-            return lambda trust: Transport(trust=trust)
-        from palclient.transport.httpx_adapter import HttpxTransport, check_transport
-
         return partial(HttpxTransport, check_transport(injected))
 
     def checkout(

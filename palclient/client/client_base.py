@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
 from palclient.client.arguments import (
@@ -19,9 +19,12 @@ from palclient.client.shared_session import SharedSession
 from palclient.core.retry import RetryPolicy
 from palclient.errors import ConfigError
 from palclient.events import Listener
+from palclient.formats.proxy import Proxy
+from palclient.formats.proxy_settings import parse_choice
 from palclient.models import Counters, Holder, ServerName
 from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
-from palclient.transport import AnyTransport
+from palclient.transport import AnyTransport, Transport
+from palclient.values import replace
 
 if TYPE_CHECKING:
     import ssl
@@ -58,6 +61,7 @@ class BaseClient(Generic[Injected]):
         orphans: str = "return",
         tls: bool | str | os.PathLike[str] | ssl.SSLContext | None = None,
         publisher_keys: Collection[str] = (),
+        proxy: str | Proxy | None = None,
     ) -> None:
         self._defaults = Defaults(
             timeout_s=check_timeout(timeout),
@@ -65,7 +69,14 @@ class BaseClient(Generic[Injected]):
             holder=holder,
             reacquire=check_reacquire(reacquire),
         )
-        listener, new_transport = check_listener(on_event), self._transport_for(transport)
+        listener = check_listener(on_event)
+        adapt = None if transport is None else self._adapter_for(transport)
+        proxy = None if proxy is None else parse_choice(proxy)
+        if adapt is not None and proxy not in (None, "none"):
+            raise ConfigError(
+                "proxy cannot be combined with transport, which makes its own connections.",
+                advice="Give the proxy to the transport: httpx.HTTPTransport(proxy=...).",
+            )
         if orphans not in ("return", "keep"):
             raise ConfigError(f'orphans must be "return" or "keep", got {orphans!r}.')
 
@@ -74,13 +85,19 @@ class BaseClient(Generic[Injected]):
         def new_session() -> Session:
             from palclient.config import find_servername
 
-            config = find_servername(servers=servers, ini=ini, app=app, ini_names=ini_names)
+            config = find_servername(
+                servers=servers, ini=ini, app=app, ini_names=ini_names, proxy=proxy
+            )
+            trust = _make_trust(tls, config.tls)
+            if adapt is not None:
+                config = replace(config, ignored=(*config.ignored, *_list_unused(tls, config)))
             config.report_ignored()
+            sender = _make_transport(trust, config.proxy.choice) if adapt is None else adapt(trust)
             return Session(
                 config,
                 retry,
                 listener,
-                _wrap_signed(new_transport(_make_trust(tls, config.tls)), _make_verifier(keys)),
+                _wrap_signed(sender, _make_verifier(keys)),
                 self._new_dispatcher,
                 keeps_orphans=orphans == "keep",
             )
@@ -89,8 +106,8 @@ class BaseClient(Generic[Injected]):
 
     _new_dispatcher: Callable[[], AnyDispatcher] = EventDispatcher
 
-    def _transport_for(self, injected: Injected | None) -> Callable[[Trust | None], AnyTransport]:
-        """Return a function that creates the transport of a session; None: without TLS.
+    def _adapter_for(self, injected: Injected) -> Callable[[Trust | None], AnyTransport]:
+        """Return a function that adapts the injected transport; None: without TLS.
 
         Raises ConfigError for an injected transport of a wrong type.
         """
@@ -160,6 +177,33 @@ def _make_trust(
     from palclient.transport.tls import Trust
 
     return Trust(given)
+
+
+def _make_transport(trust: Trust | None, proxy: Proxy | str) -> Transport:
+    """Return palclient's own transport. Raises ConfigError if the system's proxy is unusable."""
+    if proxy == "none":
+        return Transport(trust=trust)
+    from palclient.transport.proxies import Proxies, find_system_proxies
+
+    scheme = "http" if trust is None else "https"
+    proxies = Proxies(proxy) if isinstance(proxy, Proxy) else find_system_proxies(scheme)
+    return Transport(trust=trust, proxies=proxies)
+
+
+def _list_unused(tls: object, config: Config) -> Iterator[str]:
+    """Name the settings that an injected transport does not follow."""
+    trusted = config.tls.argument if tls is None else tls
+    if not isinstance(trusted, bool):
+        what = f"CA file {trusted}" if isinstance(trusted, str | os.PathLike) else "context in tls="
+        yield (
+            f"The {what} is ignored: transport= decides which certificates to trust. Give it to the"
+            " transport (verify=), and pass tls=True."
+        )
+    if config.proxy.choice != "none":
+        yield (
+            f"The proxy from {config.proxy.source} is ignored: transport= makes its own"
+            ' connections. Give it to the transport, and pass proxy="none".'
+        )
 
 
 def _make_verifier(publisher_keys: tuple[bytes, ...]) -> Verifier | None:

@@ -18,7 +18,7 @@ Kind = TypeVar("Kind", bound="BaseClient[Any]")
 
 
 _default_mutex = Mutex()
-# The clients by class, canonical SERVERNAME, and what they trust.
+# The clients by class, canonical SERVERNAME, what they trust, and proxy.
 _default_clients: dict[object, Any] = {}
 # The configurations by arguments and environment, each with the working directory of its search.
 _default_configs: dict[object, tuple[str, Config]] = {}
@@ -53,10 +53,12 @@ def get_default(
         tls, keys = config.tls.argument, tuple(publisher_keys)
         if isinstance(tls, str):
             tls = os.path.join(folder, tls)  # noqa: PTH118 - pathlib is slow to import
-        name = (kind, str(config.servername), tls, keys)
+        name = (kind, str(config.servername), tls, keys, config.proxy.choice)
         client: Kind | None = _default_clients.get(name)
         if client is None or client.is_closed:
-            client = kind(config.servername, tls=tls, publisher_keys=keys)
+            client = kind(
+                config.servername, tls=tls, publisher_keys=keys, proxy=config.proxy.choice
+            )
             _default_clients[name] = client
     # Not under the lock: it runs the application's log handlers.
     if config is not known:

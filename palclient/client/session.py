@@ -25,7 +25,7 @@ from palclient.core.protocol import MAX_IDS, CheckoutRequest
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
 from palclient.core.topology import Knowledge, Topology, new_topology
-from palclient.errors import PalError, TriadUnavailable
+from palclient.errors import NoServerReachable, PalError, TriadUnavailable
 from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned
 from palclient.models import Counters, FeatureUsage, TriadStatus
 from palclient.runtime import process_exit
@@ -336,6 +336,8 @@ class Session:
         except TriadUnavailable as error:
             findings = yield from reports.explain_names(error, self.context, now=monotonic())
             self._names.check_silent(findings)
+            if isinstance(error, NoServerReachable) and self.config.proxy.hint:
+                error.advice += f" {self.config.proxy.hint}"
             raise
 
     def _finish_return(self, lease_id: str, confirmed: frozenset[str]) -> None:

@@ -65,8 +65,16 @@ NOT_UNDERSTOOD = frozenset({Outcome.NOT_HTTP.value, Outcome.NOT_OURS.value})
 # The sets of outcomes that indicate a working network and an overloaded master.
 BUSY = ({"overloaded"}, {"overloaded", "not-master"})
 
-# What to say when a server was reached, but cannot be used.
+# What to say when a server, or the way to it, cannot be used.
 NOT_USABLE = {
+    Outcome.NO_PROXY.value: (
+        "The proxy cannot be reached",
+        "Check that the proxy runs, and its address (palclient config). It is never bypassed.",
+    ),
+    Outcome.GATEWAY.value: (
+        "A proxy or gateway answered in place of the license server",
+        "Check that it admits this computer, and that it reaches the license servers.",
+    ),
     Outcome.NOT_TRUSTED.value: (
         "No license server has a certificate that this computer trusts",
         (
@@ -95,9 +103,13 @@ UNRESOLVED = (
     " is needed."
 )
 
+PROXY_LOGIN = "Write the user name and password in the URL of PROXY; only Basic is supported."
+LOCAL_NETWORK = "Allow this application under System Settings > Privacy & Security > Local Network."
 CLOSED = "{hosts} closed the connection: a server that wants TLS does so (TLS=yes in the INI file)."
 # For outcomes with a cause of their own: the outcome, a word of the system's text, the advice.
 OUTCOME_ADVICE = (
+    (Outcome.GATEWAY, "password", PROXY_LOGIN),
+    (Outcome.UNREACHABLE, "Local Network", LOCAL_NETWORK),
     (Outcome.NAME_UNKNOWN, "", UNRESOLVED),
     # The resolver is silent.
     (Outcome.TIMED_OUT, "not resolved", UNRESOLVED),
@@ -222,7 +234,7 @@ def explain_unavailable(
     if unusable and kind is not NoQuorum:
         what, advice = NOT_USABLE[unusable[0]]
     elif unusable:
-        # The other servers may be healthy and only lack TLS.
+        # The other servers may be healthy and only lack TLS, or be behind a gateway.
         advice = f"{NOT_USABLE[unusable[0]][1]} {advice}"
     servers = "\n".join(_format_servers(ended.probes))
     advice = " ".join(dict.fromkeys([*_list_advice(ended.probes), advice]))
@@ -294,6 +306,7 @@ def _pick_probe(attempts: list[Probe]) -> Probe:
     latest_first = attempts[::-1]
     answers = [probe for probe in latest_first if probe.answered]
     answers += [probe for probe in latest_first if probe.outcome in NOT_UNDERSTOOD]
+    answers += [probe for probe in latest_first if probe.outcome == Outcome.GATEWAY.value]
     return answers[0] if answers else max(latest_first, key=lambda probe: probe.took_s)
 
 

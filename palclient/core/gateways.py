@@ -18,6 +18,8 @@ PROXY_MEANINGS = {
     500: "the proxy could not reach the license server",
     **MEANINGS,
 }
+# After these, no license server has seen the request.
+NOT_FORWARDED = frozenset({401, 407, 429})
 
 
 def explain_gateway(status: int, body: bytes, *, is_proxied: bool) -> str | None:

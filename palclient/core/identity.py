@@ -22,6 +22,7 @@ _INVALID = {
         Outcome.NOT_SIGNED,
         Outcome.NOT_HTTP,
         Outcome.NOT_OURS,
+        Outcome.GATEWAY,
     )
 }
 # Parts of a configuration. Other server implementations may report more.
@@ -39,6 +40,7 @@ class Mismatch(Enum):
     SAME_SERVER = "same-server"  #: an earlier entry leads to the same server
     WRONG_PLACE = "wrong-place"  #: the server has another role than its place in SERVERNAME
     PART_OF_TRIAD = "part-of-triad"  #: the only entry is one of three servers
+    ONE_ADDRESS = "one-address"  #: the only entry leads to a triad, perhaps by a load balancer
     OTHER_FILES = "other-files"  #: license or options file differ from those of another server
     CUT_LINK = "cut-link"  #: the server does not reach another one, which answers this computer
 
@@ -210,6 +212,12 @@ def _compare(
     elif same:
         found = Mismatch.SAME_SERVER
         message = f"{entries[same[0]]} and {entry} are the same server{instead}"
+    elif len(entries) == 1 and len(names) > 1 and not _is_listed(entry, names):
+        found = Mismatch.ONE_ADDRESS
+        message = (
+            f"{entry} leads to a triad; unless it is a load balancer, SERVERNAME must name"
+            f" {','.join(names)}"
+        )
     elif len(entries) == 1 and len(names) > 1:
         found = Mismatch.PART_OF_TRIAD
         message = f"{entry} is one of three servers; SERVERNAME must name {','.join(names)}"
@@ -240,6 +248,15 @@ def _may_be_same_name(entry: Endpoint, name: str, outcome: str) -> bool:
         return has_same_port and short == long
     is_same_host = long.startswith(f"{short}.") or _is_address(entry.host) != _is_address(host)
     return has_same_port and is_same_host
+
+
+def _is_listed(entry: Endpoint, names: Sequence[str]) -> bool:
+    """Whether the entry is one of these names, with or without its domain."""
+    return any(
+        _may_be_same_name(entry, name, "")
+        for name in names
+        if _is_address(name.rpartition("@")[2]) == _is_address(entry.host)
+    )
 
 
 def _is_address(host: str) -> bool:

@@ -308,19 +308,22 @@ class MasterSearch:
             # Otherwise another of its ports may still answer.
             # A node that holds a request answers in time, too.
             is_lost = outcome is Outcome.TIMED_OUT and sent
-            self._handle_failure(attempt, event.now, ids=len(attempt.request.ids) * is_lost)
-            if isinstance(event, Failed) and event.was_idle:
+            least_s = event.retry_after_s if isinstance(event, Failed) else 0.0
+            self._handle_failure(
+                attempt, event.now, least_s, ids=len(attempt.request.ids) * is_lost
+            )
+            if isinstance(event, Failed) and event.was_idle and outcome is not Outcome.GATEWAY:
                 # The connection may have been dead, not the node: the next one is new.
                 self.schedule.ask_again(attempt.call.node, event.now)
         return None
 
-    def _handle_failure(self, attempt: Attempt, now: float, *, ids: int) -> None:
+    def _handle_failure(self, attempt: Attempt, now: float, least_s: float, *, ids: int) -> None:
         node = self.nodes[attempt.call.node]
         node.failures += 1
         delay_s = self.context.policy.delay_s(
             node.failures, self.context.random, elapsed_s=now - self.began
         )
-        self.schedule.ask_again(attempt.call.node, now + delay_s)
+        self.schedule.ask_again(attempt.call.node, now + max(delay_s, least_s))
         self.context.knowledge.learn(
             NodeFailed(node=attempt.call.node, term=attempt.master_term, ids=ids)
         )

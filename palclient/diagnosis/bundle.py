@@ -32,6 +32,7 @@ _PATH = r"(?<![\w.>])(?:[A-Za-z]:\\|\\\\|/)(?:[^:\n\"'<>|*?,]*[\\/])?[^\s:\"'<>|
 _IPV4 = r"\b(?:\d{1,3}\.){3}\d{1,3}\b"
 _IPV6 = r"(?<![\w:])(?:[0-9a-f:]*::[0-9a-f:.]*|(?:[0-9a-f]{1,4}:){7}[0-9a-f]{1,4})"
 _find_hosts = re.compile(r"@\[?([\w.:-]*\w)").findall
+_find_url_hosts = re.compile(r"://(?:\S*@)?([\w.-]*\w)").findall
 # These names identify nobody.
 _COMMON = frozenset({"", "localhost", "root", "user"})
 
@@ -169,3 +170,5 @@ def _list_names(facts: Facts, text: str) -> Iterator[tuple[str, str]]:
         yield "computer", host
     if facts.config is not None:
         yield "path", facts.config.path or ""
+    for host in _find_url_hosts(text):
+        yield "computer", host

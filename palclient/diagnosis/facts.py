@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from palclient.config import Config
-from palclient.core.identity import IdentityFinding, compare_identity
+from palclient.core.identity import IdentityFinding, Mismatch, compare_identity
 from palclient.errors import PalError
 from palclient.flexnet_settings import Outranking
 from palclient.formats.license.model import LicenseFile
@@ -72,3 +72,9 @@ class Facts(Value):
         if self.config is None or self.status is None:
             return ()
         return compare_identity(self.config.servername, self.nodes)
+
+    @property
+    def may_be_balanced(self) -> bool:
+        """Whether the only address may be a load balancer, before a triad that has a master."""
+        is_one = any(each.mismatch is Mismatch.ONE_ADDRESS for each in self.mismatches)
+        return is_one and self.nodes[0].master is not None

@@ -19,7 +19,8 @@ from threading import Thread
 from typing import IO
 
 from palclient.client.client import Client
-from palclient.config import TlsSettings, find_overridden
+from palclient.config import Config, find_overridden
+from palclient.core.retry import RetryPolicy
 from palclient.diagnosis.checks import choose_feature
 from palclient.diagnosis.facts import Facts
 from palclient.errors import ConfigError, PalError
@@ -30,8 +31,9 @@ from palclient.models import Endpoint, FeatureUsage, ServerName, TriadStatus
 from palclient.transport import monotonic
 from palclient.values import Value, replace
 
-# Each step's share of the total timeout; the rest is for the checks.
-STATUS, USAGE, SEAT, RETURN, LMUTIL = 0.4, 0.2, 0.2, 0.1, 0.4
+# Each step's share of the total timeout; the rest is for the checks. By default, the status waits
+# longer than the 2 s that Windows takes to report a closed port.
+STATUS, USAGE, SEAT, RETURN, LMUTIL = 0.5, 0.2, 0.2, 0.1, 0.3
 ALL = 0.96
 # For the addresses of a host, after the servers have been asked.
 LOOKUP_S = 0.05
@@ -39,6 +41,8 @@ LOOKUP_S = 0.05
 PROMPT_S = 0.3
 # For a process that was killed.
 KILLED_S = 0.2
+# Between two requests to a load balancer.
+BALANCED_S = 0.05
 
 STEPS = 5
 
@@ -140,10 +144,13 @@ def _ask_servers(client: Client, facts: Facts, timeout_s: float, report: OnFacts
             facts = replace(facts, flexnet=flexnet, usage=usage)
     if facts.flexnet is not None:
         return facts
-    facts = replace(facts, reasons=_ask_reasons(status, client.config.tls))
+    facts = replace(facts, reasons=_ask_reasons(status, client.config))
     report(facts)
-    if status.master is None:
+    if status.master is None and not facts.may_be_balanced:
         return facts
+    if status.master is None:
+        # The load balancer chose another server, and may do so again.
+        client = client.with_options(retry=RetryPolicy(probe_s=BALANCED_S))
     try:
         facts = replace(facts, usage=client.usage(timeout=USAGE * timeout_s))
     except PalError as error:
@@ -164,12 +171,14 @@ def _take_seat(client: Client, facts: Facts, timeout_s: float) -> Facts:
         return replace(facts, seat_error=error)
 
 
-def _ask_reasons(status: TriadStatus, tls: TlsSettings) -> dict[Endpoint, str]:
+def _ask_reasons(status: TriadStatus, config: Config) -> dict[Endpoint, str]:
     """Ask the servers without a quorum why they do not serve: their status does not tell."""
     reasons: dict[Endpoint, str] = {}
     for node in status.nodes:
         if node.state == "no_quorum" and node.took_s < PROMPT_S:
-            with Client(str(node.endpoint), tls=tls.argument) as client:
+            with Client(
+                str(node.endpoint), tls=config.tls.argument, proxy=config.proxy.choice
+            ) as client:
                 try:
                     client.usage(timeout=0)
                 except PalError as error:

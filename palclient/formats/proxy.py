@@ -55,6 +55,14 @@ class Proxy:
         return hash(repr(self))
 
 
+def hide_credentials(line: str) -> str:
+    """Return a line of an INI file without the user name and password of a proxy."""
+    found = re.search(r"(?i)PROXY\w{0,20}[\s=:]+(?:\w{1,10}://)?", line) if "@" in line else None
+    if found is None or "@" not in line[found.end() :] or "@" in line[: found.start()]:
+        return line
+    return f"{line[: found.end()]}***@{line.rpartition('@')[2]}"
+
+
 def _split_address(address: str, default_port: int) -> tuple[str, int]:
     """Return host and port; the port is 0 if either is invalid."""
     try:

@@ -9,6 +9,7 @@ from operator import eq
 
 from palclient.formats.excerpt import printable
 from palclient.formats.ini import IniDocument
+from palclient.formats.proxy import hide_credentials
 from palclient.redirect.results import SHOWN_LIMIT, Splice
 
 _CONTEXT = 3  # lines around a change, as in diff(1)
@@ -115,4 +116,4 @@ def _split(raw: bytes, encoding: str) -> list[str]:
 
 
 def _escape(text: str) -> str:
-    return printable(text, limit=SHOWN_LIMIT, keep="\t")
+    return printable(hide_credentials(text), limit=SHOWN_LIMIT, keep="\t")

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
 from palclient.core.flow import Outcome
+from palclient.platforms import MAX_WAIT_S
 from palclient.transport.library import httpcore
 from palclient.transport.system import (
     LONGEST_WAIT_S,
@@ -50,7 +51,7 @@ class Connection(httpcore.NetworkStream):
         self.key = key
         self.generation = 0
         self.by = self.idle_since = 0.0
-        self.reused = self.is_closed = False
+        self.reused = self.is_closed = self._is_aborted = False
         # Of the current request.
         self.received_bytes = 0
         self.sock: socket.socket = stream.get_extra_info("socket")
@@ -101,9 +102,10 @@ class Connection(httpcore.NetworkStream):
             with suppress(httpcore.WriteError):
                 self._stream.write(self._pending, self._get_left_s())
             self._pending = b""
-        data = self._stream.read(max_bytes, self._get_left_s())
+        data = self._receive(max_bytes)
         self.received_bytes += len(data)
-        self.is_closed |= not data
+        if not data:
+            self.is_closed = True
         if len(self._start) < len(HTTP_PREFIX):
             # h11 would wait for the end of the headers.
             self._start += data[:START_BYTES]
@@ -132,6 +134,7 @@ class Connection(httpcore.NetworkStream):
 
     def abort(self) -> None:
         """End the connection, from any thread, even while a forked child has a copy of it."""
+        self._is_aborted = True
         # The lock keeps the descriptor from being closed and given to another socket meanwhile.
         with socket_creation, suppress(OSError):
             self._handle.shutdown(socket.SHUT_RDWR)
@@ -175,6 +178,13 @@ class Connection(httpcore.NetworkStream):
         else:
             when = "without an answer"
         return TransportError(Outcome.CUT_SHORT, f"closed the connection {when}")
+
+    def _receive(self, max_bytes: int) -> bytes:
+        # On Windows, ``abort`` does not end a wait: it is noticed between two short ones.
+        while not self._is_aborted:
+            with suppress(httpcore.ReadTimeout):
+                return self._stream.read(max_bytes, min(self._get_left_s(), MAX_WAIT_S))
+        return b""
 
     def _duplicate(self) -> None:
         """Give ``abort`` a socket of its own: TLS detaches the original, gevent binds it."""

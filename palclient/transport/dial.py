@@ -13,6 +13,7 @@ from functools import partial
 from math import inf
 
 from palclient.core.flow import Outcome
+from palclient.platforms import REFUSAL_S
 from palclient.transport.library import httpcore
 from palclient.transport.resolver import Address, AddressSearch, Resolver
 from palclient.transport.system import (
@@ -151,6 +152,8 @@ def _connect(address: Address, port: int, limit_s: float) -> httpcore.NetworkStr
 
 def _describe_timeout(after_s: float) -> TransportError:
     detail = f"no answer to the connection request within {after_s:.3g} s"
+    if after_s < 0.9 * REFUSAL_S:
+        detail += ", too short for Windows to report a stopped server"
     return TransportError(Outcome.TIMED_OUT, detail)
 
 

@@ -183,10 +183,16 @@ class HttpxTransport(BaseAdapter):
         try:
             with closing(self._call(self._build_request(exchange))) as response:
                 headers, body = read_headers(response), bytearray()
-                for data in self._read_body(response):
-                    add_bounded(body, data)
-                    if exchange.is_cancelled:
-                        break
+                try:
+                    for data in self._read_body(response):
+                        add_bounded(body, data)
+                        if exchange.is_cancelled:
+                            break
+                except TransportError as error:
+                    # A gateway that refuses a request without reading it ends its page by a reset.
+                    if error.outcome is Outcome.RESET:
+                        accept_response(exchange, response.status_code, headers, bytes(body))
+                    raise
             return accept_response(exchange, response.status_code, headers, bytes(body))
         except BaseException as error:  # noqa: BLE001 - the caller gets it
             return convert_error(exchange, error)

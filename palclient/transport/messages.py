@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from palclient import __version__
 from palclient.core.flow import Call, Outcome
-from palclient.core.gateways import explain_gateway
+from palclient.core.gateways import NOT_FORWARDED, explain_gateway
 from palclient.core.json_fields import MAX_SECONDS
 from palclient.transport.remote_exchange import Received, RemoteExchange
 from palclient.transport.system import (
@@ -89,6 +89,8 @@ def accept_response(
     """Return a complete response. Raises TransportError if it is the error of a gateway."""
     meaning = explain_gateway(status, body, is_proxied=bool(exchange.proxy))
     if meaning is not None:
+        if status in NOT_FORWARDED:
+            exchange.sent = exchange.is_repeated
         raise reject_gateway(status, headers, meaning)
     content_type = headers.get(b"content-type", b"").decode("latin-1")
     signature = headers.get(b"palclient-signature", b"").decode("latin-1")

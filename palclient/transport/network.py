@@ -53,6 +53,7 @@ class NetworkTransport(httpx.BaseTransport):
                 # Otherwise the peer had closed the idle connection. All requests are idempotent.
                 if error.outcome is Outcome.TIMED_OUT:
                     raise
+                exchange.is_repeated = True
         connection = self._connect(exchange, proxy, request.extensions["timeout"]["connect"])
         if self._trust is not None:
             try:

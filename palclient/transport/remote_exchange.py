@@ -46,6 +46,8 @@ class RemoteExchange:
         self.due = 0.0  # at once
         self.began = self.sent_at = 0.0
         self.is_cancelled = self.sent = self.connected = self.was_idle = False
+        # Whether the request was also sent on a connection that broke.
+        self.is_repeated = False
         self.proxy = ""
         self._wakeup = wakeup
         self._start: Callable[[RemoteExchange], None] | None = start

@@ -19,6 +19,7 @@ from typing import Any, Protocol
 from palclient.core.flow import Outcome
 
 NodeKey = tuple[str, int]  # host and port
+IS_MACOS = sys.platform == "darwin"
 
 # The clock of all flows, in seconds. It must include the time that the machine sleeps, since leases
 # expire meanwhile. On Linux CLOCK_BOOTTIME does. On macOS CLOCK_MONOTONIC does, unlike
@@ -155,7 +156,7 @@ SOCKET_OPTIONS = [
     )
     if hasattr(socket, name)
 ]
-if sys.platform == "darwin":
+if IS_MACOS:
     # SO_NOSIGPIPE, which Python does not name: macOS may send the signal to any thread.
     SOCKET_OPTIONS.append((socket.SOL_SOCKET, 0x1022, 1))
 
@@ -211,7 +212,7 @@ def convert_os_error(error: OSError) -> TransportError:
 def convert_connect_error(error: OSError) -> TransportError:
     """Convert the error of an attempt to connect."""
     converted = convert_os_error(error)
-    if (sys.platform, error.errno) == ("darwin", errno.EHOSTUNREACH):
+    if IS_MACOS and error.errno == errno.EHOSTUNREACH:
         converted.detail += ", or no Local Network permission"
     return converted
 

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from hashlib import sha256
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from palclient.formats.lexical import comparable_host
@@ -21,6 +23,8 @@ from palserver.wire.codec import Headers, Refused, Reply, read_object
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+# Browsers let no page send a header with this prefix (Fetch standard, "forbidden request-header").
+CLIENT_HEADER = b"sec-palclient"
 SECRET_HEADER = b"triad-secret"
 BORROWS_PATH = "/v1/borrows/"
 
@@ -52,7 +56,7 @@ class Guard:
                 raise Refused("Only the other nodes of this triad may send this.", status=403)
             return
         host, origin = fields.get(b"host", b""), fields.get(b"origin")
-        if host and not self._is_own(host.decode("latin-1")):
+        if host and CLIENT_HEADER not in fields and not self._is_own(host.decode("latin-1")):
             raise _foreign("Host", host)
         # Also "null", which each page can send, and other ports of this machine.
         if origin is not None and origin not in (b"http://" + host, b"https://" + host):
@@ -71,10 +75,10 @@ class Guard:
 
     def _is_own(self, name: str) -> bool:
         """Return whether a host and port mean this node; a remote web page has another host."""
-        host, is_local = _read_host(name)
+        host, is_fixed = _read_host(name)
         # Clients may leave out the domain.
         return (
-            is_local
+            is_fixed
             or host in self.names
             or any(host == own.partition(".")[0] for own in self.names)
         )
@@ -87,10 +91,13 @@ def _foreign(what: str, name: bytes) -> Refused:
 
 @lru_cache(maxsize=1_000)
 def _read_host(name: str) -> tuple[str, bool]:
-    """Return the host in a Host header, and whether it always means this machine."""
+    """Return the host in a Host header, and whether no name server can redirect it."""
     host = name.rpartition(":")[0] if name[-1:].isdecimal() and "]:" in name else name
     host = host.strip("[]") if "[" in host else host.partition(":")[0]
     host = comparable_host(host)
+    with suppress(ValueError):
+        ip_address(host)
+        return host, True
     return host, is_loopback(host) or host.rpartition(".")[2] == "localhost"
 
 

@@ -146,6 +146,7 @@ def test_without_listen_it_says_what_it_plays(
         "lic1.corp.example",
         "LIC1.corp.example.",
         "[2001:db8:0::7]",
+        "192.0.2.9",  # behind NAT
     ],
 )
 def test_a_node_on_the_network_knows_its_names(name: str) -> None:
@@ -153,7 +154,8 @@ def test_a_node_on_the_network_knows_its_names(name: str) -> None:
     names = ("10.77.0.1", "Lic1.corp.example", "2001:db8::7")
     guard = Guard(names=frozenset(map(comparable_host, names)))
     guard.check([(b"host", f"{name}:27000".encode())], is_from_peer=False)
-    for stranger in ("10.77.0.2", "lic1.web.example", "wiki"):
+    for stranger in ("10.77.0.2.web.example", "lic1.web.example", "wiki"):
+        guard.check([(b"host", stranger.encode()), (b"sec-palclient", b"1")], is_from_peer=False)
         with pytest.raises(Refused, match="is not this license server"):
             guard.check([(b"host", stranger.encode())], is_from_peer=False)
 

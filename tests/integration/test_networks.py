@@ -1,0 +1,215 @@
+"""Test the settings of proxies, the errors of gateways, and what other systems report."""
+
+import errno
+import runpy
+import socket
+import ssl
+import urllib.request
+
+import httpx
+import pytest
+import truststore
+
+import fakeserver
+from palclient import Client, ConfigError, NoServerReachable, doctor, find_servername
+from palclient.formats.proxy import Proxy
+from palclient.transport import Transport, dial, monotonic, system
+from palclient.transport.proxies import find_system_proxies
+from palclient.transport.tls import Handshake, Trust
+from palclient.transport.wakeup import Wakeup
+from tests import hostile
+from tests.canned import CannedMaster
+from tests.children import wait_until
+from tests.integration.test_httpx_adapter import ask
+from tests.integration.test_tls import CA, encrypted, good
+from tests.integration.test_transport import answered, call_to
+
+
+@pytest.fixture(autouse=True)
+def _no_proxies(monkeypatch):
+    for name in ("http", "https", "all", "no", "palclient"):
+        monkeypatch.delenv(f"{name}_proxy", raising=False)
+        monkeypatch.delenv(f"{name}_proxy".upper(), raising=False)
+
+
+def refusal(port, **options):
+    """Return the text of the error of a checkout."""
+    with (
+        Client(f"{port}@127.0.0.1", **options) as client,
+        pytest.raises(NoServerReachable) as caught,
+    ):
+        client.checkout("X", timeout=0)
+    return str(caught.value)
+
+
+def test_the_argument_outranks_the_variable_and_that_the_file(tmp_path, monkeypatch):
+    """A value that is outranked may be invalid."""
+    ini = tmp_path / "client.ini"
+    ini.write_text("[License]\nSERVERNAME=1@lic1\nPROXY=http://ann:secret@[::1]:3128/\n")
+    config = find_servername(ini=ini)
+    assert (str(config.proxy.choice), config.proxy.source) == ("http://***@[::1]:3128", str(ini))
+    assert "secret" not in repr(config)
+    monkeypatch.setenv("PALCLIENT_PROXY", "System")
+    assert find_servername(ini=ini).proxy.choice == "system"
+    monkeypatch.setenv("PALCLIENT_PROXY", "nonsense")
+    with Client(ini=ini, proxy="none") as client:
+        assert client.config.proxy.choice == "none"
+
+
+@pytest.mark.parametrize(
+    "value",
+    "yes ann:secret@p:1 socks5://ann:secret@p http://ann:secret http://ann:secret@p:99999 http://"
+    " http://ann:1/secret@p http://p/secret.pac http://[secret http://p:0 http://a..b".split(),
+)
+def test_a_bad_value_is_refused_and_not_quoted(value, tmp_path):
+    """In the section of another program, it only causes a warning."""
+    ini = tmp_path / "client.ini"
+    ini.write_text(f"[License]\nSERVERNAME=1@lic1\nPROXY={value}\n")
+    for read in (lambda: Client("1@lic1", proxy=value), lambda: find_servername(ini=ini)):
+        with pytest.raises(ConfigError, match="must be a URL") as caught:
+            read()
+        assert "secret" not in str(caught.value)
+    assert caught.value.line == 3
+    ini.write_text(f"[License]\nSERVERNAME=1@lic1\n[Updates]\nProxy={value}\n")
+    assert "line 4: This PROXY is ignored" in find_servername(ini=ini).ignored[0]
+
+
+def test_credentials_are_decoded():
+    """RFC 7617, 2.1 has this example."""
+    [(_, value)] = Proxy("http://test:123%C2%A3@p", "").headers
+    assert value == b"Basic dGVzdDoxMjPCow=="
+
+
+@pytest.mark.parametrize("place", ["registry", "macosx_sysconf"])
+def test_the_setting_of_the_system_counts_beside_no_proxy(place, monkeypatch):
+    """The standard library ignores it once any variable is set."""
+    for name, stand_in in (
+        ("getproxies_registry", dict),
+        (f"getproxies_{place}", lambda: {"http": "gate:8080"}),
+        (f"proxy_bypass_{place}", lambda host: host == "near"),
+    ):
+        monkeypatch.setattr(urllib.request, name, stand_in, raising=False)
+    monkeypatch.setenv("NO_PROXY", ".corp.test, 10.0.0.0/8,lic:1,far:2,[::1]")
+    proxies = find_system_proxies("http")
+    for host in ("near", "a.corp.test", "10.1.2.3", "lic", "::1"):
+        assert proxies.select((host, 1)) is None
+    for host in ("far", "acorp.test", "11.0.0.1"):
+        assert str(proxies.select((host, 1))) == "http://gate:8080"
+
+
+@pytest.mark.parametrize(
+    "value, seconds",
+    [("7", 7), ("Fri, 01 Jan 2021 00:00:30 GMT", 30), ("-1", 0), ("soon", 0), ("9" * 400, 1e9)],
+    ids=["seconds", "date", "negative", "word", "huge"],
+)
+def test_retry_after_is_read(value, seconds):
+    """A date counts by the clock of the gateway."""
+    headers = {"Retry-After": value, "Date": "Fri, 01 Jan 2021 00:00:00 GMT"}
+    assert ask(lambda _: httpx.Response(503, headers=headers)).retry_after_s == seconds
+
+
+def test_retry_after_is_obeyed_until_the_deadline():
+    """Also on a reused connection, after whose failure a node is usually asked again at once."""
+    master = CannedMaster()
+    with hostile.Server(master) as server, Client(f"{server.port}@127.0.0.1") as client:
+        client.checkout("X").checkin()
+        master.asked.clear()
+        master.fault = lambda visit: visit.send(
+            b"HTTP/1.1 429 No\r\nRetry-After: 3600\r\nContent-Length: 0\r\n\r\n"
+        )
+        with pytest.raises(NoServerReachable, match=r"429 Too Many Requests.*wait 3600 s"):
+            client.checkout("X", timeout=1.5)
+    assert [method for _, method, _ in master.asked] == ["PUT"]
+
+
+def test_settings_that_an_injected_transport_cannot_follow_are_reported(monkeypatch, caplog):
+    """Programs that give a CA file to both keep working."""
+    mock = httpx.MockTransport(fakeserver.answer({"X": 1}))
+    with pytest.raises(ConfigError, match="cannot be combined"):
+        Client("1@a", transport=mock, proxy="system")
+    monkeypatch.setenv("PALCLIENT_PROXY", "system")
+    with Client("1@a", transport=mock, tls="ca.pem") as client, client.checkout("X"):
+        assert "CA file ca.pem is ignored" in caplog.text
+        assert "PALCLIENT_PROXY is ignored" in caplog.text
+
+
+def test_the_default_headers_of_an_injected_client_are_sent():
+    """As for a gateway that wants a token."""
+    seen = []
+    with (
+        httpx.Client(
+            transport=httpx.MockTransport(fakeserver.answer({"X": 1})),
+            headers={"X-Token": "7", "User-Agent": "solver"},
+            event_hooks={"request": [seen.append]},
+        ) as http,
+        Client("1@a", transport=http) as client,
+    ):
+        client.checkout("X").checkin()
+    assert {(each.headers["X-Token"], each.headers["User-Agent"]) for each in seen} == {
+        ("7", "solver")
+    }
+
+
+def test_truststore_reconnects_beside_a_frozen_handshake():
+    """It cannot verify a resumed session, and locks its context during a handshake."""
+    context, resumed = truststore.SSLContext(ssl.PROTOCOL_TLS_CLIENT), []
+    context.load_verify_locations(cadata=CA.cert_pem.bytes().decode())
+    transport = Transport(trust=Trust(context))
+
+    def serve(visit):
+        resumed.append(visit.sock.session_reused)
+        hostile.says_close(visit)
+
+    with (
+        hostile.Server(hostile.is_silent) as frozen,
+        hostile.Server(encrypted(good(), serve)) as server,
+    ):
+        stalled = transport.exchange(call_to(frozen.port, answer_s=3600), Wakeup())
+        stalled.advance(monotonic())
+        wait_until(lambda: frozen.visits, "the handshake has begun")
+        for _ in range(3):
+            answered(transport, call_to(server.port, host="localhost"))
+        stalled.cancel()
+    assert resumed == [False] * 3
+
+
+@pytest.mark.parametrize(
+    "codes, words",
+    [
+        ((0x800B0101, -67818), "has expired"),
+        ((0x800B0109, 0x800B010A, -67843), "unknown issuer"),
+        ((0x800B010F, -67602), "another name than 127.0.0.1"),
+        ((None,), "is not valid"),
+    ],
+)
+def test_certificate_errors_of_windows_and_macos_are_explained(codes, words, monkeypatch):
+    """Raised as truststore raises them."""
+
+    def reject(*_, **_more):
+        error = ssl.SSLCertVerificationError("Zertifikat abgelehnt")
+        if code is not None:
+            error.verify_code, error.verify_message = code, "Zertifikat abgelehnt"
+        raise error
+
+    monkeypatch.setattr(Handshake, "wrap_socket", reject)
+    with hostile.Server(hostile.is_silent) as server:
+        for code in codes:
+            assert words in refusal(server.port, tls=True), code
+
+
+def test_the_slow_refusal_of_windows_is_no_firewall(monkeypatch):
+    """The doctor waits long enough; a shorter wait says that it cannot tell."""
+
+    def connect(_address, timeout, **_):
+        raise TimeoutError if timeout < 2.05 else OSError(errno.ECONNREFUSED, "refused")
+
+    monkeypatch.setattr(socket, "create_connection", connect)
+    monkeypatch.setattr(dial, "REFUSAL_S", 2.5)
+    assert doctor(servers="1@127.0.0.1").first_failure.reason == "refused"
+    assert "too short for Windows to report a stopped server" in refusal(1)
+
+
+def test_macos_probes_idle_connections(monkeypatch):
+    """The option has another name there."""
+    monkeypatch.setattr(socket, "TCP_KEEPALIVE", 0x10, raising=False)
+    assert (socket.IPPROTO_TCP, 0x10, 60) in runpy.run_path(system.__file__)["SOCKET_OPTIONS"]

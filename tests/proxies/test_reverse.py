@@ -1,0 +1,86 @@
+"""Reach the servers under other names: behind nginx and haproxy, and from a web page."""
+
+import re
+import socket
+import subprocess
+
+import pytest
+
+from fakeserver import FakeTriad
+from palclient import Client
+from tests.children import LIMIT_S
+from tests.proxies.programs import find, nginx
+from tests.servers import PalServer, Wire
+
+pytestmark = [pytest.mark.slow, pytest.mark.real]
+
+ALIAS = "licenses.corp.test"
+
+
+@pytest.fixture
+def triad():
+    """Run a triad."""
+    with FakeTriad(features={"F": 5}, ttl_s=30.0) as triad:
+        triad.wait_until_serving(LIMIT_S)
+        yield triad
+
+
+@pytest.fixture(params=["fakeserver", "palserver"])
+def master_port(request, tmp_path):
+    """Run each kind of server."""
+    if request.param == "fakeserver":
+        yield request.getfixturevalue("triad").wait_until_serving(LIMIT_S).port
+    else:
+        with PalServer(tmp_path) as server:
+            server.start()
+            yield server.port
+
+
+def passing_on(port, more=""):
+    """Return a location of nginx that keeps the Host of the client."""
+    host = "proxy_set_header Host $http_host;"
+    return f"location /v1/ {{ proxy_pass http://127.0.0.1:{port}; {host} {more} }}"
+
+
+def test_an_alias_gets_a_seat_without_a_setting(master_port, monkeypatch):
+    """Directly, as with a CNAME, and through nginx."""
+    resolve = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _host, *rest: resolve("127.0.0.1", *rest))
+    with nginx(passing_on(master_port)) as (front, _):
+        for port in (master_port, front):
+            with Client(f"{port}@{ALIAS}") as client, client.checkout("F") as lease:
+                assert lease.valid
+            for host, status in (("192.0.2.9:27000", 200), (ALIAS, 403)):
+                assert Wire(port).ask("GET", "/v1/usage", headers={"Host": host}).status == status
+
+
+PAGE = """<body><script>
+const seat = {feature: "F", version: "1.0", count: 1, holder: {user: "page", host: "pc"}};
+for (const [method, path, body] of [
+  ["GET", "/v1/usage", null],
+  ["PUT", "/v1/checkouts/00000000-0000-4000-8000-000000000001", JSON.stringify(seat)],
+]) {
+  const request = new XMLHttpRequest();
+  request.open(method, path, false);
+  request.setRequestHeader("Sec-Palclient", "1");
+  request.send(body);
+  document.body.append("status=" + request.status + " ");
+}
+</script>"""
+
+
+def test_a_web_page_under_a_foreign_name_is_refused(master_port, tmp_path):
+    """Page and server have one origin, and the page tries to send the header of the client."""
+    browser = [
+        find("chromium"),
+        *"--headless --no-sandbox --no-proxy-server --disable-background-networking".split(),
+        f"--user-data-dir={tmp_path / 'profile'}",
+        f"--host-resolver-rules=MAP {ALIAS} 127.0.0.1, MAP localhost 127.0.0.1, MAP * ~NOTFOUND",
+        "--dump-dom",
+    ]
+    page = f"location = / {{ default_type text/html; return 200 '{PAGE}'; }}"
+    with nginx(page + passing_on(master_port)) as (port, _):
+        for host, statuses in ((ALIAS, ["403", "403"]), ("localhost", ["200", "201"])):
+            command = [*browser, f"http://{host}:{port}/"]
+            shown = subprocess.run(command, capture_output=True, text=True, timeout=80, check=True)
+            assert re.findall(r"status=(\d+)", shown.stdout) == statuses
