@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
 from typing import Any
+
+from tenacity import (
+    Retrying,
+    retry_if_exception_type,
+)
 
 from palclient import logs
 from palclient.client.client import Client
@@ -100,17 +107,38 @@ class HeldSeats:
 
     def _queue(self) -> None:
         """Take the other seats as they become free, one after the other."""
-        while len(self._leases) < self.limit and not self._closing.is_set():
-            began = monotonic()
-            try:
+        warn = partial(logs.write, "warning", "%s: waiting for more seats: %s", self._feature)
+        keep_trying(self._take_other_seats, PalError, on_error=warn, pause=self._closing.wait)
+
+    def _take_other_seats(self) -> None:
+        with suppress(ClientClosed):
+            while len(self._leases) < self.limit:
                 self._leases.append(self._checkout(wait=None))
-            except ClientClosed:
-                return
-            except PalError as error:
-                logs.write("warning", "%s: waiting for more seats: %s", self._feature, error)
-                self._closing.wait(max(0.0, began + RETRY_S - monotonic()))
-            else:
                 self._on_change()
+
+
+def keep_trying(
+    action: Callable[[], None],
+    errors: type[Exception],
+    *,
+    on_error: Callable[[Any], Any],
+    pause: Callable[[float], Any],
+) -> None:
+    """Call ``action`` until it returns, at most every ``RETRY_S`` while it raises ``errors``.
+
+    Its owner ends the loop by cutting ``pause`` short, and letting ``action`` return.
+    """
+    began = 0.0
+    retrying = Retrying(
+        retry=retry_if_exception_type(errors),
+        wait=lambda _: max(0.0, began + RETRY_S - monotonic()),
+        sleep=pause,
+        before_sleep=lambda state: on_error(state.outcome and state.outcome.exception()),
+    )
+    for attempt in retrying:
+        began = monotonic()
+        with attempt:
+            action()
 
 
 class Loan:

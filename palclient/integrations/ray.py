@@ -13,7 +13,13 @@ from itertools import count
 from typing import Any, Self
 
 import ray
-from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
+from ray.exceptions import ActorUnavailableError, GetTimeoutError, RayActorError, RayTaskError
+from tenacity import (
+    Retrying,
+    retry_if_exception_type,
+    stop_after_delay,
+    wait_exponential,
+)
 
 from palclient.client.arguments import check_timeout
 from palclient.errors import ConfigError, PalError
@@ -25,6 +31,8 @@ LOAN_S = 30.0
 RENEWALS_PER_LOAN = 5
 # A task that waits for a loan retries at this interval.
 POLL_S = 1.0
+# How long a call waits for an actor that is unavailable; for a loan, as long as that lasts.
+UNAVAILABLE_S = 10.0
 
 
 class SeatBudget:
@@ -73,7 +81,7 @@ class SeatBudget:
         self._feature, self._loan_s = feature, loan_s
         self._lender = ray.remote(num_cpus=0)(LenderActor).remote(loan_s)
         try:
-            ray.get(self._lender.begin.remote(feature, seats, {"wait": wait, **arguments}))
+            _call(self._lender.begin, feature, seats, {"wait": wait, **arguments})
         except RayTaskError as error:
             ray.kill(self._lender)
             if isinstance(error.cause, PalError):
@@ -103,7 +111,7 @@ class SeatBudget:
         """Return the seats. Tasks that ask for one afterwards fail with ``LeaseLost``."""
         # ray.kill gives the actor no time for it.
         with suppress(RayActorError):
-            ray.get(self._lender.end.remote())
+            _call(self._lender.end)
         ray.kill(self._lender)
 
     def __enter__(self) -> Self:
@@ -114,19 +122,19 @@ class SeatBudget:
 
     def _borrow(self) -> tuple[int, Loan]:
         while True:
-            loan = Loan(self._feature, self._loan_s, monotonic())
             try:
-                number = ray.get(self._lender.borrow.remote())
+                number, asked = _call(
+                    self._lender.borrow, within_s=max(self._loan_s, UNAVAILABLE_S)
+                )
             except RayActorError as error:
                 raise explain_closed(self._feature) from error
             if number is not None:
-                return number, loan
+                return number, Loan(self._feature, self._loan_s, asked)
 
     def _renew(self, number: int, loan: Loan, done: threading.Event) -> None:
         while loan.valid and not done.wait(self._loan_s / RENEWALS_PER_LOAN):
-            asked = monotonic()
             try:
-                is_held = ray.get(self._lender.renew.remote(number))
+                is_held, asked = _call(self._lender.renew, number, within_s=self._loan_s)
             except RayActorError:
                 loan.end(BUDGET_CLOSED)
             else:
@@ -134,6 +142,29 @@ class SeatBudget:
                     loan.confirm(asked)
                 else:
                     loan.end("the budget has fewer seats now, or has lent it to another task")
+
+
+def _retry_while_unavailable(within_s: float) -> Retrying:
+    """Return a loop for calls to an actor that Ray cannot reach for now, but knows no death of."""
+    return Retrying(
+        retry=retry_if_exception_type(ActorUnavailableError),
+        wait=wait_exponential(multiplier=0.05, max=min(POLL_S, within_s / 10)),
+        stop=stop_after_delay(within_s),
+        reraise=True,
+    )
+
+
+def _call(method: Any, *arguments: Any, within_s: float = UNAVAILABLE_S) -> tuple[Any, float]:
+    """Return the result of an actor's method, and when the call that brought it was sent.
+
+    The method may run more than once. A loan whose number is lost that way ends after ``loan_s``.
+    """
+
+    def attempt() -> tuple[Any, float]:
+        asked = monotonic()
+        return ray.get(method.remote(*arguments)), asked
+
+    return _retry_while_unavailable(within_s)(attempt)
 
 
 class LenderActor:
@@ -149,10 +180,12 @@ class LenderActor:
         self._held: HeldSeats | None = None
 
     async def begin(self, feature: str, seats: int, arguments: dict[str, Any]) -> None:
-        """Take the first seats. Raises what ``checkout`` raises."""
-        self._held = await asyncio.to_thread(
-            HeldSeats, feature, seats, on_change=lambda: None, **arguments
-        )
+        """Take the first seats, once. Raises what ``checkout`` raises."""
+        async with self._changed:
+            if self._held is None:
+                self._held = await asyncio.to_thread(
+                    HeldSeats, feature, seats, on_change=lambda: None, **arguments
+                )
 
     async def borrow(self) -> int | None:
         """Return the number of a loan, or None if no seat has become free for a while."""
@@ -207,10 +240,13 @@ def kill(actor: Any, *, timeout: float = 10.0) -> None:
         timeout: Seconds to wait for the calls that it still has to finish. An actor that takes
             longer is killed, and its seats stay taken until their ttl ends.
     """
+    until = monotonic() + timeout
     try:
-        ray.get(actor.__ray_terminate__.remote(), timeout=timeout)
+        for attempt in _retry_while_unavailable(timeout):
+            with attempt:
+                ray.get(actor.__ray_terminate__.remote(), timeout=max(0.0, until - monotonic()))
+    except (ActorUnavailableError, GetTimeoutError):
+        pass
     except RayActorError:
         return
-    except GetTimeoutError:
-        pass
     ray.kill(actor)

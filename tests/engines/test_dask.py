@@ -319,7 +319,7 @@ def test_a_budget_survives_an_interrupted_connection(
     """Else it would go on to lend seats that are lost."""
     from distributed import Semaphore
 
-    from palclient.integrations import dask, held_seats
+    from palclient.integrations import dask, dask_budget, held_seats
 
     honest, failures = Semaphore.acquire, iter([OSError("cut")])
 
@@ -328,7 +328,8 @@ def test_a_budget_survives_an_interrupted_connection(
             raise error
         return honest(self, timeout)
 
-    monkeypatch.setattr(dask, "RETRY_S", 0.05)
+    monkeypatch.setattr(dask_budget, "RETRY_S", 0.05)
+    monkeypatch.setattr(held_seats, "RETRY_S", 0.05)
     with cluster(1), dask.SeatBudget(FEATURE, 3, servers=triad.servername) as budget:
         assert budget.lendable == 3
         monkeypatch.setattr(Semaphore, "acquire", acquire)

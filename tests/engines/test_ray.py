@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import time
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,6 +17,7 @@ import pytest
 import palclient
 from fakeserver import FakeTriad
 from palclient import CheckoutDenied, ConfigError, LeaseLost
+from tests.children import wait_until
 from tests.engines.recipes import (
     FEATURE,
     TRIAD,
@@ -228,3 +230,47 @@ def test_the_end_of_the_driver(way: str, address: str, triad: FakeTriad, tmp_pat
         else:
             child.send_line()
             check_ending(triad, "Ray", "`ray.kill`, `ray.shutdown`, or a killed process")
+
+
+class Flaky:
+    """An actor whose methods are unavailable at their first calls."""
+
+    def __init__(self, actor, failures):
+        self.actor, self.failures, self.calls = actor, failures, Counter()
+
+    def __getattr__(self, name):
+        def remote(*arguments):
+            from ray.exceptions import ActorUnavailableError
+
+            self.calls[name] += 1
+            if name != "give_back" and self.calls[name] <= self.failures:
+                raise ActorUnavailableError("the network is down", None)
+            return getattr(self.actor, name).remote(*arguments)
+
+        return SimpleNamespace(remote=remote)
+
+
+@pytest.mark.usefixtures("address")
+def test_a_budget_outlasts_an_actor_that_is_unavailable_for_a_moment(triad, monkeypatch):
+    """A loan is given and renewed, and the seats are returned."""
+    import ray
+
+    from palclient.integrations.ray import SeatBudget
+
+    kill = ray.kill
+    monkeypatch.setattr(ray, "kill", lambda flaky: kill(flaky.actor))
+    with SeatBudget(FEATURE, 1, servers=triad.servername, loan_s=5) as budget:
+        flaky = budget._lender = Flaky(budget._lender, failures=2)
+        with budget.seat():
+            wait_until(lambda: flaky.calls["renew"] > 2, "a renewal gets through")
+    assert in_use(triad) == 0
+
+
+def test_an_actor_that_stays_unavailable_is_killed(monkeypatch):
+    """It is not taken for dead."""
+    from palclient.integrations.ray import kill
+
+    killed, actor = [], Flaky(None, failures=float("inf"))
+    monkeypatch.setattr("ray.kill", killed.append)
+    kill(actor, timeout=0.1)
+    assert killed == [actor]
