@@ -10,6 +10,7 @@ import os
 import re
 import sys
 from contextlib import suppress
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from palclient.cli.redirect_reports import LINE_LIMIT, find_rows, not_a_report
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 
 LIST_LIMIT_BYTES = 256 << 20  # the JSON of a dry run of 100,000 files has 150 MB in UTF-16
 PATH_LIMIT = 32_767  # characters, as on Windows
-_CHUNK_BYTES = 1024
 
 _ONE_A_LINE = "Write one path a line; in PowerShell, with Select-Object -ExpandProperty FullName."
 _INVISIBLE = r"\x00-\x1f\u200b\u200e\u200f\u202a-\u202e\ufeff"
@@ -68,29 +68,41 @@ def read_path_list(name: str, *, only_failed: bool = False, creates: bool = Fals
         ConfigError: the list cannot be read, is too long, has a line whose meaning is not certain,
             or is not a report.
     """
-    raw = Spool(read_chunks(None if name == "-" else name, "list", LIST_LIMIT_BYTES, _CHUNK_BYTES))
+    raw: Iterable[bytes] = read_chunks(None if name == "-" else name, "list", LIST_LIMIT_BYTES)
+    # The size of a pipe shows only at its end, and reading is far quicker than checking.
+    if name == "-" or not os.path.isfile(name):  # noqa: PTH113 - Path.is_file may raise
+        raw = list(raw)
     name = STDIN if name == "-" else name
     # Except on Windows, any bytes may be the name of a file.
     narrow = sys.getfilesystemencoding(), sys.getfilesystemencodeerrors()
-    text = Spool(decode(raw, name, narrow=narrow, allow_nul=True))
-    del raw
+    text = decode(raw, name, narrow=narrow, allow_nul=True)
     entries = _find_entries(text, name, only_failed=only_failed)
     return Spool(_check(path, name, line, creates=creates) for line, path in entries)
 
 
-def _find_entries(text: Spool[str], name: str, *, only_failed: bool) -> Iterator[tuple[int, str]]:
+def _find_entries(
+    text: Iterator[str], name: str, *, only_failed: bool
+) -> Iterator[tuple[int, str]]:
     """Return each path with the number of its line."""
-    if (rows := find_rows(text, name, only_failed=only_failed)) is not None:
+    head = next(text, "")
+    text = chain([head], text)
+    if (rows := find_rows(head, text, name, only_failed=only_failed)) is not None:
         return rows
     if only_failed:
         raise not_a_report(name, 1, "it has no columns path and status")
-    if any("\0" in chunk for chunk in text):
-        return _read_exact(text, name)
+    if "\0" in head:
+        line = head.count("\n", 0, head.index("\0")) + 1
+        # A crash leaves files that are filled with zeros.
+        if "\0" * 8 in head:
+            raise error_at(name, line, WIDE_OR_BINARY, SAVE_AS_UTF8)
+        return _read_exact(text, name, line)
     return _read_lines(text, name)
 
 
 def _read_lines(text: Iterable[str], name: str) -> Iterator[tuple[int, str]]:
     for number, line in enumerate(split_lines(text, name, limit=LINE_LIMIT), start=1):
+        if "\0" in line:
+            raise error_at(name, number, WIDE_OR_BINARY, SAVE_AS_UTF8)
         path = line.strip()
         if path[1:] and path[0] == path[-1] == '"':
             path = path[1:-1]
@@ -103,9 +115,9 @@ def _read_lines(text: Iterable[str], name: str) -> Iterator[tuple[int, str]]:
             yield number, path
 
 
-def _read_exact(text: Iterable[str], name: str) -> Iterator[tuple[int, str]]:
+def _read_exact(text: Iterable[str], name: str, line: int) -> Iterator[tuple[int, str]]:
     """Yield the paths between NUL bytes, unless they are the characters of a wide encoding."""
-    line, before = _find_nul_line(text), ""
+    before = ""
     for path in filter(None, _split_at_nul(text)):
         pair = [before, path] if before else [path]
         is_doubtful = min(map(len, pair)) == 1 or _LINES.search(path)
@@ -115,16 +127,6 @@ def _read_exact(text: Iterable[str], name: str) -> Iterator[tuple[int, str]]:
             raise error_at(name, line, WIDE_OR_BINARY, SAVE_AS_UTF8)
         yield line, path
         before = path
-
-
-def _find_nul_line(text: Iterable[str]) -> int:
-    line = 1
-    for chunk in text:
-        before, nul, _ = chunk.partition("\0")
-        line += before.count("\n")
-        if nul:
-            break
-    return line
 
 
 def _split_at_nul(text: Iterable[str]) -> Iterator[str]:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 LINE_LIMIT = 4 << 20  # characters, also of a cell, which may quote most of an INI file
-_HEAD_CHUNKS = 16  # in which the heading is searched
+_TITLES_LIMIT = 100  # lines above the heading
 
 _STATUSES = dict.fromkeys(
     word
@@ -50,16 +50,17 @@ def not_a_report(name: str, line: int, why: str) -> ConfigError:
 
 
 def find_rows(
-    text: Iterable[str], name: str, *, only_failed: bool
+    head: str, text: Iterable[str], name: str, *, only_failed: bool
 ) -> Iterator[tuple[int, str]] | None:
     """Return the line and the path of each row, or None if ``text`` is neither CSV nor JSON.
 
-    ``text`` is read twice. A row that is not understood raises ``ConfigError`` when it is reached.
+    ``head`` is its start. A row that is not understood raises ``ConfigError`` when it is reached.
     """
-    head = "".join(islice(text, _HEAD_CHUNKS))
     if _JSON.match(head):
         return _select(_read_json(text, name), name, only_failed=only_failed)
-    for above, line in enumerate(split_lines([head], name, limit=LINE_LIMIT)):
+    for above, line in enumerate(
+        islice(split_lines([head], name, limit=LINE_LIMIT), _TITLES_LIMIT)
+    ):
         if delimiter := _find_delimiter(line):
             return _select(_read_csv(text, name, above, delimiter), name, only_failed=only_failed)
     if head.startswith("#TYPE "):

@@ -17,7 +17,7 @@ from palclient.formats.excerpt import clip
 from palclient.formats.lmstat_features import Feature
 from palclient.formats.lmstat_lines import Line, read_lines
 from palclient.formats.lmstat_servers import Servers
-from palclient.formats.source import FileKind, Source, read_source
+from palclient.formats.source import CHUNK_BYTES, FileKind, Source, read_source
 from palclient.formats.text import count_line_ends, decode, error_at, split_lines
 from palclient.models import FeatureUsage, TriadStatus
 
@@ -98,13 +98,17 @@ def read_lmstat(source: Source) -> LmstatReport:
 
 
 def _read_rows(raw: bytes, name: str) -> list[str]:
-    step = 1 << 16
+    chunks = (raw[at : at + CHUNK_BYTES] for at in range(0, len(raw), CHUNK_BYTES))
+    text, lines = [], 0
     try:
-        text = list(decode((raw[at : at + step] for at in range(0, len(raw), step)), name))
+        for chunk in decode(chunks, name):
+            text.append(chunk)
+            if (lines := lines + count_line_ends(chunk)) > LINES_LIMIT:
+                break
     except ConfigError as error:
         error.advice = f"This is not the output of lmstat in one encoding. {error.advice}"
         raise
-    if sum(map(count_line_ends, text)) > LINES_LIMIT:
+    if lines > LINES_LIMIT:
         raise error_at(name, LINES_LIMIT + 1, f"more than {LINES_LIMIT:,} lines", _LMSTAT.save_as)
     return list(map(_clean, split_lines(text, name, limit=SIZE_LIMIT_BYTES)))
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
     from typing import BinaryIO
 
+CHUNK_BYTES = 1 << 16
 STDIN = "standard input"
 
 # What is read: a path (``str`` or ``PathLike``), or the content itself (``bytes``).
@@ -84,9 +85,7 @@ def read_limited(file: BinaryIO, limit_bytes: int) -> tuple[bytes, os.stat_resul
     return raw, status
 
 
-def read_chunks(
-    path: str | None, what: str, limit_bytes: int, chunk_bytes: int = 1 << 16
-) -> Iterator[bytes]:
+def read_chunks(path: str | None, what: str, limit_bytes: int) -> Iterator[bytes]:
     """Yield the bytes of a file or a pipe, or for None those of standard input. Blocks.
 
     Raises:
@@ -98,11 +97,9 @@ def read_chunks(
     try:
         if path is not None:
             with open_when_free(path) as file:
-                size = os.fstat(file.fileno()).st_size
-                if size <= limit_bytes:
-                    size = yield from _read_up_to(file, limit_bytes, chunk_bytes)
+                size = yield from _read_up_to(file, limit_bytes)
         else:
-            size = yield from _read_up_to(sys.stdin.buffer, limit_bytes, chunk_bytes)
+            size = yield from _read_up_to(sys.stdin.buffer, limit_bytes)
     except (OSError, ValueError) as error:  # ValueError: a NUL in the path
         message = f"{name}: cannot read the {what}: {explain(error)}."
         raise ConfigError(message, path=name) from error
@@ -111,14 +108,20 @@ def read_chunks(
         raise ConfigError(message, path=name, advice="Check that this is the right file.")
 
 
-def _read_up_to(file: BinaryIO, limit_bytes: int, chunk_bytes: int) -> Generator[bytes, None, int]:
+def _read_up_to(file: BinaryIO, limit_bytes: int) -> Generator[bytes, None, int]:
+    try:
+        size = os.fstat(file.fileno()).st_size
+    except OSError:  # a stream in memory
+        size = 0
+    if size > limit_bytes:
+        return size
     size = 0
     while size <= limit_bytes:
-        chunk = file.read(chunk_bytes)
+        chunk = file.read(CHUNK_BYTES)
         size += len(chunk)
         yield chunk
         # A terminal would wait for a second Ctrl-D.
-        if len(chunk) < chunk_bytes:
+        if len(chunk) < CHUNK_BYTES:
             break
     return size
 

@@ -59,7 +59,7 @@ def test_a_report_is_read_by_column_name(content, only_failed):
 
 REFUSED = [
     (b"x.ini\r\n" + "y.ini\r\n".encode("utf-16-le"), 2, "UTF-16"),
-    (b"x.ini\r\n" * 9000 + "y.ini\r\n".encode("utf-16-le"), 9001, "UTF-16"),
+    (b"x.ini\r\n" * 9900 + "y.ini\r\n".encode("utf-16-le"), 9901, "UTF-16"),
     (b"x.ini\n" + "y.ini\n".encode("utf-32-be"), 2, "UTF-32"),
     ("x.ini\r\n".encode("utf-16") + b"yy.ini\r\n", 2, "UTF-16"),
     ("x.ini\n".encode("utf-16") + b"sales\n", 2, "UTF-16"),
@@ -80,6 +80,7 @@ REFUSED = [
     ('path,status,why\nz.ini,failed,"\n' + ROWS * 6000, 2, "quote"),
     ('{\n"files": [\n{"path": "x.ini",', 3, "JSON"),
     ('{"files": [{"path": null, "status": "failed"}]}', 1, "no path"),
+    (bytes(99), 1, "not text"),
     ("x" * 40_000, 1, "32,767"),
 ]
 
