@@ -208,6 +208,10 @@ def _print_status(triad: TriadStatus, *, is_saved: bool) -> None:
 
 
 def _explain_no_master(triad: TriadStatus, *, is_saved: bool) -> str:
+    from palclient.core.flow import Outcome
+
+    if all(node.outcome == Outcome.NOT_TRUSTED.value for node in triad.nodes):
+        return "This computer trusts none of the servers, so their state is unknown. Check CAFILE."
     if sum(node.state == "master" for node in triad.nodes) > 1:
         return "Two servers claim to be master in one term: neither is trusted until a later term."
     named = next((node.master for node in triad.nodes if node.master is not None), None)

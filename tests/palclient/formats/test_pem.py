@@ -1,10 +1,12 @@
 """Keys and CA files, as Windows and editors save them."""
 
+import socket
 import ssl
 
 import pytest
 import trustme
 
+from palclient import cli
 from palclient.errors import ConfigError
 from palclient.formats.license.signing import new_key, read_key, write_key
 from palclient.formats.pem import SIZE_LIMIT_BYTES, load_ca_file
@@ -57,3 +59,14 @@ def test_a_key_that_was_saved_again_is_the_same_key(tmp_path, form):
     write_key(str(path), key)
     path.write_bytes(FORMS[form](path.read_text()))
     assert read_key(str(path)).public == key.public
+
+
+def test_status_does_not_blame_the_servers_for_the_ca_file(tmp_path, monkeypatch, capsys):
+    """They may all be running."""
+    (tmp_path / "ca").write_text("-----BEGIN PKCS7-----")
+    monkeypatch.setenv("PALCLIENT_CAFILE", str(tmp_path / "ca"))
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        cli.main(["status", "--timeout", "20", "--servers", f"{server.getsockname()[1]}@127.0.0.1"])
+    said = capsys.readouterr().out
+    assert "PKCS #7" in said
+    assert "No server serves" not in said
