@@ -36,8 +36,7 @@ def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedL
         if line.line in signed and (each.package is None or each.package.line in signed):
             count = each.count + each.overdraft if each.count else None
             seats.setdefault(each.name, []).append((count, line.expiry))
-            vendor_string = line.attribute("VENDOR_STRING") or ""
-            terms.setdefault(each.name, []).append((line.expiry, vendor_string))
+            terms.setdefault(each.name, []).append((line.expiry, each.vendor_string))
         else:
             tampered.add(each.name)
     if not seats:

@@ -27,18 +27,22 @@ def licensed_lines(
 ) -> dict[str, tuple[LicensedLine, ...]]:
     """The lines behind each pool, in the order of use: its own, those of packages, overdraft."""
     unserved = {line for line, _ in not_served(license_file, strict=strict)}
-    suites = {
-        line.line for line, package, _ in enabled_packages(license_file) if _is_suite(package)
-    }
+    is_suite = {package.line: _is_suite(package) for package in license_file.packages}
+    suites = {line.line for line, one, _ in enabled_packages(license_file) if is_suite[one.line]}
     vendors = dict.fromkeys(vendor.name for vendor in license_file.vendors)
     path = license_file.path if license_file.path and not strict else "license file"
     pools: dict[str, list[LicensedLine]] = {}
+    # The keywords of a line are read once for all its components.
+    read: dict[tuple[int, bool], LicensedLine] = {}
     for each in entitlements(license_file):
         if each.line.line in unserved:
             continue
         # A line with AUTH= is served by the common daemon.
         daemon = each.line.vendor if each.line.vendor in vendors else next(iter(vendors))
-        line = _licensed(each, path, daemon, of_suite=each.line.line in suites)
+        key = each.line.line, each.package is None
+        if key not in read:
+            read[key] = _licensed(each, path, daemon, of_suite=each.line.line in suites)
+        line = replace(read[key], version=each.version, seats=each.count)
         pool = pools.setdefault(each.name, [])
         pool.append(line)
         if each.overdraft:
@@ -105,7 +109,7 @@ def _licensed(each: Entitlement, path: str, daemon: str, *, of_suite: bool) -> L
         borrow_s=_borrow_s(line.attribute("BORROW")),
         source=f"{path}, line {line.line}",
         vendor=daemon,
-        vendor_string=line.attribute("VENDOR_STRING") or "",
+        vendor_string=each.vendor_string,
         shared_by=_shared_by((for_suite or line.attribute("DUP_GROUP") or "NONE").upper()),
         package=line.name if each.package else "",
         suite=line.name if each.package and of_suite else "",

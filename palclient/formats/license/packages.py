@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import date
 
 from palclient.formats.license.feature_lines import FeatureLine, PackageLine, parse_date
@@ -16,40 +16,47 @@ COMPONENTS_LIMIT = 100_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entitlement:
-    """The seats that ``line`` gives to one feature: its own, or a component of ``package``."""
+    """The seats that ``line`` gives to one feature: its own, or a component of ``package``.
+
+    ``count`` is 0 if they are uncounted; ``overdraft`` more may be used.
+    """
 
     name: str
     version: str
+    count: int
+    overdraft: int
+    vendor_string: str
     line: FeatureLine
     package: PackageLine | None = None
-    factor: int = 1
-
-    @property
-    def count(self) -> int:
-        """The seats without overdraft; 0 if they are uncounted."""
-        return (self.line.count or 0) * self.factor
-
-    @property
-    def overdraft(self) -> int:
-        """The seats that may be used beyond ``count``."""
-        return int(self.line.attribute("OVERDRAFT") or 0) * self.factor
 
 
 def entitlements(license_file: LicenseFile) -> Iterator[Entitlement]:
     """Yield what the lines that are not superseded license: their features, then components."""
-    for line in license_file.features:
-        if not line.superseded_by:
-            yield Entitlement(name=line.name, version=line.version, line=line)
+    yield from (_own(line) for line in license_file.features if not line.superseded_by)
     for line, package, fits in enabled_packages(license_file):
+        own = _own(line)
         for part in package.components if fits else ():
-            if part.name != package.name and part.count != 0:
-                yield Entitlement(
+            factor = 1 if part.count is None else part.count
+            if factor and part.name != package.name:
+                yield replace(
+                    own,
                     name=part.name,
                     version=part.version or line.version,
-                    line=line,
+                    count=own.count * factor,
+                    overdraft=own.overdraft * factor,
                     package=package,
-                    factor=part.count or 1,
                 )
+
+
+def _own(line: FeatureLine) -> Entitlement:
+    return Entitlement(
+        name=line.name,
+        version=line.version,
+        count=line.count or 0,
+        overdraft=int(line.attribute("OVERDRAFT") or 0),
+        vendor_string=line.attribute("VENDOR_STRING") or "",
+        line=line,
+    )
 
 
 def enabled_packages(license_file: LicenseFile) -> Iterator[tuple[FeatureLine, PackageLine, bool]]:

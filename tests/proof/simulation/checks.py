@@ -245,6 +245,8 @@ class Checks:
         seq: Any = answer.body["seq"]
         if answer.status == 201:
             self.grants += 1
+            if node.node and taken_seats(node).get(lease_id, 0) > answer.body["count"]:
+                self.fail("exactly once", f"{lease_id} holds more seats than it asked for")
             users = users_of_seats(node) if self.users_share and node.node else []
             if len(users) > len(set(users)):
                 self.fail("exactly once", f"{node.name} counts a user twice: {users}")

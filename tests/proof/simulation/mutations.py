@@ -31,7 +31,7 @@ from palclient.core.borrowing import SeatFile, _read_time
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.formats.license.signing import Signature
-from palclient.transport import signed
+from palclient.transport import signed, signed_license
 from palserver.licensing import allocation, service
 from palserver.licensing.queue import WaitQueue
 from palserver.licensing.service import LicenseService
@@ -721,7 +721,7 @@ _ALL = (
     ),
     Mutation(
         rule="first come, first served",
-        off=_attribute(WaitQueue, "ahead", lambda *_: ()),
+        off=_attribute(allocation.Allocation, "_ahead", lambda *_: ()),
         directed="line",
     ),
     Mutation(
@@ -766,7 +766,9 @@ _ALL = (
     ),
     Mutation(
         rule="K1 only the publisher's key makes a license",
-        off=_attribute(signed, "check_signature", lambda *_args, **_members: Signature.FITS),
+        off=_attribute(
+            signed_license, "check_signature", lambda *_args, **_members: Signature.FITS
+        ),
         profiles=("strangers",),
     ),
     Mutation(
