@@ -21,8 +21,8 @@ from palserver.site.files import Files, read_files
 from palserver.site.license_lock import LicenseLock
 from palserver.site.settings import Settings
 from palserver.site.state_folder import claim_folder
-from palserver.store.base import Store
 from palserver.store.sqlite import SqliteStore
+from palserver.triad.growth import shrink
 from palserver.web.connections import WebServer, raise_descriptor_limit
 
 log = logging.getLogger("palserver")
@@ -73,14 +73,13 @@ class Server:
             sockets = list(map(stack.enter_context, machine.listen(files.server, settings.listen)))
             # Unwound after the store, so that a handover waits for no client.
             last = await stack.enter_async_context(AsyncExitStack())
-            store = await _open_store(settings, files)
-            stack.push_async_callback(store.close)
-            node = Node(settings, files, store, debug_log, port=sockets[0].getsockname()[1])
+            port = sockets[0].getsockname()[1]
+            node, admin = _open_node(settings, files, debug_log, lock, port)
+            stack.push_async_callback(node.store.close)
             last.callback(node.history.file.close)
             last.push_async_callback(node.history.flush)
             web = WebServer(node, connections_limit)
             last.push_async_callback(web.close)
-            admin = Administration(node, lock)
             await stack.enter_async_context(accept_commands(settings.state_dir, admin.execute))
             await self._serve(node, web, admin, sockets)
 
@@ -111,10 +110,19 @@ class Server:
                 await admin.execute("reread", {})
 
 
-async def _open_store(settings: Settings, files: Files) -> Store:
-    if files.license.is_triad:
-        raise ConfigError(f"{settings.license} has three SERVER lines.", advice="Add --etcd.")
-    return SqliteStore(settings.state_dir)
+def _open_node(
+    settings: Settings, files: Files, debug_log: DebugLog, lock: LicenseLock, port: int
+) -> tuple[Node, Administration]:
+    if not files.license.is_triad:
+        shrink(settings.state_dir)
+        single = Node(settings, files, SqliteStore(settings.state_dir), debug_log, port=port)
+        return single, Administration(single, lock)
+    # A single server needs no HTTP client.
+    from palserver.triad.administration import TriadAdministration
+    from palserver.triad.node import TriadNode, open_store
+
+    node = TriadNode(settings, files, open_store(settings, files), debug_log, port=port)
+    return node, TriadAdministration(node, lock)
 
 
 def _announce(node: Node, sockets: Sequence[socket.socket]) -> None:

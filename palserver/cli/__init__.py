@@ -12,10 +12,18 @@ from typing import NoReturn
 
 from palclient import __version__
 from palclient.errors import ConfigError, PalError
-from palserver.cli import remove, report, reread, run, service
+from palserver.cli import etcd_certificates, etcd_config, remove, report, reread, run, service
 from palserver.site.admin_channel import NotRunning
 
-COMMANDS = {"run": run, "reread": reread, "remove": remove, "report": report, "service": service}
+COMMANDS = {
+    "run": run,
+    "reread": reread,
+    "remove": remove,
+    "report": report,
+    "service": service,
+    "etcd-config": etcd_config,
+    "etcd-certificates": etcd_certificates,
+}
 
 FAILED, USAGE, NO_SERVER, INTERRUPTED = 1, 2, 5, 130
 

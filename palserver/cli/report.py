@@ -16,6 +16,7 @@ from palserver.history.page import as_html
 from palserver.history.report import as_csv, as_text, summarize
 from palserver.history.tally import Row
 from palserver.site.admin_channel import NotRunning, send_command
+from palserver.triad import local_copy
 
 SUMMARY = "show peak use, hours and denials by feature, user and day"
 
@@ -48,7 +49,8 @@ def execute(arguments: argparse.Namespace) -> None:
     try:
         others = send_command(folder, "history", since=since)
     except NotRunning:
-        others = {"rows": [], "missing": []}
+        alone = "The history of the other two servers is missing: this one does not run."
+        others = {"rows": [], "missing": [alone] if (folder / local_copy.FILE).exists() else []}
     rows = [*read_rows(folder, since), *map(Row._make, others["rows"])]
     report = summarize(rows, others["missing"])
     for sentence in report.missing:

@@ -57,6 +57,16 @@ def add_arguments(parser: argparse.ArgumentParser, *, needs_license: bool = True
         help="another name of this server, for curl and browsers; may be repeated",
     )
     add("--node", choices=ROLES, help="the SERVER line, if several have this machine's host ID")
+    add = parser.add_argument_group("with three SERVER lines").add_argument
+    add("--etcd", metavar="URL,...", help="the members of etcd; see `palserver etcd-config`")
+    add("--etcd-prefix", metavar="KEY", help="of this triad's keys (default /palserver/VENDOR)")
+    for flag, meaning in {
+        "--etcd-ca": "the authority of etcd's certificates (default: those of the system)",
+        "--etcd-cert": "the client certificate for etcd (PEM)",
+        "--etcd-key": "its private key, if that is in another file",
+        "--etcd-login": "a file with NAME:PASSWORD, if etcd has users",
+    }.items():
+        add(flag, metavar="FILE", type=path, help=meaning)
 
 
 def seconds(text: str) -> float:

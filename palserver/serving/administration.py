@@ -92,8 +92,9 @@ class Administration:
 
 
 def _check_place(old: Files, new: Files) -> None:
-    if (len(old.license.servers), old.role) != (len(new.license.servers), new.role):
+    has_moved = (old.server.host, old.server.port) != (new.server.host, new.server.port)
+    if old.license.is_triad != new.license.is_triad or (has_moved and old.role != new.role):
         raise ConfigError(
-            f"{new.license.path} changes the number of servers, or the role of this one.",
+            f"{new.license.path} changes the number of servers, or the line of this one.",
             advice="Restart the server for that.",
         )

@@ -29,7 +29,9 @@ UNSTORED = problem(
     may_have_acted=True,
 )
 READ_ONLY = problem(
-    "overloaded", "The license server cannot write to its disk; see its log.", retry_after_s=1.0
+    "overloaded",
+    "The license server cannot store seats at the moment; see its log.",
+    retry_after_s=1.0,
 )
 
 Pending = asyncio.Future[ProblemReply]

@@ -41,7 +41,7 @@ async def accept_commands(folder: Path, execute: Execute) -> AsyncIterator[None]
             async with asyncio.timeout(REQUEST_S):
                 given, _, request = (await reader.readline()).partition(b" ")
             if hmac.compare_digest(given, secret.encode()):
-                writer.write(json.dumps(await _outcome(execute, request)).encode() + b"\n")
+                writer.write(json.dumps(await outcome_of(execute, request)).encode() + b"\n")
 
     with closing(await asyncio.start_server(answer, HOST, 0)) as server:
         _announce(folder / NAME, server.sockets[0].getsockname()[1], secret)
@@ -58,7 +58,8 @@ def _announce(path: Path, port: int, secret: str) -> None:
         json.dump({"port": port, "secret": secret}, file)
 
 
-async def _outcome(execute: Execute, request: bytes) -> Mapping[str, object]:
+async def outcome_of(execute: Execute, request: bytes) -> Mapping[str, object]:
+    """Run a command, and return its result or its refusal as JSON."""
     try:
         return {"result": await execute(*json.loads(request))}
     except PalError as error:
@@ -87,6 +88,11 @@ def send_command(folder: Path, command: str, **arguments: object) -> dict[str, A
             f"No palserver is running with the state folder {folder}.",
             advice="Start it, or name the folder that it uses: --state-dir DIR",
         ) from error
+    return result_of(outcome)
+
+
+def result_of(outcome: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the result in what `outcome_of` gave, or raise its PalError."""
     if "error" in outcome:
         kind = ConfigError if outcome["is_config"] else PalError
         raise kind(outcome["error"], advice=outcome["advice"])

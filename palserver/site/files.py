@@ -81,6 +81,7 @@ def read_files(settings: Settings) -> Files:
     hostids = own_hostids(read)
     if refused := licensing.objection(read, hostids):
         raise LicenseFileError(str(refused), advice=_REMEDIES.get(refused.code, ""))
+    _check_etcd(read, settings)
     role, server = own_line(read, hostids, settings.node)
     lines = licensed_lines(read, strict=True)
     features = {name: sum(line.seats for line in each) for name, each in lines.items()}
@@ -100,6 +101,18 @@ def read_files(settings: Settings) -> Files:
         tls=tls,
         certificate_until_s=until_s,
     )
+
+
+def _check_etcd(read: LicenseFile, settings: Settings) -> None:
+    if read.is_triad and not settings.etcd:
+        raise ConfigError(
+            f"{read.path} has three SERVER lines, and three servers need etcd.",
+            advice="Run etcd on the three machines as `palserver etcd-config` prints it. Then start"
+            " or restart each server with --etcd URL,URL,URL.",
+        )
+    if settings.etcd and not read.is_triad:
+        advice = "Leave out --etcd, or ask the publisher for a license for three servers."
+        raise ConfigError(f"{read.path} has one SERVER line.", advice=advice)
 
 
 def _refuse_errors(file: LicenseFile | OptionsFile) -> None:

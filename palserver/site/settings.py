@@ -23,3 +23,9 @@ class Settings:
     trusted_proxy: tuple[str, ...] = ()
     alias: tuple[str, ...] = ()
     node: str | None = None
+    etcd: str | None = None
+    etcd_prefix: str | None = None
+    etcd_ca: Path | None = None
+    etcd_cert: Path | None = None
+    etcd_key: Path | None = None
+    etcd_login: Path | None = None

@@ -79,6 +79,12 @@ class SeatFile:
             self._db.execute(update, (self.term + 1, SPARE_BYTES))
         self.term += 1
 
+    def adopt(self, cluster: str, term: int) -> None:
+        """Continue another cluster after this term. Raises sqlite3.Error."""
+        self.cluster, self.term = cluster, max(self.term, term)
+        with self._db:
+            self._db.execute("UPDATE cluster SET id = ?, term = ?", (self.cluster, self.term))
+
     def records(self) -> Iterator[Record]:
         """Yield all records. Raises ConfigError if one is damaged or missing."""
         newest = FRESH

@@ -1,0 +1,35 @@
+"""``palserver etcd-certificates``."""
+
+from __future__ import annotations
+
+import argparse
+
+from palclient.errors import ConfigError
+from palclient.formats.license.reader import read_license_file
+from palserver.cli.arguments import path
+from palserver.triad.member_config import members_of
+
+SUMMARY = "make the certificates with which the three machines of a license use etcd"
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments."""
+    add = parser.add_argument
+    add("--license", metavar="FILE", type=path, required=True, help="the license file")
+    add("folder", metavar="DIR", type=path, help="where to write; files that are there are kept")
+
+
+def execute(arguments: argparse.Namespace) -> None:
+    """Write an authority, and a certificate with its key for each host."""
+    from palserver.triad.certificates import write_missing
+
+    members = members_of([each.host for each in read_license_file(arguments.license).servers])
+    try:
+        for written in write_missing(arguments.folder, members):
+            print(f"Wrote {written}")
+    except (OSError, ValueError, TypeError) as error:
+        raise ConfigError(
+            f"Cannot make certificates in {arguments.folder}: {error}.",
+            advice="Name a new folder, or the one that has ca.pem and ca.key from the first time.",
+        ) from error
+    print("Give each machine ca.pem and its own file. Keep ca.key safe, for a later replacement.")

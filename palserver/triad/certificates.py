@@ -1,0 +1,91 @@
+"""An authority for etcd alone: whoever has a certificate from it can change the seat table."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from palclient.platforms.files import make_private_directory, open_private
+from palserver.model.addresses import is_loopback
+from palserver.triad.member_config import Member
+
+LIFETIME = timedelta(days=20 * 365)
+CA, CA_KEY = "ca.pem", "ca.key"
+PEM = serialization.Encoding.PEM
+
+Key = ec.EllipticCurvePrivateKey
+
+
+def write_missing(folder: Path, members: Sequence[Member]) -> Iterator[Path]:
+    """Write and yield the files that the folder lacks. Raises OSError or ValueError."""
+    make_private_directory(folder)
+    if not (folder / CA).exists():
+        key = ec.generate_private_key(ec.SECP256R1())
+        yield _write(folder / CA_KEY, _private(key))
+        yield _write(folder / CA, _authority(key))
+    issuer = x509.load_pem_x509_certificate((folder / CA).read_bytes())
+    signer = serialization.load_pem_private_key((folder / CA_KEY).read_bytes(), None)
+    if not isinstance(signer, Key) or signer.public_key() != issuer.public_key():
+        raise ValueError(f"{CA_KEY} is not the key that was made with {CA}")
+    for member in members:
+        path = folder / f"{member.name}.pem"
+        if not path.exists():
+            yield _write(path, _issue(member.host, issuer.subject, signer))
+
+
+def _authority(key: Key) -> bytes:
+    name = _name("palserver etcd authority")
+    usage = x509.KeyUsage(*[False] * 5, True, True, False, False)  # signs certificates and CRLs
+    builder = _builder(name, key, name).add_extension(usage, critical=True)
+    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+    return builder.sign(key, hashes.SHA256()).public_bytes(PEM)
+
+
+def _issue(host: str, issuer: x509.Name, signer: Key) -> bytes:
+    key = ec.generate_private_key(ec.SECP256R1())
+    # A member compares the source address of a peer with its certificate.
+    hosts = dict.fromkeys([host, "127.0.0.1"] if is_loopback(host) else [host])
+    builder = _builder(_name("palserver etcd member"), key, issuer)
+    for extension in (
+        x509.SubjectAlternativeName(map(_alternative_name, hosts)),
+        x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]),
+        x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()),
+    ):
+        builder = builder.add_extension(extension, critical=False)
+    return builder.sign(signer, hashes.SHA256()).public_bytes(PEM) + _private(key)
+
+
+def _builder(subject: x509.Name, key: Key, issuer: x509.Name) -> x509.CertificateBuilder:
+    now, public = datetime.now(UTC), key.public_key()
+    builder = x509.CertificateBuilder(issuer, subject, public, x509.random_serial_number())
+    builder = builder.not_valid_before(now - timedelta(days=1)).not_valid_after(now + LIFETIME)
+    return builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+
+
+def _name(text: str) -> x509.Name:
+    # No common name: with users enabled, etcd's gateway refuses a certificate that has one.
+    return x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, text)])
+
+
+def _alternative_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host.rstrip("."))
+
+
+def _private(key: Key) -> bytes:
+    return key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+
+
+def _write(path: Path, content: bytes) -> Path:
+    with open(path, "xb", opener=open_private) as file:
+        file.write(content)
+    return path

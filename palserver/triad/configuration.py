@@ -1,0 +1,124 @@
+"""What follows for a server of a triad from its flags and its license."""
+
+from __future__ import annotations
+
+import math
+import re
+import ssl
+from dataclasses import replace
+from pathlib import Path
+from urllib.parse import quote, urlsplit
+
+from palclient.errors import ConfigError
+from palclient.formats.license.hostid import normalize_hostid
+from palclient.formats.license.model import LicenseFile
+from palclient.formats.pem import load_ca_file
+from palserver.model import timing
+from palserver.site.files import Files
+from palserver.site.machine import host_of
+from palserver.site.settings import DEFAULT_TTL_S, Settings
+from palserver.triad.etcd import Etcd
+from palserver.triad.roster import Presence
+
+DEFAULT_LEASE_S = 3
+TIMEOUT_LIMIT_S = 10
+
+NEW_LEADER_S = 3.5
+"""What a failover takes longer, at etcd's defaults, if its leader is lost with the master."""
+
+_match_url = re.compile(
+    r"https?://(?:\[[0-9a-f:.]+\]|[\w-]+(?:\.[\w-]+)*\.?):(\d{1,5})", re.ASCII | re.IGNORECASE
+).fullmatch
+
+
+def lease_s(license_file: LicenseFile) -> int:
+    """Return how long a silent server counts as present (T10)."""
+    if license_file.servers[0].heartbeat_interval_s is None:
+        return DEFAULT_LEASE_S
+    interval_s = max(1, license_file.heartbeat_interval_s)
+    return round(timing.failover_s(interval_s, interval_s))
+
+
+def safe_ttl_s(license_file: LicenseFile) -> float:
+    """Return the shortest ttl with which a seat outlasts the loss of any machine."""
+    return float(math.ceil(timing.smallest_ttl_s(lease_s(license_file) + NEW_LEADER_S)))
+
+
+def with_ttl(settings: Settings, license_file: LicenseFile) -> Settings:
+    """Fill in the default ttl."""
+    return replace(settings, ttl=settings.ttl or max(DEFAULT_TTL_S, safe_ttl_s(license_file)))
+
+
+def presence_of(files: Files, name: str = "", digests: str = "") -> Presence:
+    """Return what this server tells the others."""
+    lines = files.license.servers
+    # Administrators spell a host in several ways, so the host ID is the better name.
+    machines = [normalize_hostid(each.hostid) for each in lines]
+    if len(set(machines)) < len(lines):
+        machines = [each.host.lower() for each in lines]
+    places = [
+        f"{each.port or 0}@{quote(m, safe='')}" for each, m in zip(lines, machines, strict=True)
+    ]
+    servers = [place + "+" * places[:index].count(place) for index, place in enumerate(places)]
+    by_host = sorted(zip([(e.host.lower(), e.port or 0) for e in lines], servers, strict=True))
+    return Presence(
+        server=servers[lines.index(files.server)],
+        name=name,
+        servers=servers,
+        alphabetical=[server for _, server in by_host],
+        primary_is_master=files.license.primary_is_master,
+        digests=digests,
+    )
+
+
+def new_client(settings: Settings, files: Files) -> Etcd:
+    """Return the client for ``--etcd``. Nothing is sent yet. Raises ConfigError."""
+    urls = list(
+        dict.fromkeys(each.strip().rstrip("/") for each in (settings.etcd or "").split(","))
+    )
+    for url in urls:
+        found = _match_url(url)
+        if not (found and 0 < int(found[1]) < 2**16):
+            raise ConfigError(
+                f"--etcd: {url.rpartition('@')[2]!r} is not the URL of an etcd member.",
+                advice="Write it as https://lic1:2379,https://lic2:2379,https://lic3:2379",
+            )
+    plain = [url for url in urls if url.lower().startswith("http:")]
+    if plain and (settings.etcd_ca or settings.etcd_cert or settings.etcd_key):
+        raise ConfigError(f"--etcd: {plain[0]} uses no certificate.", advice="Write https://.")
+    vendor = min(line.vendor for line in files.license.features)
+    return Etcd(
+        sorted(urls, key=lambda url: urlsplit(url).hostname != host_of(files.server).lower()),
+        (settings.etcd_prefix or f"/palserver/{vendor}").rstrip("/") + "/",
+        timeout_s=min(TIMEOUT_LIMIT_S, lease_s(files.license)),
+        tls=None if plain == urls else _read_tls(settings),
+        user=_read_login(settings.etcd_login) if settings.etcd_login else None,
+    )
+
+
+def _read_tls(settings: Settings) -> ssl.SSLContext:
+    ca, cert, key = settings.etcd_ca, settings.etcd_cert, settings.etcd_key
+    new = ssl.create_default_context
+    context = load_ca_file(str(ca), new) if ca else new()
+    if cert is not None:
+        try:
+            context.load_cert_chain(cert, key, password="")
+        except OSError as error:
+            raise ConfigError(
+                f"--etcd-cert: cannot use {cert} and {key or 'the private key in it'}: {error}.",
+                advice="They must be PEM, and the key that of the certificate, without a password.",
+            ) from error
+    elif key is not None:
+        raise ConfigError("--etcd-key needs a certificate.", advice="Add --etcd-cert FILE.")
+    return context
+
+
+def _read_login(path: Path) -> tuple[str, str]:
+    advice = "It must have one line, NAME:PASSWORD, in UTF-8."
+    try:
+        name, _, password = path.read_text("utf-8-sig").strip("\n").partition(":")
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"--etcd-login: cannot read {path}: {error}.", advice=advice) from error
+    if not (name and password):
+        raise ConfigError(f"--etcd-login: {path} has no name or no password.", advice=advice)
+    return name, password

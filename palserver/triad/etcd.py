@@ -1,0 +1,277 @@
+"""A client for the JSON gateway of etcd 3.4 and later.
+
+A request goes to the member that answered last, and to the next one too if the answer is late. So
+it may be executed several times, even after the call has ended: guard each write by a comparison.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+from base64 import b64decode, b64encode
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import httpx
+
+Json = dict[str, Any]
+
+PAGE_KEYS = 1_000
+PAGE_LIMIT_S = 30.0
+RETRY_S = 0.05
+
+NESTED_OPERATIONS = 64
+"""etcd allows 128 operations in a transaction. A nested one gets what its parent leaves of them."""
+
+# Status codes of gRPC. With the final ones, another member would answer the same.
+OUT_OF_RANGE = 11
+_UNAUTHENTICATED = 16
+_FINAL = frozenset({3, 5, 7, 9, OUT_OF_RANGE})
+
+
+class EtcdError(Exception):
+    """A request failed, and may have had its effect. ``code`` is gRPC's; 0 without an answer."""
+
+    def __init__(self, message: str, code: int = 0) -> None:
+        super().__init__(message)
+        self.code = code
+
+    @property
+    def is_out_of_space(self) -> bool:
+        """Whether the database has reached its quota. etcd then only reads and deletes."""
+        return "database space exceeded" in str(self)
+
+
+class Entry(NamedTuple):
+    """A key without the client's prefix. ``created`` and ``changed`` are revisions."""
+
+    key: str
+    value: bytes
+    created: int
+    changed: int
+    lease: int
+
+
+class Etcd:
+    """The keys below ``prefix`` in one cluster. ``user`` is a name and a password.
+
+    Attributes:
+        url: The member that answered last.
+        timeout_s: How long a call tries.
+    """
+
+    def __init__(
+        self,
+        urls: Sequence[str],
+        prefix: str,
+        *,
+        timeout_s: float,
+        tls: ssl.SSLContext | None = None,
+        user: tuple[str, str] | None = None,
+    ) -> None:
+        self.urls = tuple(urls)
+        self.url = self.urls[0]
+        self.timeout_s = timeout_s
+        self._prefix = prefix.encode()
+        self._user = user
+        self._tokens: dict[str, str] = {}
+        # A bare transport uses no proxy of the environment.
+        self._http = httpx.AsyncHTTPTransport(
+            verify=tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+            limits=httpx.Limits(max_connections=200, max_keepalive_connections=20),
+        )
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await self._http.aclose()
+
+    # --- parts of requests and answers ------------------------------------------------------------
+
+    def keys(self, key: str) -> Json:
+        """Select one key, or all keys of a folder: a name that is empty or ends with a slash."""
+        whole = self._prefix + key.encode()
+        if whole.endswith(b"/"):
+            return {"key": _text(whole), "range_end": _text(whole[:-1] + b"0")}
+        return {"key": _text(whole)}
+
+    def get(self, key: str) -> Json:
+        """Return the operation that reads a key or folder."""
+        return {"request_range": self.keys(key)}
+
+    def put(self, key: str, value: bytes | None, lease: int = 0) -> Json:
+        """Return the operation that writes a key, or with None deletes a key or folder."""
+        request = self.keys(key)
+        if value is None:
+            return {"request_delete_range": request}
+        request["value"] = _text(value)
+        if lease:
+            request["lease"] = str(lease)
+        return {"request_put": request}
+
+    def created_at(self, key: str, revision: int) -> Json:
+        """Return the condition that a key was created at this revision; 0: that it is absent."""
+        return {**self.keys(key), "target": "CREATE", "create_revision": str(revision)}
+
+    def equals(self, key: str, value: bytes | None) -> Json:
+        """Return the condition that a key has this value; None: that it is absent."""
+        if value is None:
+            return self.created_at(key, 0)
+        return {**self.keys(key), "target": "VALUE", "value": _text(value)}
+
+    def entries(self, answer: Json) -> dict[str, Entry]:
+        """Return what a range request or a transaction has read, by key."""
+        ranges = [each.get("response_range", {}) for each in answer.get("responses", ())]
+        found = [self._entry(pair) for each in (answer, *ranges) for pair in each.get("kvs", ())]
+        return {entry.key: entry for entry in found}
+
+    def _entry(self, pair: Json) -> Entry:
+        # The gateway leaves out members that are zero or empty.
+        return Entry(
+            b64decode(pair["key"])[len(self._prefix) :].decode(errors="replace"),
+            b64decode(pair.get("value", "")),
+            int(pair.get("create_revision", 0)),
+            int(pair.get("mod_revision", 0)),
+            int(pair.get("lease", 0)),
+        )
+
+    # --- calls; all raise EtcdError ---------------------------------------------------------------
+
+    async def transact(
+        self, then: Sequence[Json], *, when: Sequence[Json] = (), otherwise: Sequence[Json] = ()
+    ) -> Json:
+        """Execute up to 4,096 operations, of 1.5 MiB together, as one. Reads are linearizable."""
+        size = NESTED_OPERATIONS
+        if len(then) > 2 * size:
+            starts = range(0, len(then), size)
+            then = [{"request_txn": {"success": then[start : start + size]}} for start in starts]
+        return await self.call("kv/txn", {"compare": when, "success": then, "failure": otherwise})
+
+    async def pages(
+        self, folder: str, size: int = PAGE_KEYS
+    ) -> AsyncIterator[tuple[int, Mapping[str, Entry]]]:
+        """Read a folder as of one revision; yield that revision with each page."""
+        request = {**self.keys(folder), "limit": size}
+        has_more = True
+        while has_more:
+            answer = await self.call("kv/range", request, timeout_s=PAGE_LIMIT_S)
+            yield request.setdefault("revision", revision_of(answer)), self.entries(answer)
+            if has_more := answer.get("more", False):
+                request["key"] = _text(b64decode(answer["kvs"][-1]["key"]) + b"\0")
+
+    async def watch(self, folder: str, after: int) -> AsyncGenerator[list[Entry], None]:
+        """Yield the changes after a revision, in whole revisions. Deleted keys have no ``created``.
+
+        A frozen member is silent, so the caller must notice by other means that it is behind.
+        """
+        url, body = self.url, {"create_request": {**self.keys(folder), "start_revision": after + 1}}
+        try:
+            async with asyncio.timeout(self.timeout_s):
+                response = await self._send(url, "watch", body)
+            try:
+                async for line in response.aiter_lines():
+                    result = _result(line, response.status_code)
+                    if result.get("canceled"):
+                        raise EtcdError(result.get("cancel_reason", "compacted"), OUT_OF_RANGE)
+                    if events := result.get("events"):
+                        yield [self._entry(event["kv"]) for event in events]
+            finally:
+                await response.aclose()
+        except (httpx.HTTPError, OSError) as error:
+            raise EtcdError(_cause(error)) from error
+
+    async def call(self, path: str, body: Json, *, timeout_s: float | None = None) -> Json:
+        """Return the first answer of any member."""
+        timeout_s = timeout_s or self.timeout_s
+        loop = asyncio.get_running_loop()
+        deadline, turn = loop.time() + timeout_s, self.urls.index(self.url)
+        failure = EtcdError(f"no answer within {timeout_s:g} s")
+        asked: dict[asyncio.Task[Json | EtcdError], str] = {}
+        try:
+            # Also a member that still owes an answer is asked again: etcd drops, without a word,
+            # what it has forwarded to a leader that is lost.
+            while loop.time() < deadline:
+                url = self.urls[turn % len(self.urls)]
+                asked[loop.create_task(self.ask(url, path, body))] = url
+                turn += 1
+                done, _ = await asyncio.wait(
+                    asked, timeout=timeout_s / 10, return_when=asyncio.FIRST_COMPLETED
+                )
+                for task in done:
+                    url, answer = asked.pop(task), task.result()
+                    if not isinstance(answer, EtcdError):
+                        self.url = url
+                        return answer
+                    if answer.code in _FINAL or answer.is_out_of_space:
+                        raise answer
+                    failure = answer if answer.code or not failure.code else failure
+                if done:
+                    await asyncio.sleep(RETRY_S)
+            raise failure
+        finally:
+            for task in asked:
+                task.cancel()
+
+    async def ask(
+        self, url: str, path: str, body: Json, timeout_s: float = PAGE_LIMIT_S
+    ) -> Json | EtcdError:
+        """Ask one member once. The error is returned, not raised."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                if self._user and url not in self._tokens:
+                    login = {"name": self._user[0], "password": self._user[1]}
+                    self._tokens[url] = (await self._post(url, "auth/authenticate", login))["token"]
+                return await self._post(url, path, body)
+        except (httpx.HTTPError, OSError) as error:
+            return EtcdError(_cause(error))
+        except EtcdError as error:
+            if error.code == _UNAUTHENTICATED or "auth store is old" in str(error):
+                self._tokens.pop(url, None)
+            return error
+
+    async def _post(self, url: str, path: str, body: Json) -> Json:
+        response = await self._send(url, path, body)
+        try:
+            return _result(await response.aread(), response.status_code)
+        finally:
+            await response.aclose()
+
+    async def _send(self, url: str, path: str, body: Json) -> httpx.Response:
+        # With this header a member without a leader refuses at once, and ends its watches.
+        headers = {"grpc-metadata-hasleader": "true"}
+        if url in self._tokens:
+            headers["authorization"] = self._tokens[url]
+        request = httpx.Request("POST", f"{url}/v3/{path}", headers=headers, json=body)
+        return await self._http.handle_async_request(request)
+
+
+def revision_of(answer: Json) -> int:
+    """Return the revision of the cluster at the time of an answer."""
+    return int(answer["header"]["revision"])
+
+
+def _result(content: bytes | str, status: int) -> Json:
+    """Read an answer, or one message of a stream. The form of errors differs by version."""
+    try:
+        answer = json.loads(content)
+    except ValueError:
+        answer = None
+    if isinstance(answer, dict):
+        result = answer.get("result", answer)
+        if status == 200 and isinstance(result, dict) and ("header" in result or not result):
+            return result
+        error = answer["error"] if isinstance(answer.get("error"), dict) else answer
+        code = error.get("grpc_code", error.get("code"))
+        if isinstance(code, int):
+            raise EtcdError(str(error.get("message")).removeprefix("etcdserver: "), code)
+    raise EtcdError(f"not the JSON gateway of etcd 3.4 or later: HTTP {status} {content[:120]!r}")
+
+
+def _cause(error: Exception) -> str:
+    if isinstance(error, TimeoutError):
+        return "no answer in time"
+    return str(error) or "the connection was closed"
+
+
+def _text(content: bytes) -> str:
+    return b64encode(content).decode("ascii")

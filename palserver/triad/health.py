@@ -1,0 +1,115 @@
+"""Find out why etcd does not work, in words for its administrator, and free its space."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+
+from palserver.triad.etcd import Etcd, EtcdError, Json, revision_of
+
+SLOW_S = 0.5
+SLOW_SHOWN_S = 10.0
+CHECK_S = 10.0
+CLEAN_S = 300.0
+DEFRAGMENT_LIMIT_S = 120.0
+
+FULL = (
+    "etcd is out of space (NOSPACE), so no seat is granted or returned. Run etcdctl compact,"
+    " defrag --cluster and alarm disarm, and switch on its automatic compaction."
+)
+
+log = logging.getLogger("palserver")
+
+
+class Health:
+    """What one server knows about the state of etcd.
+
+    Attributes:
+        failure: Why the last attempt to read the roster failed.
+    """
+
+    def __init__(self, etcd: Etcd) -> None:
+        self._etcd = etcd
+        self._statuses: dict[str, Json | EtcdError] = {}
+        self._check_at = self._clean_at = self._slow_until = -math.inf
+        self._was_slow = False
+        self.is_full = False
+        self.failure = ""
+
+    def note_answer(self, took_s: float) -> None:
+        """Note how long a request took. One late answer is no sign: etcd may have elected."""
+        if took_s > SLOW_S and self._was_slow:
+            self._slow_until = time.monotonic() + SLOW_SHOWN_S
+        self._was_slow = took_s > SLOW_S
+
+    def problems(self) -> Iterator[str]:
+        """Name each cause with its remedy."""
+        if self.is_full:
+            yield FULL
+        elif self.failure:
+            yield _explain(self.failure, self._statuses)
+        if time.monotonic() < self._slow_until:
+            yield f"etcd is slow: answers take more than {SLOW_S:g} s. Check its disks and network."
+        for url, status in self._statuses.items():
+            if isinstance(status, EtcdError) and not status.code:
+                yield f"The etcd member {url} does not answer: {status}."
+
+    async def check(self, *, may_clean: bool) -> None:
+        """Ask each member for its state, if that is due or something is wrong."""
+        etcd, now = self._etcd, time.monotonic()
+        if now < self._check_at and not any(self.problems()):
+            return
+        self._check_at = now + CHECK_S
+        asked = [etcd.ask(url, "maintenance/status", {}, etcd.timeout_s) for url in etcd.urls]
+        self._statuses = dict(zip(etcd.urls, await asyncio.gather(*asked), strict=True))
+        alarms = [each.get("errors") for each in self._statuses.values() if isinstance(each, dict)]
+        if self.is_full or "NOSPACE" in str(alarms):
+            # A user without etcd's root role may not see the alarms.
+            try:
+                await etcd.transact([etcd.put("probe", b"1")])
+                self.is_full = False
+            except EtcdError as error:
+                self.is_full |= error.is_out_of_space
+        if self.is_full and may_clean and now >= self._clean_at:
+            try:
+                await self._clean()
+            except EtcdError as error:
+                self._clean_at = now + CLEAN_S
+                log.warning("The space of etcd could not be freed: %s.", error)
+
+    async def _clean(self) -> None:
+        """Drop the history of etcd, unless it has keys of others, who may need it."""
+        etcd = self._etcd
+        ranges = etcd.keys(""), {"key": "AA==", "range_end": "AA=="}
+        answer = await etcd.transact([{"request_range": r | {"count_only": True}} for r in ranges])
+        ours, everyone = (each["response_range"].get("count") for each in answer["responses"])
+        if ours != everyone:
+            return
+        self._clean_at = time.monotonic() + CLEAN_S
+        log.warning("etcd is out of space. Compacting it; switch on its automatic compaction.")
+        with suppress(EtcdError):  # it may be compacted already
+            request = {"revision": revision_of(answer), "physical": True}
+            await etcd.call("kv/compaction", request, timeout_s=DEFRAGMENT_LIMIT_S)
+        for url in etcd.urls:
+            await etcd.ask(url, "maintenance/defragment", {}, DEFRAGMENT_LIMIT_S)
+        for alarm in (await etcd.call("maintenance/alarm", {"action": "GET"})).get("alarms", ()):
+            if alarm.get("alarm") == "NOSPACE":
+                await etcd.call("maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
+
+
+def _explain(failure: str, statuses: Mapping[str, Json | EtcdError]) -> str:
+    errors = [each for each in statuses.values() if isinstance(each, EtcdError)]
+    if any("no leader" in str(each) for each in (failure, *errors)):
+        return "etcd has no quorum. Start its members, or repair the network between them."
+    if errors and len(errors) == len(statuses) and not any(each.code for each in errors):
+        return (
+            "No etcd member answers: etcd is down, unreachable or too slow."
+            " Check also --etcd and the certificates."
+        )
+    if failure.startswith("no answer"):
+        return f"etcd is slow or has no quorum: {failure}. Check its members, disks and network."
+    return f"etcd cannot be used: {failure}."

@@ -1,0 +1,102 @@
+"""Each server's copy of the rows in etcd: what brings them back if etcd is restored or replaced."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sqlite3
+import time
+from collections.abc import Mapping
+from pathlib import Path
+
+from palclient.platforms.files import open_private
+from palserver.triad.head import MARK, META, Head
+from palserver.triad.rows import Rows
+
+FILE = "triad.db"
+RETRY_S = 5.0
+UNSAVED_LIMIT = 500_000
+
+log = logging.getLogger("palserver")
+
+
+class LocalCopy:
+    """A database that is not flushed, and that never stops the service: etcd has the originals.
+
+    Opening raises sqlite3.Error, OSError, or ValueError for the copy of a newer version.
+
+    Attributes:
+        problem: Why the last write failed.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / FILE
+        self._unsaved: Rows | None = {}
+        self._is_replaced = False
+        self._retry_at = 0.0
+        self.problem = ""
+        try:
+            self.head = self._open()
+        except sqlite3.OperationalError:
+            raise
+        except sqlite3.DatabaseError as error:
+            log.warning("%s is damaged (%s). It is copied from etcd again.", self._path, error)
+            self.close()
+            self._path.replace(self._path.with_suffix(".damaged"))
+            self.head = self._open()
+
+    def _open(self) -> Head:
+        os.close(open_private(self._path, os.O_RDWR | os.O_CREAT))
+        self._db = sqlite3.connect(self._path)
+        self._db.executescript(
+            "PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;"
+            "CREATE TABLE IF NOT EXISTS rows (key TEXT PRIMARY KEY, value BLOB) WITHOUT ROWID"
+        )
+        (verdict,) = self._db.execute("PRAGMA quick_check(1)").fetchone()
+        if verdict != "ok":
+            raise sqlite3.DatabaseError(verdict)
+        found = self._db.execute("SELECT * FROM rows WHERE key IN (?, ?)", (MARK, META))
+        return Head().updated(dict(found))
+
+    def rows(self) -> dict[str, bytes]:
+        """Return all rows."""
+        saved = {} if self._is_replaced else dict(self._db.execute("SELECT * FROM rows"))
+        return {key: value for key, value in (saved | (self._unsaved or {})).items() if value}
+
+    def replace(self, rows: Mapping[str, bytes | None]) -> None:
+        """Keep only these rows."""
+        self._unsaved, self._is_replaced = {}, True
+        self.update(rows)
+
+    def update(self, rows: Mapping[str, bytes | None]) -> None:
+        """Apply changes. Those that cannot be written are tried again with later ones."""
+        self.head = self.head.updated(rows)
+        if self._unsaved is None:
+            return
+        self._unsaved.update(rows)
+        if time.monotonic() < self._retry_at:
+            return
+        try:
+            self._save(self._unsaved)
+        except sqlite3.Error as error:
+            self._retry_at = time.monotonic() + RETRY_S
+            self.problem = f"Its copy of the seat table is not written ({error}). Check its disk."
+            if len(self._unsaved) > UNSAVED_LIMIT:
+                self._unsaved, self._is_replaced = None, False
+                self.problem += " Then restart the server."
+        else:
+            self._unsaved, self._is_replaced, self.problem = {}, False, ""
+
+    def _save(self, rows: Rows) -> None:
+        with self._db as db:
+            if self._is_replaced:
+                db.execute("DELETE FROM rows")
+            gone = [(key,) for key, value in rows.items() if value is None]
+            db.executemany("DELETE FROM rows WHERE key = ?", gone)
+            db.executemany(
+                "REPLACE INTO rows VALUES (?, ?)", [row for row in rows.items() if row[1]]
+            )
+
+    def close(self) -> None:
+        """Close the database."""
+        self._db.close()

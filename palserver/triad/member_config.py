@@ -1,0 +1,109 @@
+"""The configuration of an etcd cluster with a member on each machine of a license. No I/O."""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from palclient.errors import ConfigError
+
+DEFAULT_PORT = 2379
+ELECTION_MS = 500
+"""Half of etcd's default, so that a new leader is there before the master's lease ends."""
+
+Configuration = Mapping[str, str | int | Mapping[str, str | bool]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    """It serves clients on ``port``, and its peers on the next one."""
+
+    name: str
+    host: str
+    port: int
+
+    def url(self, *, for_peers: bool = False, host: str = "") -> str:
+        """Return one of its two URLs."""
+        host = host or self.host
+        return f"https://{f'[{host}]' if ':' in host else host}:{self.port + for_peers}"
+
+
+def members_of(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[Member]:
+    """Return the members for the hosts of the SERVER lines. Raises ConfigError."""
+    if len(hosts) != 3:
+        advice = "A single server needs no etcd. For a triad, ask the publisher for a license."
+        raise ConfigError(f"The license has {len(hosts)} SERVER lines, not 3.", advice=advice)
+    members: list[Member] = []
+    for host in [each.strip("[]").lower() for each in hosts]:
+        if host == "this_host" or not re.fullmatch(r"[\w:][\w.:-]*", host, re.ASCII):
+            advice = "On each SERVER line, write the name under which the others reach that host."
+            raise ConfigError(f"etcd cannot use the host {host!r}.", advice=advice)
+        before = sum(each.host == host for each in members)
+        name = host.replace(":", "_") + (f"-{before + 1}" if before else "")
+        members.append(Member(name=name, host=host, port=port + 2 * before))
+    return members
+
+
+def listen_address(host: str) -> str:
+    """Return where a member listens by default: etcd binds to no name."""
+    try:
+        return str(ipaddress.ip_address(host))
+    except ValueError:
+        return "127.0.0.1" if host == "localhost" else "0.0.0.0"  # noqa: S104
+
+
+def configuration_of(
+    own: Member,
+    members: Sequence[Member],
+    *,
+    data_dir: Path,
+    ca: Path,
+    cert: Path,
+    key: Path,
+    joins: bool,
+) -> Configuration:
+    """Return the settings of a member, under the names of etcd's configuration file."""
+    listen = listen_address(own.host)
+    security: dict[str, str | bool] = {
+        "cert-file": str(cert),
+        "key-file": str(key),
+        "trusted-ca-file": str(ca),
+        "client-cert-auth": True,
+    }
+    return {
+        "name": own.name,
+        "data-dir": str(data_dir),
+        "listen-client-urls": own.url(host=listen),
+        "advertise-client-urls": own.url(),
+        "listen-peer-urls": own.url(for_peers=True, host=listen),
+        "initial-advertise-peer-urls": own.url(for_peers=True),
+        "initial-cluster": ",".join(f"{each.name}={each.url(for_peers=True)}" for each in members),
+        "initial-cluster-state": "existing" if joins else "new",
+        "initial-cluster-token": "palserver",
+        "heartbeat-interval": ELECTION_MS // 10,
+        "election-timeout": ELECTION_MS,
+        "auto-compaction-mode": "periodic",
+        "auto-compaction-retention": "5m",
+        # Otherwise a member keeps 100,000 writes in memory.
+        "snapshot-count": 10_000,
+        # In the configuration file of etcd 3.4, both are off by default.
+        "enable-grpc-gateway": True,
+        "pre-vote": True,
+        "client-transport-security": security,
+        "peer-transport-security": security,
+    }
+
+
+def as_yaml(configuration: Configuration) -> list[str]:
+    """Return the lines for ``etcd --config-file``."""
+    lines = []
+    for name, value in configuration.items():
+        if isinstance(value, Mapping):
+            lines += [f"{name}:", *(f"  {line}" for line in as_yaml(value))]
+        else:
+            lines.append(f"{name}: {json.dumps(value, ensure_ascii=False)}")
+    return lines

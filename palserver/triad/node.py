@@ -1,0 +1,103 @@
+"""A server of a triad: it tells the others about its files, and takes its role from the roster."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import replace
+
+from palserver.model import timing
+from palserver.model.digests import digest_configuration
+from palserver.serving.node import Node
+from palserver.site.debug_log import DebugLog
+from palserver.site.files import Files
+from palserver.site.settings import Settings
+from palserver.triad import configuration
+from palserver.triad.growth import grow, open_copy
+from palserver.triad.store import EtcdStore
+from palserver.triad.watches import end_task
+
+log = logging.getLogger("palserver")
+
+
+def open_store(settings: Settings, files: Files) -> EtcdStore:
+    """Return the store of a server with three SERVER lines. Raises ConfigError."""
+    etcd = configuration.new_client(settings, files)
+    grow(settings.state_dir)
+    ttl_s = configuration.with_ttl(settings, files.license).ttl or 0.0
+    return EtcdStore(
+        etcd,
+        open_copy(settings.state_dir),
+        configuration.presence_of(files),
+        lease_s=configuration.lease_s(files.license),
+        dead_s=timing.held_s(max(ttl_s, timing.DEAD_S)),
+    )
+
+
+class TriadNode(Node):
+    """See `Node`."""
+
+    store: EtcdStore
+
+    def __init__(
+        self, settings: Settings, files: Files, store: EtcdStore, debug_log: DebugLog, *, port: int
+    ) -> None:
+        self._given = settings
+        self._connected: set[str] = set()
+        super().__init__(settings, files, store, debug_log, port=port)
+        store.on_change = self.follow_roster
+
+    def configure(self, files: Files) -> None:
+        """See `Node`."""
+        self.settings = configuration.with_ttl(self._given, files.license)
+        super().configure(files)
+        store, own = self.store, configuration.presence_of(files, self.name)
+        store.lease_s = configuration.lease_s(files.license)
+        compared = replace(self.config, triad=tuple(own.servers), heartbeat_s=store.lease_s)
+        self.digests = digest_configuration(compared, files.options)
+        self.names = dict(zip(own.servers, self.config.triad, strict=True))
+        store.own = replace(own, digests=self.digests)
+        store.wake()
+        safe_s = configuration.safe_ttl_s(files.license)
+        if self.config.ttl_s < safe_s:
+            log.warning(
+                "With a --ttl below %g, clients can lose their seats in a failover.", safe_s
+            )
+
+    async def run(self) -> None:
+        """See `Node`. The store works until the last answer has left."""
+        working = asyncio.create_task(self.store.run())
+        working.add_done_callback(lambda _: self.stop())
+        try:
+            await super().run()
+        finally:
+            await end_task(working)
+        if not working.cancelled():
+            working.result()
+
+    def follow_roster(self) -> None:
+        """Take over roles (T11) and ports (T13), and as master log who comes and goes (T14)."""
+        roster = self.store.roster
+        if roster.own.servers == self.store.own.servers:
+            self.names |= {
+                each.server: each.name for each in (roster.own, *roster.peers) if each.name
+            }
+            triad = tuple(self.names[server] for server in roster.order)
+            if (roster.role, triad) != (self.files.role, self.config.triad):
+                self.files = replace(self.files, role=roster.role)
+                self.config = replace(self.config, role=roster.role, triad=triad)
+        self._log_links()
+        self._follow_store()
+
+    def _log_links(self) -> None:
+        store = self.store
+        present = {each.name for each in store.roster.peers if store.view().quorum}
+        for name in sorted(self._connected - present):
+            log.info("Lost connection to %s", name.partition("@")[2])
+        if self._connected and not present:
+            log.info("Lost quorum")
+        if not store.is_master():
+            present = set()
+        for name in sorted(present - self._connected):
+            log.info("Connected to %s", name.partition("@")[2])
+        self._connected = present

@@ -1,0 +1,94 @@
+"""Carry a command to the other servers through etcd, so that they need no further port or secret.
+
+Request and answers have a lease of their own, and are deleted with it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import secrets
+import zlib
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from palserver.site.admin_channel import Execute, outcome_of
+from palserver.triad.etcd import Entry, Etcd, EtcdError
+from palserver.triad.session import LIVE
+from palserver.triad.store import EtcdStore
+
+ASKED = LIVE + "asked/"
+ANSWERS = "answers/"
+ANSWER_S = 30
+POLL_S = 0.05
+PART_BYTES = 400_000
+
+log = logging.getLogger("palserver")
+
+
+class Relay:
+    """Asks other servers, and passes what they ask to ``execute``."""
+
+    def __init__(self, store: EtcdStore, execute: Execute) -> None:
+        self._store, self._etcd, self._execute = store, store.etcd, execute
+        self._answering: dict[str, asyncio.Task[None]] = {}
+
+    async def ask(
+        self, servers: Sequence[str], command: str, arguments: Mapping[str, object]
+    ) -> dict[str, dict[str, Any]]:
+        """Return the outcomes of the servers that answer, as `outcome_of` gives them."""
+        etcd, outcomes = self._etcd, {}
+        names = {server: secrets.token_hex(8) for server in servers}
+        with suppress(EtcdError):
+            lease = int((await etcd.call("lease/grant", {"TTL": ANSWER_S}))["ID"])
+            requests = {name: [server, command, arguments] for server, name in names.items()}
+            await etcd.transact(
+                [
+                    etcd.put(ASKED + name, json.dumps(r).encode(), lease)
+                    for name, r in requests.items()
+                ]
+            )
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ANSWER_S):
+                    for server, name in names.items():
+                        if outcome := await self._wait_for(server, name):
+                            outcomes[server] = outcome
+            await etcd.call("lease/revoke", {"ID": str(lease)})
+        return outcomes
+
+    async def _wait_for(self, server: str, name: str) -> Any:
+        etcd = self._etcd
+        while server in self._store.roster.others:
+            await asyncio.sleep(POLL_S)
+            if etcd.entries(await etcd.call("kv/range", etcd.keys(ANSWERS + name))):
+                pages = etcd.pages(f"{ANSWERS}{name}/", size=2)
+                parts = [each.value async for _, page in pages for each in page.values()]
+                return json.loads(zlib.decompress(b"".join(parts))) if parts else None
+        return None
+
+    def answer_new(self) -> None:
+        """Begin to answer the requests of the store's last read, each once."""
+        entries = self._store.session.entries
+        self._answering = {
+            key: task for key, task in self._answering.items() if key in entries or not task.done()
+        }
+        for key, entry in entries.items():
+            if key.startswith(ASKED) and key not in self._answering:
+                self._answering[key] = asyncio.create_task(self._answer(self._etcd, entry))
+
+    async def _answer(self, etcd: Etcd, entry: Entry) -> None:
+        server, *request = json.loads(entry.value)
+        if server != self._store.own.server:
+            return
+        outcome = await outcome_of(self._execute, json.dumps(request).encode())
+        content = await asyncio.to_thread(zlib.compress, json.dumps(outcome).encode())
+        key = ANSWERS + entry.key.removeprefix(ASKED)
+        try:
+            for start in range(0, len(content), PART_BYTES):
+                part = content[start : start + PART_BYTES]
+                await etcd.transact([etcd.put(f"{key}/{start:012}", part, entry.lease)])
+            await etcd.transact([etcd.put(key, b"complete", entry.lease)])
+        except EtcdError as error:
+            log.warning("Cannot answer the %s of another server: %s.", request[0], error)

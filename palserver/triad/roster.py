@@ -1,0 +1,122 @@
+"""Which servers are present, and what follows for one of them (T1 to T5, T11). No I/O."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict, dataclass, field, fields
+
+from palserver.model.digests import PARTS, differing_parts
+from palserver.model.roles import Role
+from palserver.triad.head import Head
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Presence:
+    """What a server tells the others while it runs.
+
+    Attributes:
+        server: Identifies its SERVER line, also in a later license.
+        name: Its ``port@host``, with the port that it has taken (T13).
+        servers: The three lines of its license, in order.
+        alphabetical: The same, by host.
+        is_ready: It has loaded the table.
+        brings: Term and writes of its local copy, if etcd lacks them.
+    """
+
+    server: str
+    name: str
+    servers: list[str]
+    alphabetical: list[str]
+    primary_is_master: bool = False
+    digests: str = ""
+    is_ready: bool = False
+    brings: list[int] = field(default_factory=list)
+
+    def encode(self) -> bytes:
+        """Return the stored value."""
+        return json.dumps(asdict(self)).encode()
+
+    @classmethod
+    def decode(cls, value: bytes) -> Presence:
+        """Read a stored value. A later version may add members."""
+        members = json.loads(value)
+        return cls(**{each.name: members[each.name] for each in fields(cls)})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Roster:
+    """What the server ``own`` has read from etcd. ``master`` is who holds the master key."""
+
+    own: Presence
+    others: Mapping[str, Presence] = field(default_factory=dict)
+    master: str = ""
+    head: Head = field(default_factory=Head)
+
+    @property
+    def peers(self) -> list[Presence]:
+        """The other servers of this license that are present. One of them makes a quorum."""
+        return [each for each in self.others.values() if each.server in self.own.servers]
+
+    @property
+    def has_order_mismatch(self) -> bool:
+        """Whether a peer has the same SERVER lines in another order."""
+        own = self.own.servers
+        return any(each.servers != own and {*each.servers} == {*own} for each in self.peers)
+
+    @property
+    def order(self) -> list[str]:
+        """Primary, secondary and tertiary."""
+        return self.own.alphabetical if self.has_order_mismatch else self.own.servers
+
+    def role_of(self, server: str) -> Role | None:
+        """Return None for a server that is not in this license."""
+        return dict(zip(self.order, Role, strict=True)).get(server)
+
+    @property
+    def role(self) -> Role:
+        """The role of this server."""
+        return list(Role)[self.order.index(self.own.server)]
+
+    @property
+    def is_intruder(self) -> bool:
+        """Whether the table is in use by a triad that has no server in common with this one."""
+        owners = {*self.head.meta.servers}
+        return owners.isdisjoint(self.own.servers) and not owners.isdisjoint(self.others)
+
+    @property
+    def repairer(self) -> str:
+        """The server with the latest copy of what etcd lacks. Nobody serves while there is one."""
+        copies = [(each.brings, each.server) for each in (self.own, *self.peers) if each.brings]
+        return max(copies)[1] if copies else ""
+
+    @property
+    def may_hold_key(self) -> bool:
+        """Whether this server may have the master key, to serve or to repair."""
+        if self.is_intruder:
+            return False
+        if self.repairer:
+            return self.repairer == self.own.server
+        return self.role is not Role.TERTIARY
+
+    @property
+    def is_primary_ready(self) -> bool:
+        """Whether another server is the primary, also by its own license, and could take over."""
+        primary = self.others.get(self.order[0])
+        if primary is None or not primary.is_ready:
+            return False
+        return self.has_order_mismatch or primary.servers[0] == primary.server
+
+    def differences(self) -> Iterator[str]:
+        """Say which servers have other files than this one."""
+        if self.is_intruder:
+            yield "Another triad uses the same keys in etcd. Give this one its own --etcd-prefix."
+        if self.has_order_mismatch:
+            yield "License File SERVER line order mismatch. Using alphabetical order."
+        for other in self.others.values():
+            if parts := differing_parts(self.own.digests, other.digests):
+                what = " and ".join(PARTS[part] for part in parts)
+                yield (
+                    f"The files differ: {other.name} has {what}."
+                    " Copy the same files to all three servers, and run palserver reread."
+                )

@@ -1,0 +1,158 @@
+"""The seat table in etcd: a row for each checkout, and one for the dead ids of a write."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import count
+
+from palserver.model.json_fields import from_json, to_json
+from palserver.model.record_codec import records_from_json, records_to_json
+from palserver.model.seats import DEAD_LIMIT, FRESH, DeadId, Record, SeatRecord, Table, Version
+from palserver.triad.head import TABLE, Mark
+
+HELD = TABLE + "held/"
+DEAD = TABLE + "dead/"
+
+WRITE_BYTES = 400_000
+"""A write ends after this many. etcd accepts 1.5 MiB, and 4,096 rows of `ROW_BYTES` are more."""
+
+ROW_BYTES = 300
+PRUNED_AT_ONCE = 16
+
+Rows = dict[str, bytes | None]
+"""Values by key; None deletes."""
+
+
+class StoredTable:
+    """A table as etcd has it. ``now`` is the monotonic clock, in seconds."""
+
+    def __init__(self) -> None:
+        self.table = Table({}, now=0.0)
+        # When each row of dead ids was first seen, and how many it has.
+        self._dead: OrderedDict[str, tuple[float, int]] = OrderedDict()
+        self._dead_count = 0
+
+    def read(self, rows: Mapping[str, bytes | None], version: Version, now: float) -> None:
+        """Apply what a master wrote up to ``version``. Raises ValueError for foreign rows."""
+        held: list[SeatRecord] = []
+        freed: list[SeatRecord] = []
+        dead: list[DeadId] = []
+        for key, value in rows.items():
+            if key.startswith(HELD):
+                freed += self.table.freed(key[len(HELD) :], version)
+                held += _seats(value) if value else ()
+            elif key.startswith(DEAD):
+                ids = from_json(value) if value else ()
+                dead += [DeadId(id=each, version=version) for each in ids]
+                self._count_dead(key, len(ids), now)
+        kept = {(seat.feature, seat.index) for seat in held} if freed else set()
+        freed = [seat for seat in freed if (seat.feature, seat.index) not in kept]
+        self.table.apply([*freed, *held, *dead], now)
+
+    def write(self, records: Sequence[Record], mark: Mark, now: float, *, dead_s: float) -> Rows:
+        """Apply records, and return the rows that change. Dead ids are kept for ``dead_s``."""
+        changed: dict[str, None] = {}
+        dead = []
+        for record in records:
+            if isinstance(record, DeadId):
+                dead.append(record.id)
+                continue
+            for seat in (self.table.seat(record.feature, record.index), record):
+                if seat and seat.grant:
+                    changed[seat.grant.id] = None
+        self.table.apply(records, now)
+        rows: Rows = {HELD + each: _value(self.table.seats_of(each)) for each in changed}
+        if dead:
+            for _ in range(min(PRUNED_AT_ONCE, len(self._dead))):
+                key, (since, size) = next(iter(self._dead.items()))
+                if now < since + dead_s and self._dead_count - size < DEAD_LIMIT:
+                    break
+                rows[key] = None
+                self._count_dead(key, 0, now)
+            key = f"{DEAD}{mark.term:010}-{mark.writes:012}"
+            rows[key] = to_json(dead).encode()
+            self._count_dead(key, len(dead), now)
+        return rows
+
+    def _count_dead(self, key: str, size: int, now: float) -> None:
+        self._dead_count += size - self._dead.pop(key, (now, 0))[1]
+        if size:
+            self._dead[key] = now, size
+
+
+def split_records(records: Sequence[Record]) -> Iterator[Sequence[Record]]:
+    """Cut a batch into writes, but only between two decisions or after a returned id."""
+    start = size = 0
+    last: Record | None = None
+    for position, record in enumerate(records):
+        is_new = not isinstance(last, SeatRecord) or last.version != record.version
+        if size >= WRITE_BYTES and is_new:
+            yield records[start:position]
+            start, size = position, 0
+        if isinstance(record, DeadId):
+            size += len(record.id)
+        elif isinstance(last, SeatRecord) and (last.seq, last.grant) == (record.seq, record.grant):
+            size += len("100000,")
+        else:
+            grant = record.grant
+            size += ROW_BYTES + (len((grant.holder_json + grant.nonce).encode()) if grant else 0)
+        last = record
+    if records:
+        yield records[start:]
+
+
+def split_rows(rows: Rows) -> Iterator[Rows]:
+    """Cut rows into writes. Deletions come first, so that no seat is ever in two rows."""
+    part: Rows = {}
+    size = 0
+    for key, value in sorted(rows.items(), key=lambda row: row[1] is not None):
+        if size >= WRITE_BYTES:
+            yield part
+            part, size = {}, 0
+        part[key] = value
+        size += ROW_BYTES + len(value or b"")
+    yield part
+
+
+def replacing(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Rows:
+    """Return the changes that make ``stored`` equal to a later copy of it."""
+    keys = [key for key in {**stored, **copy} if key.startswith((HELD, DEAD))]
+    return {key: copy.get(key) for key in keys if copy.get(key) != stored.get(key)}
+
+
+def merging(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Rows:
+    """Return the changes that add the checkouts of a copy which has gone another way.
+
+    If both gave away the same seat, the holder gets another one, if need be beyond the pool. Then
+    nothing is granted until enough seats are back.
+    """
+    known = StoredTable()
+    known.read(stored, FRESH, 0.0)
+    added = {
+        key: _seats(value)
+        for key, value in copy.items()
+        if key.startswith(HELD) and key not in stored and not known.table.dead(key[len(HELD) :])
+    }
+    wanted = {(seat.feature, seat.index) for seats in added.values() for seat in seats}
+    indexes: dict[str, Iterator[int]] = {}
+
+    def placed(seat: SeatRecord) -> SeatRecord:
+        pool = seat.feature
+        if known.table.seat(pool, seat.index) is None:
+            return seat
+        unwanted = (
+            each for each in indexes.setdefault(pool, count()) if (pool, each) not in wanted
+        )
+        return replace(seat, index=next(i for i in unwanted if not known.table.seat(pool, i)))
+
+    return {key: _value([placed(seat) for seat in seats]) for key, seats in added.items()}
+
+
+def _seats(value: bytes) -> list[SeatRecord]:
+    return [each for each in records_from_json(from_json(value)) if isinstance(each, SeatRecord)]
+
+
+def _value(seats: Sequence[SeatRecord]) -> bytes | None:
+    return to_json(records_to_json(seats)).encode() if seats else None

@@ -1,0 +1,149 @@
+"""A server's lease in etcd, and the keys that end with it: its presence, and the master key."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+
+from palserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER
+from palserver.triad.etcd import Entry, Etcd, Json, revision_of
+from palserver.triad.head import MARK, META, Head
+from palserver.triad.replica import head_of
+from palserver.triad.roster import Presence, Roster
+
+LIVE = "live/"
+SERVERS = LIVE + "servers/"
+MASTER = LIVE + "master"
+RELEASED = LIVE + "released"
+"""Has the token of the last master, once that has said that it serves no more."""
+
+
+class Session:
+    """All coroutines raise EtcdError. Times are of the monotonic clock.
+
+    Attributes:
+        lease: 0 without one.
+        lease_s: As granted: etcd raises what is below its minimum.
+        entries: What `read` found last, at ``revision``.
+        token: That of this server's last election.
+    """
+
+    def __init__(self, etcd: Etcd) -> None:
+        self._etcd = etcd
+        self._is_announced = False
+        self._running_out = ""
+        self._vacant_since = NEVER
+        self.lease = self.lease_s = self.revision = 0
+        self.renewed_at = LONG_AGO
+        self.entries: Mapping[str, Entry] = {}
+        self.token = ""
+        self.has_twin = False
+
+    @property
+    def valid_until(self) -> float:
+        """Until when the lease lasts at least, even if the clocks differ in speed."""
+        return self.renewed_at + LEASE_SHARE * self.lease_s
+
+    @property
+    def holds_key(self) -> bool:
+        """Whether the master key was this server's at the last read."""
+        return MASTER in self.entries and self.entries[MASTER].lease == self.lease
+
+    def fence(self) -> Json:
+        """Return the condition that the master key is the one of the last read, or still absent."""
+        key = self.entries.get(MASTER)
+        return self._etcd.created_at(MASTER, key.created if key else 0)
+
+    async def renew(self, lease_s: int) -> None:
+        """Keep the lease alive, or take a new one if it has ended."""
+        sent_at = time.monotonic()
+        answer = (
+            await self._etcd.call("lease/keepalive", {"ID": str(self.lease)}) if self.lease else {}
+        )
+        if int(answer.get("TTL", 0)) <= 0:
+            self.lease, self._is_announced = 0, False
+            answer = await self._etcd.call("lease/grant", {"TTL": lease_s})
+        self.lease, self.lease_s, self.renewed_at = int(answer["ID"]), int(answer["TTL"]), sent_at
+
+    async def read(self, own: Presence) -> Roster:
+        """Return who is present and how far the table is, as a quorum of etcd confirms."""
+        etcd = self._etcd
+        answer = await etcd.transact([etcd.get(key) for key in (LIVE, MARK, META)])
+        entries, self.revision = etcd.entries(answer), revision_of(answer)
+        present = [
+            Presence.decode(e.value) for key, e in entries.items() if key.startswith(SERVERS)
+        ]
+        self.entries = entries
+        self._vacant_since = (
+            NEVER if MASTER in entries else min(self._vacant_since, time.monotonic())
+        )
+        return Roster(
+            own=own,
+            others={each.server: each for each in present if each.server != own.server},
+            master=entries[MASTER].value.decode() if MASTER in entries else "",
+            head=head_of(entries),
+        )
+
+    async def announce(self, own: Presence) -> None:
+        """Publish the presence, if it has changed. It replaces that of an earlier run once."""
+        key, value = SERVERS + own.server, own.encode()
+        found = self.entries.get(key)
+        self.has_twin = found is not None and found.lease != self.lease and self._is_announced
+        if not self.has_twin and (
+            found is None or (found.value, found.lease) != (value, self.lease)
+        ):
+            await self._etcd.transact([self._etcd.put(key, value, self.lease)])
+            self._is_announced = True
+
+    # --- the master key ---------------------------------------------------------------------------
+
+    async def observe_master(self, token: str) -> None:
+        """Note whether the lease of another master is in its last second."""
+        answer = await self._etcd.call("lease/timetolive", {"ID": str(self.entries[MASTER].lease)})
+        if "grantedTTL" in answer:
+            self._running_out = token if int(answer.get("TTL", 0)) <= 0 else ""
+
+    def is_vacant(self, token: str) -> bool:
+        """Whether the master of this token has lost its key, and serves no more.
+
+        A key can go before its time: an administrator deletes it, or an etcd leader that was stuck
+        revokes all leases. Unless its lease was seen to run out, a whole one must pass first.
+        """
+        if MASTER in self.entries:
+            return False
+        has_waited = time.monotonic() >= self._vacant_since + self.lease_s
+        return has_waited or token in {"", self.token, self._running_out, self.released}
+
+    @property
+    def released(self) -> str:
+        """The value of `RELEASED` at the last read."""
+        return self.entries[RELEASED].value.decode() if RELEASED in self.entries else ""
+
+    async def elect(self, server: str, found: Head, head: Head) -> bool:
+        """Take or keep the master key and begin a term, unless something has changed since."""
+        etcd = self._etcd
+        reads = [etcd.get(LIVE), etcd.get(MARK)]
+        writes = [etcd.put(key, value) for key, value in head.rows().items()]
+        self.token = head.mark.token
+        answer = await etcd.transact(
+            [etcd.put(MASTER, server.encode(), self.lease), *writes, *reads],
+            when=[self.fence(), etcd.equals(MARK, found.mark.encode())],
+            otherwise=reads,
+        )
+        self.entries, self._vacant_since = etcd.entries(answer), NEVER
+        return self.holds_key and head_of(self.entries).mark == head.mark
+
+    async def release(self) -> None:
+        """Let the next master begin at once. This server must have stopped serving."""
+        if self.holds_key or MASTER not in self.entries:
+            etcd = self._etcd
+            writes = [etcd.put(MASTER, None), etcd.put(RELEASED, self.token.encode())]
+            await etcd.transact(writes, when=[self.fence()])
+
+    async def leave(self) -> None:
+        """Give up the lease with all its keys. This server must have stopped serving."""
+        if self.holds_key:
+            await self.release()
+        lease, self.lease = self.lease, 0
+        if lease:
+            await self._etcd.call("lease/revoke", {"ID": str(lease)})

@@ -1,0 +1,106 @@
+"""The seat table as rows, and the descent of tables. No etcd is needed."""
+
+import random
+from contextlib import closing
+
+import pytest
+
+from palserver.model.seats import DEAD_LIMIT, FRESH, DeadId, Grant, SeatRecord, Version
+from palserver.triad.head import HISTORY_TERMS, META, Head, Mark, Meta
+from palserver.triad.local_copy import FILE, LocalCopy
+from palserver.triad.rows import StoredTable, merging, split_records
+
+
+def seat(index, op, holder=None, text="{}"):
+    """Return a seat of F; free without a holder."""
+    grant = holder and Grant(
+        id=holder, version="1", count=2, holder_json=text, ttl_s=9.0, granted_at=1.0
+    )
+    return SeatRecord(feature="F", index=index, version=Version(1, op), seq=op, grant=grant)
+
+
+def rows_of(records, stored=None, number=1):
+    """Return the rows of one write."""
+    return (stored or StoredTable()).write(records, Mark(1, number), 0.0, dead_s=60)
+
+
+def holders(stored):
+    """Return who has each seat."""
+    return {index: stored.table.seat("F", index).grant.id for index in stored.table.taken("F")}
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_standby_and_a_newcomer_have_the_table_of_the_master(seed):
+    """Seats change hands in every way, and a watch delivers several writes at once."""
+    rng, master, standby, etcd, unseen = random.Random(seed), StoredTable(), StoredTable(), {}, {}
+    for op in range(1, 100):
+        records = [seat(index, op, rng.choice([None, *"abc"])) for index in rng.sample(range(6), 3)]
+        unseen |= rows_of(records, master, op)
+        if rng.random() < 0.5:
+            standby.read(unseen, Version(1, op), 0.0)
+            etcd, unseen, newcomer = etcd | unseen, {}, StoredTable()
+            newcomer.read({key: value for key, value in etcd.items() if value}, FRESH, 0.0)
+            assert holders(standby) == holders(newcomer) == holders(master)
+
+
+def test_rows_of_dead_ids_do_not_pile_up():
+    """Even if none is old."""
+    master, etcd = StoredTable(), {}
+    for op in range(30):
+        dead = [DeadId(id=f"{op}-{each}", version=Version(1, op)) for each in range(1000)]
+        etcd |= rows_of(dead, master, op)
+    assert len(list(filter(None, etcd.values()))) == DEAD_LIMIT // 1000 + 1
+
+
+def test_a_large_batch_is_cut_between_decisions():
+    """Each part fits into a request to etcd."""
+    text = '"\\u4e00"' * 500
+    records = [seat(index, index // 2, str(index // 2), text) for index in range(2000)]
+    parts = list(split_records(records))
+    assert [record for part in parts for record in part] == records
+    assert {len(part) % 2 for part in parts} == {0}
+    assert max(sum(map(len, rows_of(part).values())) for part in parts) < 1_000_000
+
+
+def test_a_merge_counts_both_holders_of_a_seat():
+    """But not one who has returned it."""
+    stored = rows_of([seat(0, 1, "a"), DeadId(id="d", version=FRESH)])
+    copy = rows_of([seat(0, 1, "b"), seat(1, 2, "c"), seat(2, 3, "d")])
+    merged = StoredTable()
+    merged.read(stored | merging(stored, copy), FRESH, 0.0)
+    assert holders(merged) == {0: "a", 1: "c", 2: "b"}
+
+
+def test_a_table_knows_the_writes_that_it_lacks():
+    """Also after further terms; of very old ones it assumes that it has them."""
+    head = Head().elected(1, ["a"], 5.0, Meta())
+    first, lost = head.mark, Head(head.mark._replace(writes=1), head.meta)
+    head = head.elected(2, ["a"], 6.0, Meta())
+    assert (head.contains(first), head.contains(lost.mark)) == (True, False)
+    assert Head(head.mark, head.merged(lost, 7.0)).contains(lost.mark)
+    for term in range(3, 2 * HISTORY_TERMS):
+        head = head.elected(term, ["a"], 8.0, Meta())
+    assert head.contains(first)
+    assert len(head.meta.history) == HISTORY_TERMS
+    assert Head().updated(head.rows()) == head
+
+
+def test_a_later_schema_is_refused():
+    """It would be misread."""
+    with pytest.raises(ValueError, match="schema 2"):
+        Head().updated({META: b'{"schema": 2}'})
+
+
+def test_a_damaged_or_full_copy_stops_nothing(tmp_path):
+    """What could not be written follows later."""
+    (tmp_path / FILE).write_bytes(b"x" * 5000)
+    with closing(LocalCopy(tmp_path)) as copy:
+        copy._db.execute("PRAGMA max_page_count = 3")
+        copy.update({"a": b"1" * 50_000})
+        assert "full" in copy.problem
+        copy._db.execute("PRAGMA max_page_count = 100")
+        copy._retry_at = 0.0
+        copy.update({"b": b"2"})
+        assert not copy.problem
+    with closing(LocalCopy(tmp_path)) as copy:
+        assert set(copy.rows()) == {"a", "b"}

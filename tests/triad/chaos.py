@@ -1,0 +1,189 @@
+"""Kill, freeze and cut off license servers and etcd members, under the clients of the chaos tests.
+
+python -m tests.triad.chaos --episodes 200 --seed 7
+python -m tests.triad.chaos --episodes 6 --without-fencing    # must fail
+"""
+
+import argparse
+import shutil
+import sys
+import tempfile
+from contextlib import closing
+from functools import partial
+from itertools import islice
+from pathlib import Path
+
+from palserver.triad.configuration import DEFAULT_LEASE_S
+from tests.children import wait_until
+from tests.proof.chaos.__main__ import describe_violations
+from tests.proof.chaos.controller import Run, deck
+from tests.proof.chaos.habits import FEATURES
+from tests.proof.simulation.prove import at_least
+from tests.triad import witness
+from tests.triad.members import Cluster
+from tests.triad.relays import Relays
+from tests.triad.servers import Triad
+
+TTL_S = 16
+PATIENT_S = 15
+VICTIMS = (
+    "master standby leader master_and_leader master_and_follower two_servers two_members".split()
+)
+
+WITHOUT_FENCING = """
+import sys
+from palserver.cli import main
+from palserver.triad.replica import Replica
+from palserver.triad.store import EtcdStore
+
+async def commit(self, rows, last, fence):
+    await self._etcd.transact([self._etcd.put(*row) for row in rows.items()])
+
+Replica._commit = commit
+EtcdStore.is_master = lambda self: self._fence is not None
+sys.exit(main())
+"""
+
+
+class ChaosTriad(Triad):
+    """What `Run` needs of a triad."""
+
+    ttl_s = TTL_S
+    journal = None
+
+    def __enter__(self):
+        pools = {**FEATURES, witness.FEATURE: witness.SEATS}
+        lines = {name: f"permanent {seats} BORROW" for name, seats in pools.items()}
+        self.write_license("PRIMARY_IS_MASTER", **lines)
+        self.start()
+        self.journal = witness.Witness(self.nodes)
+        return self
+
+    def close(self):
+        """Kill the servers."""
+        super().close()
+        if self.journal:
+            self.journal.close()
+
+    def heal(self):
+        """End all faults. Servers that were killed stay down."""
+        for node in self.nodes:
+            node.resume()
+        self.etcd.heal()
+
+    def ask_master(self, ask):
+        """Return the answer of a master."""
+        answers = []
+
+        def is_answered():
+            answers[:] = [ask(self.wait_for_master())]
+            return answers[0].status not in {421, 429, 503}
+
+        wait_until(is_answered, "a master answers")
+        return answers[0]
+
+    def usage(self):
+        """Return the master's report."""
+        return self.ask_master(lambda master: master.ask("GET", "/v1/usage")).body
+
+
+def _victims(setup, whom):
+    """Return programs by their names on the network."""
+    triad, leader = setup.triad, setup.triad.etcd.leader()
+    other = (leader + setup.rng.choice([1, 2])) % 3
+    servers, members = {
+        "master": ([0], []),
+        "standby": ([setup.rng.choice([1, 2])], []),
+        "leader": ([], [leader]),
+        "master_and_leader": ([0], [leader]),
+        "master_and_follower": ([0], [other]),
+        "two_servers": (setup.rng.sample(range(3), 2), []),
+        "two_members": ([], [leader, other]),
+    }[whom]
+    return {
+        **{triad.nodes[number].role: triad.nodes[number] for number in servers},
+        **{f"etcd{number}": triad.etcd.members[number] for number in members},
+    }
+
+
+def lose(how, whom, setup):
+    """Hurt some programs, mostly until their leases have ended."""
+    victims = _victims(setup, whom)
+    setup.note = " ".join(victims)
+    for name, program in victims.items():
+        cut = partial(setup.triad.etcd.relays.cut.add, name)
+        setup.inject({"kill": program.kill, "freeze": program.pause, "cut": cut}[how])
+    if whom.startswith("two"):
+        setup.let(0.5 * setup.election_s, 1.4 * setup.election_s)
+    else:
+        setup.outlast(0.5)
+        setup.let(0.5, 1.0)
+
+
+def stop_master(setup):
+    """Hand over in order."""
+    setup.inject(setup.triad.primary.stop)
+    setup.triad.wait_for_master()
+
+
+KINDS = {
+    f"{how}_{whom}": partial(lose, how, whom)
+    for how in ("kill", "freeze", "cut")
+    for whom in VICTIMS
+} | {"stop_master": stop_master}
+
+
+def play(folder, seed, kinds, *, is_fenced=True):
+    """Yield the outcome of each episode, until one gets stuck."""
+    program = ("-m", "palserver") if is_fenced else ("-c", WITHOUT_FENCING)
+    with closing(Relays()) as relays, Cluster(folder, relays=relays) as etcd:
+        triad = ChaosTriad(folder, etcd, "--ttl", TTL_S, program=program)
+        run = Run(
+            seed,
+            folder,
+            triad,
+            KINDS,
+            heartbeat_s=DEFAULT_LEASE_S / 3.95,
+            through=["env", f"CHAOS_PATIENT_S={PATIENT_S}"],
+        )
+        with closing(triad), run:
+            for number, kind in enumerate(kinds):
+                outcome = run.play(number, kind)
+                is_stuck = any(each.checker == "stuck" for each in outcome.violations)
+                if not is_stuck:
+                    outcome.violations += triad.journal.verdicts(triad.ask_master)
+                yield outcome
+                if is_stuck:
+                    return
+        for node in triad.nodes:
+            assert "Traceback" not in node.said, node.folder
+
+
+def main():
+    """Print a line for each episode; return 0 if no guarantee was violated."""
+    parser = argparse.ArgumentParser(prog="python -m tests.triad.chaos")
+    parser.add_argument("--episodes", type=at_least(1), default=len(KINDS))
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS), metavar="KIND")
+    parser.add_argument("--without-fencing", action="store_true")
+    options = parser.parse_args()
+    folder, outcomes = Path(tempfile.mkdtemp(prefix="palserver-chaos-")), []
+    kinds = islice(deck(options.seed, options.kinds), options.episodes)
+    say = partial(print, flush=True)
+    for outcome in play(folder, options.seed, kinds, is_fenced=not options.without_fencing):
+        outcomes.append(outcome)
+        say(f"{outcome.number:4} {outcome.kind:28} {outcome.note:20} {outcome.checkouts} checkouts")
+        for line in describe_violations([outcome], ()):
+            say(line)
+    failed = sum(bool(each.violations) for each in outcomes)
+    checkouts = sum(each.checkouts for each in outcomes)
+    say(f"{len(outcomes)} episodes, {checkouts} checkouts, {failed} episodes with a violation")
+    if failed:
+        say(f"Histories and logs are kept in {folder}")
+        return 1
+    shutil.rmtree(folder)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

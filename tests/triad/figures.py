@@ -1,0 +1,117 @@
+"""palserver on etcd beside the fake triad, with the same detection time and ``fsync=True``.
+
+python -m tests.triad.figures --rounds 8 [failover leader seats throughput]
+
+A failover lasts from the SIGKILL of the master to the grant for a client that asks at once.
+"""
+
+import argparse
+import random
+import sys
+import tempfile
+import time
+from collections import deque
+from contextlib import ExitStack
+from functools import partial
+from itertools import count, islice
+from pathlib import Path
+
+from fakeserver import FakeTriad
+from palclient import Client
+from palserver.triad.configuration import DEFAULT_LEASE_S
+from palserver.triad.member_config import ELECTION_MS
+from tests.bench import load
+from tests.bench.pairs import HEADING, in_turn
+from tests.proof.simulation.prove import at_least
+from tests.triad.members import ETCD, Cluster
+from tests.triad.servers import LIMIT_S, Triad
+
+PARTS = ("throughput", "failover", "leader", "seats")
+CLIENTS, MANY, POOL, TTL_S = 64, 100_000, 200_000, 3_600
+_numbers = count()
+
+
+def failover_s(triad, *, with_leader=False, rest_s=DEFAULT_LEASE_S):
+    """Measure one, with the client's default timeout, and repair the triad."""
+    triad.wait_until_serving(LIMIT_S)
+    time.sleep(rest_s)
+    master = triad.wait_until_serving(LIMIT_S)
+    victims = [master, triad.etcd.members[triad.etcd.leader()]] if with_leader else [master]
+    with Client(triad.servername) as client:
+        client.checkout("X").checkin()
+        time.sleep(random.uniform(0, DEFAULT_LEASE_S / 4))  # anywhere between two heartbeats
+        began = time.perf_counter()
+        for victim in victims:
+            victim.kill()
+        with client.checkout("X"):
+            took_s = time.perf_counter() - began
+    for victim in victims:
+        victim.restart()
+    triad.wait_until_serving(LIMIT_S)
+    return took_s
+
+
+def pair_s(triad):
+    """Return the seconds for each checkout and return, with all clients at work."""
+    time.sleep(1.5)
+    clients = [load.checkouts(next(_numbers), returns=True) for _ in range(CLIENTS)]
+    return 2 / load.answers_a_second(triad.wait_until_serving(LIMIT_S).port, clients, 2.0)
+
+
+def holding(seats, folder, etcd, stack):
+    """Return a triad with so many checkouts."""
+    triad = stack.enter_context(Triad(folder, etcd, "--ttl", TTL_S))
+    triad.write_license(X=f"permanent {POOL}")
+    clients = min(seats, 200)
+    requests = [islice(load.checkouts(next(_numbers)), seats // clients) for _ in range(clients)]
+    deque(load.answers(triad.start().port, requests), maxlen=0)
+    return triad
+
+
+def measure(options, folder, stack):
+    """Yield the rows."""
+    parts, row = options.parts or PARTS, partial(in_turn, options.rounds)
+    etcd = stack.enter_context(Cluster(folder, election_ms=options.election_ms))
+    ours = holding(10, folder / "few", etcd, stack)
+    fake = FakeTriad(
+        features={"X": POOL},
+        heartbeat_s=DEFAULT_LEASE_S / 3.95,
+        ttl_s=TTL_S,
+        fsync=True,
+        primary_is_master=False,
+        state_dir=folder / "fake",
+    )
+    stack.enter_context(fake)
+    our_failover, fake_failover = partial(failover_s, ours), partial(failover_s, fake)
+    if "throughput" in parts:
+        what = f"checkout and return, each of {CLIENTS} clients : fake"
+        yield row(partial(pair_s, ours), partial(pair_s, fake), what=what, goal="1.25")
+    if "failover" in parts:
+        yield row(our_failover, fake_failover, what="failover on etcd : fake", goal="1.25")
+    if "leader" in parts:
+        both = partial(our_failover, with_leader=True)
+        yield row(both, fake_failover, what="failover, etcd's leader dies too : fake", goal="2.5")
+    if "seats" in parts:
+        # The restarted standby needs this rest to load the table.
+        many = partial(failover_s, holding(MANY, folder / "many", etcd, stack), rest_s=8)
+        yield row(many, our_failover, what=f"failover with {MANY:,} seats : with 10", goal="1.5")
+
+
+def main():
+    """Print the table."""
+    parser = argparse.ArgumentParser(prog="python -m tests.triad.figures")
+    parser.add_argument("--rounds", type=at_least(1), default=8)
+    parser.add_argument("--election-ms", type=at_least(100), default=ELECTION_MS, help="of etcd")
+    parser.add_argument("parts", nargs="*", choices=[*PARTS, []], default=[])
+    options = parser.parse_args()
+    say = partial(print, flush=True)
+    if not ETCD:
+        sys.exit("etcd is not installed: make etcd")
+    say(HEADING)
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
+        for row in measure(options, Path(folder), stack):
+            say(row.line())
+
+
+if __name__ == "__main__":
+    main()

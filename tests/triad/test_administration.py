@@ -1,0 +1,153 @@
+"""What an administrator does with a triad over the years."""
+
+import json
+import shlex
+from contextlib import ExitStack
+
+import pytest
+
+from tests.children import wait_until
+from tests.servers import palserver
+from tests.triad.members import ETCD, Program, free_port
+from tests.triad.servers import Triad
+
+
+def assert_kept(master, *grants):
+    """Each grant is known with its number, in the same cluster and a later term."""
+    for grant in grants:
+        borrowed = {"for_s": 3600} if "borrowed_until" in grant else {}
+        again = master.take(grant["id"], count=grant["count"], **borrowed).body
+        assert (again["seq"], again["cluster"]) == (grant["seq"], grant["cluster"])
+        assert again["term"] > grant["term"]
+
+
+def test_reread_at_one_server_reaches_all(triad):
+    """Until their files are the same, they say so."""
+    master, tertiary = triad.start(), triad.nodes[2]
+    held = master.take().body
+    triad.write_license(to=[tertiary], F="permanent 9")
+    assert f"{master.servername} has other licenses" in tertiary.administer("reread").stderr
+    wait_until(lambda: f"{tertiary.servername} has other licenses" in master.said, "it is logged")
+    master.license.write_text("SERVER")
+    refused = tertiary.administer("reread")
+    assert (refused.returncode, master.pool()["total"]) == (2, 5)
+    assert master.servername in refused.stderr
+    triad.write_license(F="permanent 9")
+    done = tertiary.administer("reread")
+    assert (done.returncode, master.pool()["total"]) == (0, 9)
+    assert "differ" not in done.stderr
+    assert master.renews(held["id"])
+
+
+def test_remove_and_report_work_at_any_server(triad):
+    """A removal outlasts its master, and the report says whose history it lacks."""
+    first, tertiary = triad.start(), triad.nodes[2]
+    stuck = first.take(user="bob").body
+    assert "Removed bob@pc7" in tertiary.administer("remove", "F", "bob").stdout
+    first.stop()
+    second = triad.wait_until_serving()
+    assert second.take(stuck["id"], user="bob").problem == "id-returned"
+    second.take(user="eve")
+
+    def report():
+        found = json.loads(tertiary.administer("report", "--json").stdout)
+        return {name for name in ("bob", "eve") if f'"{name}"' in json.dumps(found)}, found[
+            "missing"
+        ]
+
+    assert report() == (
+        {"eve"},
+        [f"The history of {first.servername} is missing. It does not answer."],
+    )
+    triad.start(first)
+    assert report() == ({"bob", "eve"}, [])
+    tertiary.stop()
+    assert "other two servers" in report()[1][0]
+
+
+def test_a_dead_machine_is_replaced_by_one_of_a_new_name(triad):
+    """Held and borrowed seats survive that, and later restarts."""
+    master = triad.start()
+    grants = master.take().body, master.take(count=3, for_s=3600).body
+    master.kill()
+    triad.wait_until_serving()
+    triad.nodes[0] = triad.new_server("primary")
+    triad.write_license("PRIMARY_IS_MASTER")
+    assert triad.nodes[2].administer("reread").returncode == 0
+    triad.primary.restart()
+    wait_until(lambda: triad.wait_until_serving() is triad.primary, "the new machine serves")
+    assert_kept(triad.primary, *grants)
+    master = triad.start()
+    assert_kept(master, *grants)
+    assert master.take(count=2).problem == "seats-taken"
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+def test_one_server_grows_to_three_and_back(triad, is_last):
+    """Also if the two new machines have begun without it."""
+    first = triad.primary
+    command, lines = first.command, first.license.read_text().splitlines(keepends=True)
+
+    def run_alone():
+        first.command = command[: command.index("--etcd")]
+        first.license.write_text("".join([lines[0], *lines[3:]]))
+        return triad.start(first)
+
+    run_alone()
+    grants = run_alone().take().body, first.take(count=2, for_s=3600).body
+    first.kill()
+    first.command = command
+    triad.write_license()
+    if is_last:
+        triad.start(*triad.nodes[1:]).take(for_s=3600)
+    triad.start(*([first] if is_last else []))
+    wait_until(lambda: triad.wait_until_serving().status()["cluster"] == grants[0]["cluster"], "id")
+    master = triad.wait_until_serving()
+    assert_kept(master, *grants)
+    assert (master.pool()["in_use"], master.warnings()) == (3 + is_last, "")
+    master.give_back(grants[0]["id"])
+    assert triad.start(first).pool()["in_use"] == 2 + is_last
+    triad.close()
+    assert_kept(run_alone(), grants[1])
+
+
+def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp_path):
+    """The servers are started with the printed command. One without a certificate stays out."""
+    port, *_ = (free_port() for _ in range(6))
+    license_flag = "--license", triad.primary.license
+    assert palserver("etcd-certificates", *license_flag, triad.primary.folder).returncode == 0
+    with ExitStack() as stack:
+        for node in triad.nodes:
+            member = Program([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role)
+            flags = "--node", node.role, "--port", port, "--data-dir", member.folder / "data"
+            printed = palserver("etcd-config", *license_flag, *flags)
+            (member.folder / "etcd.yaml").write_text(printed.stdout)
+            stack.callback(member.kill)
+            member.restart()
+            node.command += shlex.split(printed.stderr.partition("palserver run")[2])
+        stranger = triad.nodes[2]
+        del stranger.command[stranger.command.index("--etcd-cert") :]
+        assert triad.start(*triad.nodes[:2]).take().status == 201
+        stranger.restart()
+        wait_until(lambda: "certificate" in stranger.warnings(), "it names the cause")
+        assert stranger.status()["state"] == "no_quorum"
+
+
+def test_an_existing_cluster_with_users(etcd, tmp_path):
+    """The user may use only our keys. A restart of etcd ends its tokens."""
+    for words in (
+        "user add root:secret",
+        "user grant-role root root",
+        "role add pal",
+        "role grant-permission pal readwrite --prefix /ours/",
+        "user add pal:word",
+        "user grant-role pal pal",
+        "auth enable",
+    ):
+        etcd.control(*words.split())
+    (tmp_path / "login").write_text("pal:word\n")
+    flags = "--etcd-prefix", "/ours", "--etcd-login", tmp_path / "login"
+    with Triad(tmp_path, etcd, *flags) as triad:
+        assert triad.start().take().status == 201
+        etcd.members[0].restart()
+        wait_until(lambda: triad.wait_for_master().take().status == 201, "it logs in again")

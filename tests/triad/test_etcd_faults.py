@@ -1,0 +1,180 @@
+"""Whatever happens to etcd: no over-issue, ``doctor`` names the cause, and service returns."""
+
+import asyncio
+import time
+from contextlib import closing
+
+import pytest
+
+from palserver.model.seats import DeadId, Version
+from palserver.triad.etcd import Etcd, EtcdError
+from palserver.triad.head import Head
+from palserver.triad.local_copy import LocalCopy
+from palserver.triad.replica import Replica
+from palserver.triad.rows import StoredTable
+from palserver.triad.session import MASTER, Session
+from tests.children import Child, wait_until
+from tests.servers import new_id
+from tests.triad.members import Cluster, encoded
+from tests.triad.relays import Relays
+from tests.triad.servers import Triad
+
+
+def assert_doctor_says(triad, words):
+    """Wait until the primary knows the cause."""
+    wait_until(lambda: words in triad.primary.warnings(), words)
+    with Child("palclient", "doctor", "--servers", triad.servername, module=True) as doctor:
+        doctor.end()
+    assert words in " ".join(" ".join(doctor.said).split())
+
+
+def assert_serves_again(triad, free):
+    """Exactly so many seats can be had."""
+    last = new_id()
+    wait_until(lambda: triad.wait_until_serving().take(last, count=free).status < 300, "a grant")
+    wait_until(lambda: triad.wait_until_serving().take().problem == "seats-taken", "a denial")
+    assert triad.wait_until_serving().take(last, count=free).status == 200
+    assert [each["count"] for each in triad.wait_until_serving().pool()["holders"]].count(1) == 0
+
+
+@pytest.fixture
+def relayed(tmp_path):
+    """A triad whose links to etcd can be cut."""
+    with (
+        closing(Relays()) as relays,
+        Cluster(tmp_path, 1, relays=relays) as etcd,
+        Triad(tmp_path, etcd) as triad,
+    ):
+        yield triad
+
+
+def test_without_a_quorum(tmp_path):
+    """The request that meets the loss may have acted, and says so."""
+    with Cluster(tmp_path) as etcd, Triad(tmp_path, etcd) as triad:
+        master = triad.start()
+        held = master.take(count=2).body
+        master.take(count=2)
+        etcd.members[0].kill()
+        assert_doctor_says(triad, f"{etcd.urls[0]} does not answer")
+        wait_until(lambda: triad.wait_for_master().give_back(new_id()).status == 200, "a write")
+        master = triad.wait_for_master()
+        etcd.members[1].kill()
+        assert master.give_back(held["id"]).body["may_have_acted"]
+        assert_doctor_says(triad, "etcd has no quorum")
+        assert {node.take().status for node in triad.nodes} == {503}
+        etcd.heal()
+        wait_until(lambda: triad.wait_for_master().give_back(held["id"]).status == 200, "a write")
+        assert_serves_again(triad, 3)
+
+
+def test_out_of_space(tmp_path):
+    """Held seats are renewed meanwhile. The history of another application is not touched."""
+    flags = ["--quota-backend-bytes=2000000"]
+    with Cluster(tmp_path, 1, flags=flags) as etcd, Triad(tmp_path, etcd) as triad:
+        master = triad.start()
+        held = master.take(count=2).body
+        junk = {"key": encoded("other"), "value": encoded("x" * 200_000)}
+        wait_until(lambda: "header" not in etcd.ask("kv/put", **junk), "etcd is full")
+        assert master.take().status >= 429
+        assert_doctor_says(triad, "etcd is out of space")
+        assert triad.wait_for_master().renews(held["id"])
+        assert master.take().status >= 429
+        assert "header" in etcd.ask("kv/range", key=junk["key"], revision=1)
+        # Now all keys are ours, so the master frees the space.
+        etcd.control("del", "other")
+        assert_serves_again(triad, 3)
+
+
+def test_slow(relayed):
+    """Requests are then sent twice, and count once."""
+    relayed.start()
+    relayed.etcd.relays.delay_s = 0.55
+    held = new_id()
+    relayed.primary.take(held, count=2)
+    assert_doctor_says(relayed, "etcd is slow")
+    relayed.etcd.heal()
+    wait_until(lambda: relayed.wait_for_master().take(held, count=2).status < 300, "a grant")
+    assert_serves_again(relayed, 3)
+
+
+def test_compacted_while_the_standby_was_away(relayed):
+    """It loads the table again, in pages."""
+    relayed.write_license(F="permanent 5", G="permanent 1100")
+    master, etcd = relayed.start(), relayed.etcd
+    gone = master.take().body
+    etcd.relays.cut = {"secondary"}
+    etcd.members[0].restart()
+    wait_until(lambda: master.give_back(gone["id"]).status == 200, "etcd is back")
+    master.take(count=2)
+    granted = [master.take(feature="G").status for _ in range(1100)].count(201)
+    etcd.control("compact", etcd.ask("kv/range", key="AA==")["header"]["revision"])
+    etcd.heal()
+    master.stop()
+    assert_serves_again(relayed, 3)
+    assert relayed.nodes[1].pool("G")["in_use"] == granted > 1000
+
+
+@pytest.mark.parametrize(
+    "case", ["servers run", "servers killed", "one machine left", "no snapshot"]
+)
+def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
+    """What was borrowed and returned since the snapshot comes back from a server's copy."""
+    master = triad.start()
+    gone = master.take(for_s=3600).body
+    etcd.control("snapshot", "save", tmp_path / "snapshot")
+    master.give_back(gone["id"])
+    kept = master.take(count=2, for_s=3600).body
+    if case == "one machine left":
+        master.stop()
+        triad.wait_until_serving()
+        assert triad.nodes[2].administer("reread").returncode == 0
+        triad.nodes[:2] = map(triad.new_server, ("primary", "secondary"))
+        triad.write_license()
+    if case != "servers run":
+        triad.close()
+    if case == "no snapshot":
+        etcd.erase()
+        etcd.heal()
+    else:
+        etcd.restore(tmp_path / "snapshot")
+    if case != "servers run":
+        triad.start(triad.nodes[2], triad.primary)
+    assert_doctor_says(triad, "etcd was restored")
+    again = triad.wait_until_serving().take(kept["id"], count=2, for_s=3600).body
+    assert (again["seq"], again["cluster"]) == (kept["seq"], kept["cluster"])
+    assert again["term"] > kept["term"]
+    assert_serves_again(triad, 3)
+
+
+def test_a_master_whose_key_went_early_has_stopped_before_the_next_begins(relayed):
+    """T7. It is cut off, and so does not learn of it."""
+    old = relayed.start()
+    relayed.etcd.relays.cut = {old.role}
+    live = f"/palserver/{relayed.vendor}/live"
+    relayed.etcd.ask("kv/deleterange", key=encoded(f"{live}/"), range_end=encoded(f"{live}0"))
+    wait_until(lambda: relayed.nodes[1].status()["state"] == "master", "the secondary serves")
+    assert old.status()["state"] != "master"
+
+
+def test_etcd_refuses_the_write_of_a_deposed_master(etcd, tmp_path):
+    """G4, whatever its clock says."""
+
+    async def run(copy):
+        client = Etcd(etcd.urls, "/test/", timeout_s=10)
+        session, replica = Session(client), Replica(client, copy, 60)
+        try:
+            await session.renew(60)
+            head = Head().elected(1, [], time.time(), Head().meta)
+            assert await session.elect("old", Head(), head)
+            replica.stored = StoredTable()
+            replica.apply(head.rows())
+            await replica.write([DeadId(id="a", version=Version(1, 1))], session.fence())
+            await client.transact([client.put(MASTER, None)])
+            await client.transact([client.put(MASTER, b"new")])
+            with pytest.raises(EtcdError, match="no longer the master"):
+                await replica.write([DeadId(id="b", version=Version(1, 2))], session.fence())
+        finally:
+            await client.close()
+
+    with closing(LocalCopy(tmp_path)) as copy:
+        asyncio.run(run(copy))
