@@ -30,6 +30,8 @@ help:
 	@echo 'make test-page use the page of the fake triad in Chromium, if it is installed'
 	@echo 'make test-compat'
 	@echo '               check that the programs and files of all releases still work (1 min)'
+	@echo 'make test-triad'
+	@echo '               run three servers on etcd, which it unpacks in build/etcd'
 	@echo 'make test-hosts'
 	@echo '               run the three servers on virtual hosts of their own (Linux, root; 5 min)'
 	@echo 'make test-engines'
@@ -41,7 +43,7 @@ help:
 	@echo 'make load      run users of Locust on a triad while its servers fail (1 min)'
 	@echo 'make prove     simulate thousands of failure histories, and test the checkers (8 min)'
 	@echo 'make soak      run two hundred clients with failing servers, look for leaks (30 min)'
-	@echo 'make compare   compare failovers with Redis, etcd and ZooKeeper, if installed (15 min)'
+	@echo 'make compare   compare failovers with Redis, etcd and ZooKeeper, if installed (25 min)'
 	@echo 'make docs      build the documentation as a site, with a search'
 	@echo 'make linkcheck check its links to other sites (needs the internet)'
 	@echo 'make release-check'
@@ -148,6 +150,8 @@ compare: $(READY)
 	@$(BIN)/python -m tests.proof.compare $(ROUNDS:%=--rounds %) \
 	    $(EPISODES:%=--kills %) $(EPISODES:%=--freezes %) $(SEED:%=--seed %)
 	@$(BIN)/python -m tests.proof.compare.durable $(ROUNDS:%=--rounds %)
+	@$(MAKE) --no-print-directory etcd
+	@$(BIN)/python -m tests.triad.figures $(ROUNDS:%=--rounds %)
 
 # Options of the simulation: SECONDS=60 or HISTORIES=40000, and SEED=7.
 # make prints its exit status: "Error 1" is a broken guarantee, "Error 3" a mutation not caught.
@@ -258,10 +262,20 @@ test-desktop: $(DESKTOP)/.ready
 test-frozen: $(DESKTOP)/.ready
 	$(DESKTOP)/bin/python -m pytest tests/frozen
 
+.PHONY: etcd test-triad
+
+etcd:
+	@sh tools/install_etcd.sh '$(CURDIR)/build/etcd'
+
+# These tests mostly wait for leases. EPISODES=200 adds chaos episodes, SEED=7 selects others.
+test-triad: $(READY) etcd
+	$(BIN)/python -m pytest -n 2 --dist loadfile tests/triad
+	@$(if $(EPISODES),$(BIN)/python -m tests.triad.chaos --episodes $(EPISODES) $(SEED:%=--seed %))
+
 # Creates network namespaces, and removes them. SEED=7 selects other faults.
 HOST_TOOLS := iproute2 nftables conntrack
 
-test-hosts: $(READY)
+test-hosts: $(READY) etcd
 	@# Where they are missing, and cannot be installed so, the tests are skipped, and say why.
 	@type ip nft conntrack >/dev/null 2>&1 || test "$$(id -u)" != 0 || \
 	    ! command -v apt-get >/dev/null || apt-get install -qq -y $(HOST_TOOLS) || true

@@ -7,7 +7,7 @@ import os
 import sqlite3
 import time
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import timedelta
 from pathlib import Path
 
@@ -75,6 +75,12 @@ class HistoryFile:
                 log.warning("Cannot write %s: %s. %s", self._path, error, advice)
             self._unwritten = rows[-UNWRITTEN_LIMIT:]
             self.close()
+
+    def create(self) -> None:
+        """Make the file now, for a server that may never be master. `add` reports any failure."""
+        with suppress(OSError, sqlite3.Error):
+            self._open()
+        self.close()
 
     def close(self) -> None:
         """Close the file."""

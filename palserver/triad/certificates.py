@@ -42,7 +42,8 @@ def write_missing(folder: Path, members: Sequence[Member]) -> Iterator[Path]:
 
 def _authority(key: Key) -> bytes:
     name = _name("palserver etcd authority")
-    usage = x509.KeyUsage(*[False] * 5, True, True, False, False)  # signs certificates and CRLs
+    # It signs only certificates and revocation lists.
+    usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
     builder = _builder(name, key, name).add_extension(usage, critical=True)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     return builder.sign(key, hashes.SHA256()).public_bytes(PEM)

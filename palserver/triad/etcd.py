@@ -76,6 +76,7 @@ class Etcd:
         self._prefix = prefix.encode()
         self._user = user
         self._tokens: dict[str, str] = {}
+        self._logins: dict[str, asyncio.Task[EtcdError | None]] = {}
         # A bare transport uses no proxy of the environment.
         self._http = httpx.AsyncHTTPTransport(
             verify=tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
@@ -84,6 +85,8 @@ class Etcd:
 
     async def close(self) -> None:
         """Close all connections."""
+        for login in self._logins.values():
+            login.cancel()
         await self._http.aclose()
 
     # --- parts of requests and answers ------------------------------------------------------------
@@ -219,8 +222,11 @@ class Etcd:
         try:
             async with asyncio.timeout(timeout_s):
                 if self._user and url not in self._tokens:
-                    login = {"name": self._user[0], "password": self._user[1]}
-                    self._tokens[url] = (await self._post(url, "auth/authenticate", login))["token"]
+                    # One at a time, and to its end: a password costs etcd much CPU time.
+                    if url not in self._logins or self._logins[url].done():
+                        self._logins[url] = asyncio.create_task(self._log_in(url, *self._user))
+                    if refused := await asyncio.shield(self._logins[url]):
+                        return refused
                 return await self._post(url, path, body)
         except (httpx.HTTPError, OSError) as error:
             return EtcdError(_cause(error))
@@ -228,6 +234,17 @@ class Etcd:
             if error.code == _UNAUTHENTICATED or "auth store is old" in str(error):
                 self._tokens.pop(url, None)
             return error
+
+    async def _log_in(self, url: str, name: str, password: str) -> EtcdError | None:
+        login = {"name": name, "password": password}
+        try:
+            async with asyncio.timeout(PAGE_LIMIT_S):
+                self._tokens[url] = (await self._post(url, "auth/authenticate", login))["token"]
+        except (httpx.HTTPError, OSError) as error:
+            return EtcdError(_cause(error))
+        except EtcdError as error:
+            return error
+        return None
 
     async def _post(self, url: str, path: str, body: Json) -> Json:
         response = await self._send(url, path, body)

@@ -45,6 +45,7 @@ class TriadNode(Node):
         self._given = settings
         self._connected: set[str] = set()
         super().__init__(settings, files, store, debug_log, port=port)
+        self.history.file.create()
         store.on_change = self.follow_roster
 
     def configure(self, files: Files) -> None:

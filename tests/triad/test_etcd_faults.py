@@ -23,7 +23,9 @@ from tests.triad.servers import Triad
 def assert_doctor_says(triad, words):
     """Wait until the primary knows the cause."""
     wait_until(lambda: words in triad.primary.warnings(), words)
-    with Child("palclient", "doctor", "--servers", triad.servername, module=True) as doctor:
+    with Child(
+        "palclient", "doctor", "--timeout=6", "--servers", triad.servername, module=True
+    ) as doctor:
         doctor.end()
     assert words in " ".join(" ".join(doctor.said).split())
 
