@@ -32,6 +32,10 @@ help:
 	@echo '               check that the programs and files of all releases still work (1 min)'
 	@echo 'make test-triad'
 	@echo '               run three servers on etcd, which it unpacks in build/etcd'
+	@echo 'make test-proxies'
+	@echo '               check out through tinyproxy, nginx and haproxy, which it installs'
+	@echo 'make test-windows'
+	@echo '               run the fast tests on Python for Windows under Wine, which it installs'
 	@echo 'make test-hosts'
 	@echo '               run the three servers on virtual hosts of their own (Linux, root; 5 min)'
 	@echo 'make test-engines'
@@ -271,6 +275,18 @@ etcd:
 test-triad: $(READY) etcd
 	$(BIN)/python -m pytest -n 2 --dist loadfile tests/triad
 	@$(if $(EPISODES),$(BIN)/python -m tests.triad.chaos --episodes $(EPISODES) $(SEED:%=--seed %))
+
+.PHONY: test-proxies test-windows
+
+test-proxies: $(READY)
+	@sh tools/install_proxies.sh '$(CURDIR)/build/proxies'
+	REQUIRE_PROXIES=1 PATH="$(CURDIR)/build/proxies/bin:$$PATH" $(BIN)/python -m pytest tests/proxies
+
+TESTS ?= tests
+
+test-windows:
+	@PYTHON='$(PYTHON)' tools/wine.sh setup
+	tools/wine.sh python -m pytest -n 2 --dist loadscope -m 'not slow' $(TESTS)
 
 # Creates network namespaces, and removes them. SEED=7 selects other faults.
 HOST_TOOLS := iproute2 nftables conntrack
