@@ -119,6 +119,8 @@ quick: $(READY)
 # Prints its output in one piece, since the tests print theirs at the same time.
 types: $(READY)
 	@said=$$($(BIN)/mypy 2>&1); status=$$?; printf '\nmypy: %s\n' "$$said"; exit $$status
+	@said=$$($(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 2>&1); status=$$?; \
+	    printf '\nmypy for Windows: %s\n' "$$said"; exit $$status
 
 fmt: $(READY)
 	$(BIN)/ruff check --fix-only
@@ -207,6 +209,8 @@ lock: $(READY) $(UV)
 	    requirements/engines.in -o requirements/engines.txt
 	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt pyproject.toml requirements/demo.in \
 	    -o requirements/demo.txt
+	$(subst --universal,--python-platform x86_64-pc-windows-msvc,$(RESOLVE)) $(UPGRADE) \
+	    --all-extras pyproject.toml requirements/wine.in -o requirements/wine.txt
 	@echo 'Done. Check the changes, then run make test.'
 
 $(UV): requirements/lock.txt
