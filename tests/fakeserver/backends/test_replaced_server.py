@@ -9,7 +9,7 @@ import pytest
 
 from fakeserver.backends.state_folders import SERVERS, find_folder, note_servers
 from tests.children import Child, wait_until
-from tests.proof.compare.servers import free_ports
+from tests.ports import free_ports
 
 ROLES = ("primary", "secondary", "tertiary")
 

@@ -26,6 +26,7 @@ from palclient import cli
 from palclient.cli.triad import help_text, parse_command
 from tests.integration import probing
 from tests.integration.probing import LIMIT_S, wait_for
+from tests.ports import free_ports
 from tests.windows_events import ask_to_end
 
 pytestmark = pytest.mark.real
@@ -419,8 +420,7 @@ def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
     start, *steps = re.findall(
         r"^```sh\n(.*?)^```$", HOWTO.read_text(encoding="utf-8"), flags=re.MULTILINE | re.DOTALL
     )
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = str(free.getsockname()[1])
+    port = str(*free_ports(1))
     words = start.split()
     assert words[:3] == ["palclient", "triad", "--control"]
     with run_palclient_triad("--control", port, *words[4:]) as hand:

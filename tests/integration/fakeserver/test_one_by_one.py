@@ -12,22 +12,13 @@ import pytest
 import trustme
 
 from fakeserver.__main__ import main
-from fakeserver.http.ports import bound
 from palclient import Client, cli
 from tests.children import Child, wait_until
+from tests.ports import free_ports
 
 pytestmark = pytest.mark.real
 
 ROLES = ("primary", "secondary", "tertiary")
-
-
-def free_ports() -> list[int]:
-    """Return three ports that nobody uses now."""
-    reserved = [bound("127.0.0.1", 0) for _ in ROLES]
-    ports = [each.getsockname()[1] for each in reserved]
-    for each in reserved:
-        each.close()
-    return ports
 
 
 @contextmanager
@@ -65,7 +56,7 @@ def wait_for_log(folder: Path, words: str) -> None:
 
 def test_servers_with_different_secrets_are_told(tmp_path: Path) -> None:
     """Issue "three hosts": on standard error and in the log, not as a broken network."""
-    ports, given = free_ports(), dict.fromkeys(ROLES[:2], ())
+    ports, given = free_ports(3), dict.fromkeys(ROLES[:2], ())
     secrets = {"FAKESERVER_SECRET": "the secret of the {}"}
     with nodes(tmp_path, ports, given, secrets) as started:
         wait_for_log(tmp_path / "primary", "different secrets")
@@ -108,7 +99,7 @@ def status_of_heartbeat(port: int, authority: trustme.CA, own: trustme.LeafCert 
 
 def test_servers_know_each_other_by_their_certificates(tmp_path: Path) -> None:
     """Issue 16: without a secret, each with a certificate of its own; strangers are refused."""
-    authority, ports = trustme.CA(), free_ports()
+    authority, ports = trustme.CA(), free_ports(3)
     given = {role: certificate(tmp_path, role, authority, "127.0.0.1") for role in ROLES}
     servers = ",".join(f"{port}@127.0.0.1" for port in ports)
     with (
@@ -126,7 +117,7 @@ def test_servers_know_each_other_by_their_certificates(tmp_path: Path) -> None:
 
 def test_servers_of_different_authorities_are_told(tmp_path: Path) -> None:
     """Issue 16: on standard error and in the log, not as a broken network."""
-    ports = free_ports()
+    ports = free_ports(3)
     given = {role: certificate(tmp_path, role, trustme.CA(), "127.0.0.1") for role in ROLES[:2]}
     with nodes(tmp_path, ports, given, {}):
         wait_for_log(tmp_path / "primary", f"TLS to {ports[1]}@127.0.0.1 fails: ")
@@ -140,7 +131,7 @@ def test_servers_sign_with_the_keys_that_the_publisher_has_licensed(
     for name in ("publisher", *ROLES):
         assert cli.main(["license", "keygen", f"{tmp_path / name}.pem"]) == 0
     publisher, *keys = capsys.readouterr().out.split()
-    file, servers = str(tmp_path / "a.dat"), ",".join(f"{at}@127.0.0.1" for at in free_ports())
+    file, servers = str(tmp_path / "a.dat"), ",".join(f"{at}@127.0.0.1" for at in free_ports(3))
     sold = f"--servers {servers} --hostids ANY,ANY,ANY --server-keys {','.join(keys)} --feature X=1"
     assert (
         cli.main(["license", "new", file, *sold.split(), f"--sign={tmp_path}/publisher.pem"]) == 0

@@ -17,6 +17,7 @@ from typing import Any
 import httpx
 
 from palclient.transport import monotonic
+from tests.ports import free_ports
 from tests.proof.compare.peer import (
     CALL_TIMEOUT_S,
     NODES,
@@ -34,7 +35,6 @@ from tests.proof.compare.servers import (
     Machines,
     Node,
     found,
-    free_ports,
     program_version,
     seen_elected,
     wait_until,

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from palclient.transport import monotonic
+from tests.ports import free_ports
 from tests.proof.compare.peer import (
     CALL_TIMEOUT_S,
     NODES,
@@ -28,7 +29,6 @@ from tests.proof.compare.servers import (
     Machines,
     Node,
     found,
-    free_ports,
     module,
     program_version,
     seen_elected,

@@ -5,12 +5,10 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass, field
 from importlib import import_module
 from pathlib import Path
@@ -57,15 +55,6 @@ def program_version(*command: str) -> str:
         timeout=STOP_LIMIT_S,
     )
     return done.stdout.partition("\n")[0].strip()
-
-
-def free_ports(count: int) -> list[int]:
-    """Return this many ports that are free now."""
-    with ExitStack() as held:
-        sockets = [held.enter_context(socket.socket()) for _ in range(count)]
-        for each in sockets:
-            each.bind((HOST, 0))
-        return [each.getsockname()[1] for each in sockets]
 
 
 def wait_until(is_so: Callable[[], bool], limit_s: float, what: str) -> None:
