@@ -17,7 +17,7 @@ from fakeserver.model.config import Settings
 from fakeserver.model.errors import EXIT_REFUSED, FakeTriadError
 from fakeserver.runtime.main import run_node
 from fakeserver.runtime.signals import on_termination, wait_for
-from palclient.errors import LicenseFileError
+from palclient.errors import ConfigError
 from palserver.model.addresses import named
 from palserver.model.roles import ROLES
 
@@ -38,7 +38,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.listen:
             return _run_here(options)
         return _run_one(options) if options.node else _run_triad(options)
-    except (FakeTriadError, LicenseFileError) as error:
+    except (FakeTriadError, ConfigError) as error:
         print(error, file=sys.stderr)
         return EXIT_REFUSED
     except ValueError as error:
@@ -124,20 +124,18 @@ def _settings(options: argparse.Namespace, config: TriadConfig, role: str) -> Se
 
 def _state(options: argparse.Namespace, triad: list[str], role: str) -> tuple[str, Path]:
     """Return the cluster id and the folder of one node."""
-    from platformdirs import user_state_path
-
     from fakeserver.backends.state_folders import find_folder, note_servers
     from fakeserver.runtime.storage import cluster_of
+    from palclient.folders import find_state_directory
 
     servers = ",".join(sorted(triad)) if options.license else options.triad
     # Only a new triad takes this id. A new node of an old triad adopts that of the others.
     first = options.cluster or sha256(servers.encode("utf-8")).hexdigest()[:32]
-    usual = user_state_path("fakeserver", appauthor=False) / first / role
-    folder = Path(options.state_dir or usual)
+    folder = Path(options.state_dir or find_state_directory("fakeserver") / first / role)
     if not (options.state_dir or options.cluster):
         node = triad[ROLES.index(role)]
         license_file = str(Path(options.license).absolute()) if options.listen else None
-        folder = find_folder(usual, node, triad, license_file)
+        folder = find_folder(folder, node, triad, license_file)
         note_servers(folder, node, triad)
     return options.cluster or cluster_of(folder) or first, folder
 

@@ -1,11 +1,16 @@
-"""The folders of the running program and of its configuration."""
+"""The folders of the running program, of its configuration and of its state."""
 
 from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from palclient.errors import ConfigError
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 
 def is_frozen() -> bool:
@@ -37,15 +42,30 @@ def list_config_directories(app: str) -> tuple[tuple[str, str], ...]:
     # Imported late: an INI file beside the application does not need it.
     from platformdirs import PlatformDirs
 
+    found = []
     try:
         directories = PlatformDirs(app, appauthor=False, multipath=True)
-        user, sites = directories.user_config_dir, directories.site_config_dir.split(os.pathsep)
+        with suppress(RuntimeError):  # the user of a container may have no home
+            found.append(("config directory of the user", directories.user_config_dir))
+        sites = directories.site_config_dir.split(os.pathsep)
     except ValueError as error:
         raise ConfigError(
             f"app must be valid as a directory name, got {app!r}: {error}."
         ) from error
+    found += [("config directory of the site", site) for site in sites]
     # The XDG specification ignores relative paths. An empty entry would be the working directory.
-    return (
-        ("config directory of the user", user),
-        *(("config directory of the site", site) for site in sites if os.path.isabs(site)),
+    return tuple(each for each in found if os.path.isabs(each[1]))
+
+
+def find_state_directory(app: str) -> Path:
+    """Return the user's state folder. Raises ConfigError if the user has no home."""
+    from platformdirs import user_state_path
+
+    # Older versions of platformdirs return a path that begins with "~" instead of raising.
+    with suppress(RuntimeError):
+        if (folder := user_state_path(app, appauthor=False)).is_absolute():
+            return folder
+    raise ConfigError(
+        f"{app} has no folder for its state, because this user has no home directory.",
+        advice="Set HOME or XDG_STATE_HOME to an absolute path.",
     )

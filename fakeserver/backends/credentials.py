@@ -108,9 +108,9 @@ def shared_secret() -> str:
     """
     given = os.environ.get(VARIABLE)
     if given is None:
-        from platformdirs import user_state_path
+        from palclient.folders import find_state_directory
 
-        path = user_state_path("fakeserver", appauthor=False) / "secret"
+        path = find_state_directory("fakeserver") / "secret"
         try:
             given = _read_or_create(path).strip()
         except OSError as error:

@@ -9,6 +9,7 @@ from pathlib import Path
 from palclient.core.borrowing import Owner, SeatFile, read_seat_file
 from palclient.errors import ConfigError, explain
 from palclient.file_in_use import open_when_free
+from palclient.folders import find_state_directory
 from palclient.formats.license.machine import read_uuid_ids
 from palclient.platforms.files import make_private_directory, try_lock
 from palclient.platforms.machine import read_machine_id, read_user_id
@@ -25,10 +26,8 @@ MAX_FILES = 1000
 
 
 def get_directory() -> Path:
-    """Return where the files are."""
-    from platformdirs import user_state_path
-
-    return user_state_path("palclient", appauthor=False) / "borrowed"
+    """Return where the files are. Raises ConfigError."""
+    return find_state_directory("palclient") / "borrowed"
 
 
 def get_owner(seat: SeatFile | None = None) -> Owner:
@@ -108,7 +107,11 @@ def new_file(content: SeatFile) -> StoredSeat:
 
 def read_seats() -> Iterator[StoredSeat]:
     """Yield the borrowed seats of this user, by file name."""
-    for path in sorted(get_directory().glob("*.json"))[:MAX_FILES]:
+    try:
+        directory = get_directory()
+    except ConfigError:
+        return  # a user without a home cannot have borrowed
+    for path in sorted(directory.glob("*.json"))[:MAX_FILES]:
         try:
             with open_when_free(str(path)) as file:
                 content = file.read(MAX_BYTES + 1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+from palclient.errors import ConfigError
 from palserver.site.state_folder import default_state_dir
 
 
@@ -17,7 +18,10 @@ def path(text: str) -> Path:
 
 def add_state_dir(parser: argparse.ArgumentParser) -> None:
     """Add ``--state-dir``."""
-    default = str(default_state_dir()).replace("%", "%%")
+    try:
+        default = str(default_state_dir()).replace("%", "%%")
+    except ConfigError:  # the account of a service may have no home
+        default = "none"
     meaning = f"the server's folder for seats, history and log (default {default})"
     parser.add_argument("--state-dir", metavar="DIR", type=path, help=meaning)
 

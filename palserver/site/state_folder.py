@@ -7,9 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from platformdirs import user_state_path
-
 from palclient.errors import ConfigError
+from palclient.folders import find_state_directory
 from palclient.platforms.files import make_private_directory, open_private, restrict, try_lock
 
 SERVICE_FOLDER = Path("/var/lib/palserver")
@@ -18,7 +17,7 @@ SERVICE_FOLDER = Path("/var/lib/palserver")
 
 def default_state_dir() -> Path:
     """Return this user's state folder, or that of the service if only this exists."""
-    own = user_state_path("palserver", appauthor=False)
+    own = find_state_directory("palserver")
     return SERVICE_FOLDER if not own.exists() and os.access(SERVICE_FOLDER, os.R_OK) else own
 
 

@@ -1,0 +1,37 @@
+"""The user of a container or a service may have neither HOME nor an entry in /etc/passwd."""
+
+import pytest
+
+import palserver.cli
+from palclient import ConfigError
+from palclient.client import borrowed_files
+from palclient.folders import list_config_directories
+
+pwd = pytest.importorskip("pwd", reason="POSIX: the password database")
+
+
+@pytest.fixture(autouse=True)
+def _no_home(monkeypatch):
+    for name in ("HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(pwd, "getpwuid", lambda uid: {}[uid])
+
+
+def test_the_site_is_still_searched():
+    """Only the user's folder is left out."""
+    assert {what for what, _ in list_config_directories("risk")} == {"config directory of the site"}
+
+
+def test_no_seat_is_borrowed_and_none_can_be():
+    """A checkout looks for borrowed seats, and must not fail for that."""
+    assert list(borrowed_files.read_seats()) == []
+    with pytest.raises(ConfigError, match="no home directory"):
+        borrowed_files.get_directory()
+
+
+def test_palserver_needs_a_home_only_for_its_default_folder(tmp_path, capsys):
+    """Each error names the true cause."""
+    assert palserver.cli.main(["reread"]) == 2
+    assert "no home directory" in capsys.readouterr().err
+    assert palserver.cli.main(["reread", "--state-dir", str(tmp_path)]) != 0
+    assert str(tmp_path) in capsys.readouterr().err
