@@ -166,11 +166,11 @@ class FakeNode(FaultMethods):
         return receive
 
     def log_lines(self) -> tuple[str, ...]:
-        """Return the debug log since the first start, in FLEXnet's layout (T14)."""
+        """Return the debug log since the first start, in FLEXnet's layout."""
         return read_log_lines(self.folder)
 
     def report(self) -> tuple[dict[str, Any], ...]:
-        """Return the node's report log since its first start, one object for each line (T6, T14).
+        """Return the node's report log since its first start, one object for each line.
 
         It contains what the node did for clients while it was master.
         """
@@ -193,7 +193,7 @@ class FakeNode(FaultMethods):
         self._record("killed")
 
     def stop(self) -> None:
-        """Stop the node gracefully. A master hands over first (E6)."""
+        """Stop the node gracefully. A master hands over first."""
         self._is_stopping = True
         try:
             self._process.stop()
@@ -234,7 +234,7 @@ class FakeNode(FaultMethods):
         self._record("resumed")
 
     def reread(self) -> None:
-        """Read the options file again (G7). A frozen node does so when it resumes.
+        """Read the options file again. A frozen node does so when it resumes.
 
         Raises ValueError if the file cannot be read.
         """

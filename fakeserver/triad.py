@@ -34,24 +34,24 @@ class FakeTriad:
         features: the number of seats for each feature.
         license_file: a certificate license instead of ``features``: one file for all nodes, or
             three, one for each machine. See docs/reference/license-file.md.
-        options_file: an options file with access rules, reservations and limits (G7). Each node
+        options_file: an options file with access rules, reservations and limits. Each node
             reads it when it starts, and on ``reread``.
-        primary_is_master: whether the primary becomes master again when it returns (T5). A license
+        primary_is_master: whether the primary becomes master again when it returns. A license
             file sets this itself.
         heartbeat_s: seconds between heartbeats. All other times scale with it; a failover takes
-            3.95 heartbeats (T10). With a license file, the real time for 20 s of its
+            3.95 heartbeats. With a license file, the real time for 20 s of its
             HEARTBEAT_INTERVAL.
         ttl_s: seconds that a lease lasts after a renewal; None for the minimum that outlasts a
             failover.
         in_process: run the nodes on one thread of this process. They start within milliseconds, and
             fail like processes, but end with this process.
         grants: whether a new master knows all grants, or ("flexnet") starts empty and grants at
-            once, like FLEXnet (G5).
+            once, like FLEXnet.
         ports: one for each node, in role order; None for free ones, or those of the license file.
         hosts: a loopback address for each node; None for 127.0.0.1, or with a license file for
             127.0.0.1, .2 and .3.
         hostids: with a license file, the host IDs of the three machines in the order of its SERVER
-            lines; None for those in the file (T12).
+            lines; None for those in the file.
         start: the roles to start at once, in this order; ``restart()`` starts the others.
         state_dir: a folder for state and logs, which is kept and can be used again; None for a
             temporary folder.
@@ -164,7 +164,7 @@ class FakeTriad:
 
     @property
     def tertiary(self) -> FakeNode:
-        """The node of the third SERVER line, which is never master (T2)."""
+        """The node of the third SERVER line, which is never master."""
         return self.nodes[2]
 
     @property
@@ -208,7 +208,7 @@ class FakeTriad:
         return LogFollower(folders, self._entries, lambda: self._since_s)
 
     def report(self) -> tuple[dict[str, Any], ...]:
-        """Return the merged report logs of all masters since the last ``reset`` (T6, T14)."""
+        """Return the merged report logs of all masters since the last ``reset``."""
         lines = [line for node in self.nodes for line in node.report()]
         new = [line for line in lines if line["at_s"] >= self._since_s]
         return tuple(sorted(new, key=lambda line: line["at_s"]))

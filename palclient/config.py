@@ -1,4 +1,4 @@
-"""Find SERVERNAME (I4), and the settings that come with it."""
+"""Find SERVERNAME, and the settings that come with it."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def find_servername(
     surroundings: Environment | None = None,
     proxy: str | Proxy | None = None,
 ) -> Config:
-    """Find the SERVERNAME in force (I4). Blocks while it reads files.
+    """Find the SERVERNAME in force. Blocks while it reads files.
 
     The first of these wins: ``servers``, ``ini``, the variable ``PALCLIENT_SERVERNAME``, the file
     that ``PALCLIENT_INI`` names, and INI files in the directory of the application, in the user's
@@ -147,9 +147,9 @@ def find_servername(
         proxy: Overrides the configured proxy, as for ``Client``.
 
     Raises:
-        ServerNameError: The first value found is invalid (N1 to N6).
-        IniError: A named file is missing or does not set SERVERNAME, or a file cannot be read (I3)
-            or has conflicting values (I2).
+        ServerNameError: The first value found is invalid.
+        IniError: A named file is missing or does not set SERVERNAME, or a file cannot be read
+            or has conflicting values.
         ConfigError: No place sets SERVERNAME; the advice lists the places.
     """
     environment = environment or surroundings or get_environment()

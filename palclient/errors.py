@@ -74,7 +74,7 @@ class ConfigError(PalError, ValueError):
 
 
 class ServerNameError(ConfigError):
-    """SERVERNAME is not one server or one triad (N1 to N6).
+    """SERVERNAME is not one server or one triad.
 
     Attributes:
         value: The refused text.
@@ -101,7 +101,7 @@ class ServerNameError(ConfigError):
 
 
 class IniError(ConfigError):
-    """An INI file cannot be read, or does not set SERVERNAME to one value (I1 to I4)."""
+    """An INI file cannot be read, or does not set SERVERNAME to one value."""
 
 
 class LicenseFileError(ConfigError):
@@ -181,7 +181,7 @@ class NoServerReachable(TriadUnavailable):
 
 
 class NoQuorum(TriadUnavailable):
-    """Nodes answered, but none may serve: that takes two connected nodes of three (T1)."""
+    """Nodes answered, but none may serve: that takes two connected nodes of three."""
 
     code = -97
 

@@ -28,7 +28,7 @@ class Endpoint(Value):
     """One entry of SERVERNAME.
 
     ``host`` is a DNS name, an IPv4 address, or an IPv6 address without brackets, in the case in
-    which it was written. ``port`` is 1 to 65535, or None for one of 27000 to 27009 (N2).
+    which it was written. ``port`` is 1 to 65535, or None for one of 27000 to 27009.
     """
 
     host: str
@@ -40,7 +40,7 @@ class Endpoint(Value):
 
 
 class ServerName(Value):
-    """A parsed SERVERNAME: one server, or the primary, secondary and tertiary of a triad (N1).
+    """A parsed SERVERNAME: one server, or the primary, secondary and tertiary of a triad.
 
     ``source`` is the file and line of the text, or None. ``str()`` returns the canonical text.
     """
@@ -192,7 +192,7 @@ class NodeStatus(Value):
 
     @property
     def reachable(self) -> bool:
-        """Whether the node answered; that does not mean that it serves (T9)."""
+        """Whether the node answered; that does not mean that it serves."""
         return self.state != "unreachable"
 
     @property

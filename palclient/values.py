@@ -1,7 +1,7 @@
 """The base class of all values: like a frozen dataclass, but without generated code.
 
 ``dataclass`` compiles several functions for each class, some 1 ms, which was half of the time of a
-process that checks out one seat. See decision 15.
+process that checks out one seat.
 """
 
 from __future__ import annotations

@@ -291,7 +291,7 @@ def test_pure_packages_have_no_side_effects(package: str) -> None:
 
 
 def test_only_the_runtime_and_the_transport_do_io() -> None:
-    """Design page "architecture", layout: few modules use sockets, threads, loops or the clock."""
+    """Few modules use sockets, threads, loops or the clock."""
     offences = []
     for module in sdk():
         if any(within(module.name, part) for part in IMPURE_PARTS):
@@ -340,7 +340,7 @@ def _own_kind(found: Import) -> bool:
 
 
 def test_only_the_command_line_prints() -> None:
-    """Design page "architecture", layout: only ``cli`` prints."""
+    """Only ``cli`` prints."""
     offences = []
     for module in sdk():
         for node in module.nodes:
@@ -366,7 +366,7 @@ def test_only_the_command_line_prints() -> None:
 
 
 def test_only_the_command_line_ends_the_process() -> None:
-    """Design page "api": the SDK never ends the process."""
+    """The SDK never ends the process."""
     endings = {"sys.exit", "os._exit", "os.abort", "exit", "quit", "SystemExit"}
     offences = [
         module.at(call, f"calls {_dotted(call.func)}()")
@@ -378,7 +378,7 @@ def test_only_the_command_line_ends_the_process() -> None:
 
 
 def test_lazy_imports_are_plain_statements() -> None:
-    """Design page "architecture": tools that freeze an application find ``import`` statements.
+    """Tools that freeze an application find ``import`` statements.
 
     They cannot find computed module names.
     """
@@ -393,7 +393,7 @@ def test_lazy_imports_are_plain_statements() -> None:
 
 
 def test_formats_and_core_catch_only_named_exceptions() -> None:
-    """Design page "architecture", budgets: no broad ``except`` in these packages.
+    """No broad ``except`` in these packages.
 
     (Elsewhere ruff's BLE001 asks for a log line or a reason.)
     """
@@ -424,7 +424,7 @@ def _classes() -> list[tuple[Module, ast.ClassDef]]:
 
 
 def test_dataclasses_are_frozen_slotted_and_keyword_only() -> None:
-    """Design page "style", rule 3: frozen, slotted, keyword-only. mypy checks `fast_dataclass`."""
+    """Frozen, slotted, keyword-only. mypy checks `fast_dataclass`."""
     wanted = {"frozen", "slots", "kw_only"}
     loose: dict[str, str] = {}
     for module, node in _classes():
@@ -444,7 +444,7 @@ def test_dataclasses_are_frozen_slotted_and_keyword_only() -> None:
 
 
 def test_no_exception_to_a_rule_is_unused() -> None:
-    """Design page "style", rule 23: delete exceptions that are no longer used."""
+    """Delete exceptions that are no longer used."""
     used = {module.name: {found.module for found in imports(module.tree)} for module in sdk()}
     unused = [
         f"{name}: {imported}"
@@ -499,7 +499,7 @@ print(json.dumps(report))
 
 
 def test_importing_loads_little() -> None:
-    """Design page "architecture", budgets: an import loads no third-party module.
+    """An import loads no third-party module.
 
     Nor does it load ssl, asyncio, dataclasses or typing, or open a thread, file or log handler.
     """
@@ -559,7 +559,7 @@ def test_the_lock_file_satisfies_the_requirements() -> None:
 
 
 def test_the_lock_file_names_no_registry() -> None:
-    """Issue "the main job": the lock file has hashes and names no registry.
+    """The lock file has hashes and names no registry.
 
     The pip settings of the machine choose the registry.
     """

@@ -44,7 +44,6 @@ def test_the_public_names_are_fixed() -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_each_public_name_exists_and_is_documented(name: str) -> None:
-    """Style 12."""
     value = getattr(palclient, name)
     assert name == "__version__" or inspect.getdoc(value)
     assert getattr(palclient, name) is value

@@ -55,7 +55,7 @@ CHECKERS = [
 @pytest.mark.timeout(LIMIT_S)
 @pytest.mark.parametrize("checker", CHECKERS)
 def test_a_users_program_passes_strict_type_checks(checker: list[str], tmp_path: Path) -> None:
-    """Issue "the client in full": mypy --strict and pyright accept a correct program.
+    """Mypy --strict and pyright accept a correct program.
 
     They report the errors of an incorrect one.
     """

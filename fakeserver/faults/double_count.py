@@ -11,7 +11,7 @@ from palserver.model.requests import Checkout
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DoubleCount:
-    """Count a second seat for a client that requests its checkout again (G3).
+    """Count a second seat for a client that requests its checkout again.
 
     Healing the fault frees the second seat.
     """

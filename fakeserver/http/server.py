@@ -1,7 +1,7 @@
 """The HTTP/1.1 server of a node: an ``asyncio.Protocol`` on h11, with a fast path.
 
 A *plain* request arrived complete, alone and in the form that clients and nodes send. It is parsed
-without h11, which takes a third of the time (docs/decisions/0012-http-server-on-h11.md). The fast
+without h11, which takes a third of the time (docs/explanation/decisions.md). The fast
 path accepts less than the RFC on purpose; `messages` parses all other requests with h11.
 """
 

@@ -40,7 +40,7 @@ WALL_CLOCK_ERROR_S = 0.1  # the largest error of the dates that the node writes
 DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 SECOND_ACK_S = 0.005
-"""How long the tertiary's acknowledgement waits if it is the second one (decision 18).
+"""How long the tertiary's acknowledgement waits if it is the second one.
 
 No client needs it, and the tertiary gets the operations of this time in one message.
 """

@@ -45,7 +45,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
 
     Args:
         servers: SERVERNAME as a text or a value. Without it and ``ini``, the default places are
-            searched (I4).
+            searched.
         ini: The path of an INI file that sets SERVERNAME.
         app: The application whose configuration directories are searched.
         ini_names: The file names to search for.

@@ -1,4 +1,4 @@
-"""When to ask each node of a triad: one alone at first, then one more at a time (decision 7)."""
+"""When to ask each node of a triad: one alone at first, then one more at a time."""
 
 from __future__ import annotations
 

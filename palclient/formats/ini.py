@@ -90,11 +90,11 @@ class IniDocument(Value):
         return _mark_bom_duplicate(found) if found and found[0].after_bom else found
 
     def find(self, key: str = KEY, *, section: str | None = None) -> IniEntry | None:
-        """Return the entry of ``key`` in force (I1), of ``section`` or of the first with one."""
+        """Return the entry of ``key`` in force, of ``section`` or of the first with one."""
         return next(self._find_in_force(key, section), None)
 
     def servername_entry(self, *, section: str | None = None) -> IniEntry:
-        """Return the SERVERNAME entry in force (I2), of ``section`` or of the whole file.
+        """Return the SERVERNAME entry in force, of ``section`` or of the whole file.
 
         Raises:
             IniError: There is none, or sections of different names have different values.
@@ -119,13 +119,13 @@ class IniDocument(Value):
 
         Raises:
             IniError: As `servername_entry`.
-            ServerNameError: The value is invalid (N1 to N6).
+            ServerNameError: The value is invalid.
         """
         entry = self.servername_entry(section=section)
         return parse_servername(entry.value, path=self._name, line=entry.line, column=entry.column)
 
     def warnings(self, key: str = KEY) -> tuple[IniWarning, ...]:
-        """Return warnings about ignored values of ``key`` and about the encoding (I1, I3)."""
+        """Return warnings about ignored values of ``key`` and about the encoding."""
         found = [*_check_encoding(self)]
         for entry in self.entries(key):
             if entry.shadowed_by:
@@ -134,7 +134,7 @@ class IniDocument(Value):
         return tuple(found)
 
     def spliced(self, entry: IniEntry, text: str) -> bytes:
-        """Return the file's bytes with ``text`` as the value of ``entry`` (R1).
+        """Return the file's bytes with ``text`` as the value of ``entry``.
 
         Raises:
             IniError: ``entry`` is from another document, or ``text`` would not be read back.
@@ -174,7 +174,7 @@ def read_ini(source: Source) -> IniDocument:
 
     Raises:
         IniError: The file cannot be read, is larger than 1 MiB, is UTF-16 without a BOM or UTF-32,
-            or has NUL bytes (I3).
+            or has NUL bytes.
     """
     raw, path, mtime_ns = read_source(source, _INI)
     encoding = next(name for name, (bom, _) in _ENCODINGS.items() if raw.startswith(bom))

@@ -34,9 +34,9 @@ def parse_servername(
     line: int | None = None,
     column: int | None = None,
 ) -> ServerName:
-    """Parse a SERVERNAME value: one server, or a triad as primary, secondary, tertiary (N1, N2).
+    """Parse a SERVERNAME value: one server, or a triad as primary, secondary, tertiary.
 
-    Blanks around commas and one pair of quotes around the value are ignored (N5). ``str()`` of the
+    Blanks around commas and one pair of quotes around the value are ignored. ``str()`` of the
     result is the canonical text. Does not block.
 
     Args:
@@ -47,7 +47,7 @@ def parse_servername(
         column: The column of its first character, from 1.
 
     Raises:
-        ServerNameError: The value breaks a rule of N1 to N5. ``position`` (from 0, in ``text``),
+        ServerNameError: The value breaks the grammar. ``position`` (from 0, in ``text``),
             ``path``, ``line`` and ``column`` locate the character, ``suggestion`` is the corrected
             value if it is evident.
 

@@ -63,7 +63,7 @@ def plan_redirect(
         on_progress: called on this thread with the number of paths that are done and of all.
 
     Raises:
-        ServerNameError: ``to`` is not a valid SERVERNAME (R2).
+        ServerNameError: ``to`` is not a valid SERVERNAME.
         ConfigError: another argument is out of range, or two exclude each other.
     """
     options = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
@@ -126,7 +126,7 @@ def plan_undo(
     path_timeout: float = PATH_TIMEOUT_S,
     on_progress: Progress | None = None,
 ) -> RedirectPlan:
-    """Find out what undoing the run of ``journal`` changes (R5). Writes nothing.
+    """Find out what undoing the run of ``journal`` changes. Writes nothing.
 
     Blocks for reading the files. See `plan_redirect` for the other arguments.
 
@@ -149,7 +149,7 @@ def undo_redirect(
     path_timeout: float = PATH_TIMEOUT_S,
     on_progress: Progress | None = None,
 ) -> RedirectReport:
-    """Restore each file that still has what the run of ``journal`` wrote (R5).
+    """Restore each file that still has what the run of ``journal`` wrote.
 
     Files that somebody else has changed since are skipped. An interrupted undo can be repeated.
     See `plan_undo` for arguments and errors.
@@ -206,8 +206,8 @@ class RedirectPlan:
     ) -> RedirectReport:
         """Write the changes. Blocks until all files are written.
 
-        Files that were changed since they were planned are skipped (R9); a failure does not end the
-        run (R6). ``journal`` is the file for the old values (default: a new one in the user's state
+        Files that were changed since they were planned are skipped; a failure does not end the
+        run. ``journal`` is the file for the old values (default: a new one in the user's state
         directory). The journal of an earlier run is continued: undoing it undoes both. It is not
         written if there are no changes, or for an undo. See `plan_redirect` for the other
         arguments.

@@ -31,14 +31,14 @@ class Status(Enum):
 class Why(Enum):
     """Why a file was skipped or failed, for programs; people read ``FileOutcome.reason``."""
 
-    NO_SERVERNAME = "no-servername"  #: nothing to replace (R7)
-    OTHER_SERVERNAME = "other-servername"  #: not the SERVERNAME of ``--from`` (R2)
+    NO_SERVERNAME = "no-servername"  #: nothing to replace
+    OTHER_SERVERNAME = "other-servername"  #: not the SERVERNAME of ``--from``
     NOTHING_FOUND = "nothing-found"  #: a folder or pattern without files
     FOLDER = "folder"  #: a folder whose name ends in .ini
-    CHANGED_SINCE = "changed-since"  #: somebody else has changed the file (R5, R9)
+    CHANGED_SINCE = "changed-since"  #: somebody else has changed the file
     UNUSABLE = "unusable"  #: the content cannot be edited safely
     SYSTEM = "system"  #: an error of the operating system
-    #: No answer within the path timeout (R8). The file may still get written; undo checks that.
+    #: No answer within the path timeout. The file may still get written; undo checks that.
     SILENT = "silent"
     UNTRIED = "untried"  #: not tried, since its machine or folder does not answer
     INTERRUPTED = "interrupted"  #: not written, since the run was interrupted

@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 from palserver.model.limits import NUMBER_LIMIT, TEXT_LIMIT
 
-# Optional, and only for the usual cases: the standard library decides all others (decision 19).
+# Optional, and only for the usual cases: the standard library decides all others.
 try:
     from msgspec import DecodeError
     from msgspec import json as fast_json

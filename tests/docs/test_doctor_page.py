@@ -28,7 +28,7 @@ def section(kind: CheckKind) -> str:
 
 
 def test_the_page_lists_every_check() -> None:
-    """Issue "ready for people": every code, made anew by a test."""
+    """Every code, made anew by a test."""
     page = PAGE.read_text("utf-8")
     now = PART.sub(lambda _: "".join(section(kind) for kind, _ in CHECKS), page)
     if os.environ.get("PALCLIENT_REWRITE"):

@@ -72,7 +72,7 @@ def check_part(page: Path, start: str, text: str, end: str) -> None:
 
 
 def test_each_error_and_exit_code_has_a_page() -> None:
-    """Issue "ready for people": a page for each, with cause and cure, and no other page."""
+    """A page for each, with cause and cure, and no other page."""
     pages = {page.stem: page.read_text("utf-8") for page in FOLDER.glob("*.md")}
     assert pages.keys() == {*CLASSES, *EXIT_CODES}
     for name, text in pages.items():

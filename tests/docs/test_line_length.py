@@ -20,7 +20,7 @@ def long_lines(page: Path) -> Iterator[str]:
 
 
 def test_prose_is_within_the_line_length() -> None:
-    """Style, "Words on the page": lines of at most 100 columns, code and prose."""
+    """Lines of at most 100 columns, code and prose."""
     pages = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
     assert not [place for page in pages for place in long_lines(page)]
 

@@ -79,7 +79,7 @@ def triad() -> Iterator[FakeTriad]:
 @pytest.mark.real
 @pytest.mark.parametrize("page", PYTHON_PAGES)
 def test_the_examples_run(page: str, triad: FakeTriad, tmp_path: Path) -> None:
-    """Style, rule 12: examples run and print what the page says."""
+    """Examples run and print what the page says."""
     run_blocks(ROOT / page, lambda block: run_python(block, triad, tmp_path))
 
 
@@ -127,7 +127,7 @@ def test_there_are_examples() -> None:
 
 
 def test_all_code_runs_or_says_why_not() -> None:
-    """Issue "ready for people": no example is unchecked by accident."""
+    """No example is unchecked by accident."""
     reached: list[Block] = []
     for path in PAGES:
         run_blocks(path, reached.append)

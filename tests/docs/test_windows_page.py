@@ -48,23 +48,21 @@ def install(folder: Path, value: str = "27000@old") -> None:
 
 @pytest.mark.parametrize("folder", ["ProgramData/Palisade", "Users/a b/AppData/Local/palclient"])
 def test_a_client_is_compliant_after_the_remediation(tmp_path: Path, folder: str) -> None:
-    """Issue 14: both scripts look in the same places, and one place is enough."""
+    """Both scripts look in the same places, and one place is enough."""
     install(tmp_path / folder)
     assert [run(each, tmp_path) for each in (DETECTION, REMEDIATION, DETECTION)] == [1, 0, 0]
 
 
 def test_a_machine_without_the_application_is_no_failure(tmp_path: Path) -> None:
-    """Issue 14."""
     assert [run(each, tmp_path) for each in (DETECTION, REMEDIATION)] == [0, 4]
 
 
 def test_a_damaged_file_is_a_failure(tmp_path: Path) -> None:
-    """Issue 14."""
     install(tmp_path / "ProgramData" / "Palisade", "\0")
     assert [run(each, tmp_path) for each in (DETECTION, REMEDIATION)] == [2, 1]
 
 
 def test_a_missing_python_is_a_failure(tmp_path: Path) -> None:
-    """Issue 14: PowerShell has no exit code then, which ``exit`` turns into 0."""
+    """PowerShell has no exit code then, which ``exit`` turns into 0."""
     install(tmp_path / "ProgramData" / "Palisade")
     assert [run(each, tmp_path, "./missing") for each in (DETECTION, REMEDIATION)] == [2, 2]

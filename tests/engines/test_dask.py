@@ -103,7 +103,7 @@ def test_the_recipes_run(name: str, triad: FakeTriad, tmp_path: Path) -> None:
 
 @pytest.mark.triad(features={FEATURE: 1})
 def test_a_worker_without_a_seat_runs_no_tasks(triad: FakeTriad) -> None:
-    """Issue 18: it waits for the seat of a killed one, others do its tasks, the client is told."""
+    """It waits for the seat of a killed one, others do its tasks, the client is told."""
     from palclient.integrations.dask import SeatPlugin
 
     warnings: list[str] = []
@@ -256,7 +256,7 @@ def test_the_workers_return_their_seats_when_the_scheduler_is_lost(
 def test_a_thousand_tasks_share_twenty_seats(
     triad: FakeTriad, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 18, figures.  The throughput is printed, not judged: it depends on the machine."""
+    """The throughput is printed, not judged: it depends on the machine."""
     from palclient.integrations.dask import SeatBudget
 
     seen: set[int] = set()

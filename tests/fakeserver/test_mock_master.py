@@ -93,7 +93,7 @@ def test_the_same_requests_get_the_same_replies() -> None:
 
 
 def test_a_client_checks_out_renews_waits_and_returns() -> None:
-    """Issue: a program's own tests need no process and no socket."""
+    """A program's own tests need no process and no socket."""
     transport = httpx.MockTransport(fakeserver.answer({"X": 1}, ttl_s=5.0))
     with Client("27000@anywhere.example", transport=transport) as client:
         lease = client.checkout("X")
@@ -159,7 +159,7 @@ def test_threads_share_the_seats() -> None:
     ],
 )
 def test_wrong_arguments_are_refused(arguments: dict[str, object], message: str) -> None:
-    """Style: an error says what is wrong when the mock is made, not at the first request."""
+    """An error says what is wrong when the mock is made, not at the first request."""
     with pytest.raises(ValueError, match=message):
         fakeserver.answer(**arguments)  # type: ignore[arg-type]
 

@@ -3,7 +3,7 @@
 Needs atheris (``pip install atheris``), which is not among the requirements.
 
 For any input, a parser raises only documented errors, an edit changes no byte outside the value's
-span, and undoing it restores the file (issue 6). ``tests/property`` checks the same with hypothesis
+span, and undoing it restores the file. ``tests/property`` checks the same with hypothesis
 in each test run; this program runs for SECONDS.
 """
 
@@ -77,7 +77,7 @@ def _there_and_back(raw: bytes) -> None:
 
 
 def license_file(raw: bytes) -> None:
-    """Issue 6: a license file and its problems, each at a valid position."""
+    """A license file and its problems, each at a valid position."""
     try:
         found = read_license_file(raw)
     except ConfigError:
@@ -89,7 +89,6 @@ def license_file(raw: bytes) -> None:
 
 
 def options_file(raw: bytes) -> None:
-    """Issue 6, as for license files."""
     try:
         found = read_options_file(raw)
     except ConfigError:

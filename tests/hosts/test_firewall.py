@@ -107,7 +107,7 @@ def narrow(joined: Network) -> None:
 def test_a_client_keeps_its_seats(
     triad: Triad, fault: Callable[[Network], None], held: int, connections: int, attempts: int
 ) -> None:
-    """Issue "the client keeps its seat on every network": so many attempts are lost at most."""
+    """So many attempts are lost at most."""
     arguments = (triad.servername, f"{held}", f"{connections}", f"{triad.ttl_s}")
     through = triad.network.machines["pc1"].command()
     with Child(HOLDER, *arguments, through=through) as program:

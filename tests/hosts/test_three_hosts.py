@@ -253,7 +253,7 @@ def test_the_loss_of_any_server_loses_no_seat(hosts: Hosts, tmp_path: Path) -> N
 
 
 def test_servers_with_certificates_need_no_secret(hosts: Hosts, tmp_path: Path) -> None:
-    """Issue 16: each has one for its name; a server of another authority stays alone."""
+    """Each has one for its name; a server of another authority stays alone."""
     authority, ini = trustme.CA(), write_ini(tmp_path)
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     with open(ini, "a", encoding="ascii") as file:

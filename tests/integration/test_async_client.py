@@ -149,7 +149,7 @@ def test_status_usage_and_config_equal_those_of_the_synchronous_client(triad: Fa
 def test_event_loops_share_the_default_client_and_leases_outlive_them(
     triad: FakeTriad, seats: Callable[[str], int]
 ) -> None:
-    """Issue: event loops in sequence and in threads share the process-wide default client."""
+    """Event loops in sequence and in threads share the process-wide default client."""
 
     async def take() -> AsyncLease:
         return await acheckout("X", servers=triad.servername)
@@ -199,7 +199,7 @@ async def cancelled_after(turns: int, coroutine: Coroutine[Any, Any, Any]) -> As
 def test_a_cancelled_checkout_leaves_no_seat_taken(
     triad: FakeTriad, seats: Callable[[str], int]
 ) -> None:
-    """Issue: cancelling a task during a checkout leaves no seat taken.
+    """Cancelling a task during a checkout leaves no seat taken.
 
     Holds for new and reused connections and for every turn of the loop.
     """
@@ -256,7 +256,7 @@ class Slow:
 def test_a_grant_received_after_cancellation_is_returned(
     node: NullNode, turns_after_the_answer: int
 ) -> None:
-    """Issue: cancel while the granted reply is unsent, in transit, received, read or returned."""
+    """Cancel while the granted reply is unsent, in transit, received, read or returned."""
     slow = Slow(node)
 
     async def main(client: AsyncClient) -> None:
@@ -282,7 +282,7 @@ def test_a_grant_received_after_cancellation_is_returned(
 def test_a_cancelled_checkin_still_returns_the_seat(
     triad: FakeTriad, seats: Callable[[str], int]
 ) -> None:
-    """Issue: the renewal thread repeats a return whose reply was lost."""
+    """The renewal thread repeats a return whose reply was lost."""
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
@@ -298,7 +298,7 @@ def test_a_cancelled_checkin_still_returns_the_seat(
 def test_a_cancelled_queued_checkout_leaves_the_queue(
     triad: FakeTriad, seats: Callable[[str], int]
 ) -> None:
-    """Issue: waiting is cancellable."""
+    """Waiting is cancellable."""
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client, client.checkout("LONELY"):
@@ -318,7 +318,7 @@ def test_a_cancelled_queued_checkout_leaves_the_queue(
 def test_a_blocked_event_loop_keeps_the_lease(
     triad: FakeTriad, seats: Callable[[str], int]
 ) -> None:
-    """Issue: the renewal thread renews leases while the event loop is blocked."""
+    """The renewal thread renews leases while the event loop is blocked."""
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client, client.checkout("X") as lease:
@@ -505,7 +505,7 @@ def test_a_checkout_that_is_stopped_after_the_close_returns_its_own_seat() -> No
 
 
 def test_closing_on_one_loop_ends_checkouts_on_another(node: NullNode) -> None:
-    """Issue: closing a client does not wait for other loops; their tasks return their own seats."""
+    """Closing a client does not wait for other loops; their tasks return their own seats."""
 
     async def asks() -> None:
         with pytest.raises(ClientClosed):
@@ -607,7 +607,7 @@ if not asyncio.run(main()):
 def test_a_forked_child_owns_no_lease_and_can_check_out(
     triad: FakeTriad, seats: Callable[[str], int]
 ) -> None:
-    """Issue: after ``fork``, inherited leases are FOREIGN and returning them is a no-op.
+    """After ``fork``, inherited leases are FOREIGN and returning them is a no-op.
 
     The child can check out its own seats. Parent and child do not affect each other.
     """
@@ -761,7 +761,7 @@ def differing(names: list[str], timeout_s: float) -> list[str]:
 
 
 def test_errors_equal_those_of_the_synchronous_client() -> None:
-    """Issue: each call raises the documented error before its deadline and fills ``.probes``."""
+    """Each call raises the documented error before its deadline and fills ``.probes``."""
     with ExitStack() as stack:
         servers = [stack.enter_context(hostile.Server(behave)) for behave in MISBEHAVING]
         names = [f"{server.port}@127.0.0.1" for server in servers]

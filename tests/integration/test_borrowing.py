@@ -234,7 +234,7 @@ def test_the_answer_to_another_request_with_the_same_nonce_is_none(triad: FakeTr
 
 
 def test_an_event_loop_borrows_too(triad: FakeTriad) -> None:
-    """api: the same names, awaited."""
+    """api.md: the same names, awaited."""
 
     async def borrow() -> None:
         async with AsyncClient(triad.servername) as client:
@@ -249,7 +249,7 @@ def test_an_event_loop_borrows_too(triad: FakeTriad) -> None:
 
 
 def test_a_borrowed_seat_outlives_the_loss_of_each_node_in_turn() -> None:
-    """B1, issue 16: each comes back with an empty disk, and nobody else gets the seat."""
+    """B1: each comes back with an empty disk, and nobody else gets the seat."""
     with (
         FakeTriad(features={"X": 1}, in_process=True, signed=True) as triad,
         Client(triad.servername, publisher_keys=triad.publisher_keys) as client,
@@ -282,7 +282,7 @@ def test_a_lost_triad_keeps_the_seat_borrowed(triad: FakeTriad) -> None:
 def test_borrowed_seats_are_listed_without_a_servername(
     triad: FakeTriad, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 14: the list is on this computer; a wrong SERVERNAME must not hide it."""
+    """The list is on this computer; a wrong SERVERNAME must not hide it."""
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         for value in ("", "27000@a;27000@b"):
@@ -336,7 +336,7 @@ def test_a_refused_seat_leaves_no_file(state: Path, triad: FakeTriad) -> None:
 
 
 def test_without_a_place_for_the_file_no_seat_is_taken(state: Path, triad: FakeTriad) -> None:
-    """Issue 16: disks full while borrowing."""
+    """Disks full while borrowing."""
     (state / "palclient").write_text("")
     with Client(triad.servername) as client, pytest.raises(ConfigError, match="cannot be written"):
         client.borrow("X", for_s=DAY_S)
@@ -344,7 +344,7 @@ def test_without_a_place_for_the_file_no_seat_is_taken(state: Path, triad: FakeT
 
 
 def test_a_disk_that_fills_up_meanwhile_gives_the_seat_back(state: Path) -> None:
-    """Issue 16: disks full while borrowing."""
+    """Disks full while borrowing."""
     answer, asked = fakeserver.answer({"X": 1}), []
 
     def fill_up(request: httpx.Request) -> httpx.Response:
@@ -383,7 +383,7 @@ def room_for(size: int) -> Iterator[None]:
 
 @pytest.mark.parametrize("size, sent", [(100, []), (600, ["PUT", "DELETE"])])
 def test_a_full_disk_takes_no_seat(state: Path, size: int, sent: list[str]) -> None:
-    """Issue 16: the disk is full before the seat is taken, or when the answer is to be kept."""
+    """The disk is full before the seat is taken, or when the answer is to be kept."""
     answer, asked = fakeserver.answer({"X": 1}), []
 
     def note(request: httpx.Request) -> httpx.Response:
@@ -399,7 +399,7 @@ def test_a_full_disk_takes_no_seat(state: Path, size: int, sent: list[str]) -> N
 
 
 def test_a_full_disk_neither_uses_nor_loses_a_borrowed_seat(triad: FakeTriad) -> None:
-    """Issue 16: B5 needs a note of each use, and B3 one of the return."""
+    """B5 needs a note of each use, and B3 one of the return."""
     with Client(triad.servername) as client, Client(DEAD) as away:
         client.borrow("X", for_s=DAY_S)
         with room_for(100), pytest.raises(NoServerReachable, match="cannot be written"):

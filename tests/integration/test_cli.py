@@ -168,7 +168,7 @@ def test_a_wrong_configuration_exits_with_2_and_advice(
 def test_an_internal_error_exits_with_1_and_without_a_traceback(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Issue "the main job": the log has the traceback."""
+    """The log has the traceback."""
     closed = io.StringIO()
     closed.close()
     with pytest.MonkeyPatch.context() as patch:
@@ -204,7 +204,7 @@ def test_status_shows_every_node_and_every_holder(
 def test_status_with_lmstat_has_a_line_for_each_node_and_each_user(
     triad: FakeTriad, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue "the triad in full": --usage is implied."""
+    """--usage is implied."""
     with Client(triad.servername) as client, client.checkout("X"):
         assert cli.main(["status", "--servers", triad.servername, "--lmstat"]) == 0
     printed = capsys.readouterr().out
@@ -257,7 +257,7 @@ def test_status_exits_with_5_if_no_server_answers(
 
 @POSIX
 def test_status_with_watch_shows_a_failover() -> None:
-    """Issue "ready for people": until Ctrl-C, then with the last exit code."""
+    """Until Ctrl-C, then with the last exit code."""
     with FakeTriad(features={"X": 1}) as triad:
         triad.wait_until_serving(LIMIT_S)
         command = ["status", "--servers", triad.servername, "--watch", "0.05"]
@@ -350,7 +350,7 @@ def test_config_reports_what_outranks_a_missing_servername(
 def test_config_shows_what_another_program_finds(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue "what administrators are told": not what the directory of this command has."""
+    """Not what the directory of this command has."""
     (tmp_path / "risk.ini").write_text("[L]\nSERVERNAME=27000@a\n", encoding="ascii")
     program = tmp_path / "risk.exe"
     program.touch()
@@ -560,7 +560,7 @@ ENDS = (
 @pytest.mark.slow
 @pytest.mark.parametrize("moment", ["primary killed", "primary frozen"])
 def test_an_interrupted_demo_leaves_no_process_behind(moment: str, tmp_path: Path) -> None:
-    """Issue "the main job": not even a frozen primary, whatever signal ends the demo."""
+    """Not even a frozen primary, whatever signal ends the demo."""
 
     def end_by(number: signal.Signals) -> None:
         folder = tmp_path / number.name

@@ -159,7 +159,7 @@ LOSSES: list[tuple[Callable[[FakeNode], None], Callable[[FakeNode], None]]] = [
 def test_a_seat_is_counted_once_through_each_failover(
     tmp_path: Path,
 ) -> None:
-    """Issue "the main job"; T4, T5, G2, G3: the master changes four times, the seat never.
+    """T4, T5, G2, G3: the master changes four times, the seat never.
 
     The primary is killed, then frozen.
     """
@@ -241,7 +241,7 @@ WRONG_INIS: list[tuple[str, str, type[ConfigError], tuple[int, int] | None, str]
 def test_an_invalid_servername_is_reported_with_file_line_and_column(
     text: str, kind: type[ConfigError], place: tuple[int, int] | None, advice: str, tmp_path: Path
 ) -> None:
-    """Issue "the main job", bad input; N1, N3, N6: no request is sent."""
+    """N1, N3, N6: no request is sent."""
     path = tmp_path / "Palisade_NetworkClient.ini"
     path.write_bytes(text.encode())
     with Client(ini=path) as client, pytest.raises(kind) as caught:
@@ -327,7 +327,7 @@ def check_each_server_is_listed(
 
 
 def test_unreachable_servers_are_reported_before_the_deadline(tmp_path: Path) -> None:
-    """Issue "the main job", bad input: the error lists each server with its outcome."""
+    """The error lists each server with its outcome."""
     with ExitStack() as stack:
         ports = [stack.enter_context(hostile.closed_port()) for _ in range(3)]
         servername = ",".join(f"{port}@127.0.0.1" for port in ports)
@@ -346,7 +346,7 @@ def test_unreachable_servers_are_reported_before_the_deadline(tmp_path: Path) ->
 
 
 def test_silent_servers_are_abandoned_at_the_deadline(lost_cause: Callable[[str], Client]) -> None:
-    """Style 16: every wait has a deadline, with silent servers and with one that sends slowly."""
+    """Every wait has a deadline, with silent servers and with one that sends slowly."""
     with ExitStack() as stack:
         servers = [
             stack.enter_context(hostile.Server(behave))
@@ -472,7 +472,7 @@ sys.stdin.readline()
 
 @POSIX
 def test_ctrl_c_inside_the_with_block_returns_the_seat(whole: FakeTriad, ini: Path) -> None:
-    """Issue "the main job": KeyboardInterrupt propagates; the seat is returned before exit."""
+    """KeyboardInterrupt propagates; the seat is returned before exit."""
     with Child(WAIT_IN_BODY, str(ini)) as child:
         child.wait_for("held")
         assert pool(whole).pids == (child.pid,)
@@ -485,7 +485,7 @@ def test_ctrl_c_inside_the_with_block_returns_the_seat(whole: FakeTriad, ini: Pa
 
 @POSIX
 def test_ctrl_c_while_queued_leaves_the_queue(whole: FakeTriad, ini: Path) -> None:
-    """Issue "the client in full": an interrupted checkout leaves no seat taken, also later."""
+    """An interrupted checkout leaves no seat taken, also later."""
     with (
         Client(ini=ini) as client,
         client.checkout("LONELY"),
@@ -595,7 +595,7 @@ sys.stdin.readline()
 
 
 def test_interpreter_exit_returns_all_seats_in_one_request() -> None:
-    """Architecture: at exit, the exiting thread sends one batch of returns."""
+    """At exit, the exiting thread sends one batch of returns."""
     master = CannedMaster()
     with (
         hostile.Server(master) as server,
@@ -653,7 +653,7 @@ sys.stdin.readline()
 def test_interpreter_exit_gives_up_pending_checkouts_in_the_same_request(program: str) -> None:
     """Exactly once: an abandoned checkout leaves no seat, even if its request is served later.
 
-    Architecture: at exit one batch of returns.
+    At exit one batch of returns.
     """
     master = CannedMaster()
 
@@ -681,7 +681,7 @@ def test_interpreter_exit_gives_up_pending_checkouts_in_the_same_request(program
 
 
 def test_the_seats_of_an_ended_program_are_free(whole: FakeTriad) -> None:
-    """Issue "the main job": seats are returned at exit, as counted by the servers."""
+    """Seats are returned at exit, as counted by the servers."""
     with Child(HOLD_THREE, whole.servername) as child:
         child.wait_for("held")
         assert pool(whole).in_use == 3
@@ -863,7 +863,7 @@ def threads_of_ours() -> set[threading.Thread]:
 
 
 def test_all_threads_of_a_client_end_when_it_is_closed(whole: FakeTriad) -> None:
-    """Style 16: each thread has a name, an owner and a test that it ends."""
+    """Each thread has a name, an owner and a test that it ends."""
     others = threads_of_ours()
     with Client(whole.servername, on_event=lambda _: None) as client, client.checkout("X"):
         assert {thread.name for thread in threads_of_ours() - others} == {
@@ -875,7 +875,7 @@ def test_all_threads_of_a_client_end_when_it_is_closed(whole: FakeTriad) -> None
 
 
 def test_renewals_continue_after_network_errors() -> None:
-    """Architecture: a successful renewal restores a lease that was suspect."""
+    """A successful renewal restores a lease that was suspect."""
 
     def check_recovery(fault: Callable[[hostile.Visit], None]) -> None:
         master = CannedMaster(ttl_s=b"1.5")
@@ -900,7 +900,7 @@ def test_renewals_continue_after_network_errors() -> None:
 
 
 def test_a_lease_without_renewals_is_lost_in_time_and_reported() -> None:
-    """Architecture: ``valid`` ends with the granted time; ``wait_lost`` needs no thread."""
+    """``valid`` ends with the granted time; ``wait_lost`` needs no thread."""
     master = CannedMaster(ttl_s=b"0.6")
     with (
         bad_triad(master) as (_, servername),

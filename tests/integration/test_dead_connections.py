@@ -47,7 +47,7 @@ class ForgetfulFirewall:
 
 @pytest.mark.parametrize("idle", [1, 8, 31])
 def test_a_lease_survives_with_one_attempt_lost(idle: int) -> None:
-    """Issue "the client keeps its seat on every network": one attempt is lost, the next dials."""
+    """One attempt is lost, the next dials."""
     firewall, events = ForgetfulFirewall(), list[Event]()
     with (
         hostile.Server(firewall) as server,

@@ -66,7 +66,7 @@ def first(diagnosis: Diagnosis) -> tuple[str, str]:
 
 
 def test_a_healthy_triad_passes_every_check(triad: FakeTriad) -> None:
-    """Issue "ready for people": what a plain triad lacks is skipped, and no warning."""
+    """What a plain triad lacks is skipped, and no warning."""
     steps: list[tuple[int, int]] = []
     diagnosis = doctor(
         servers=triad.servername, on_progress=lambda done, known: steps.append((done, known))
@@ -123,7 +123,7 @@ FAULTS: dict[str, tuple[Play, str, str]] = {
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_first_failure_names_the_fault(fault: str, triad: FakeTriad) -> None:
-    """Issue "ready for people", acceptance: an unknown fault, and `doctor` alone."""
+    """An unknown fault, and `doctor` alone."""
     play, code, reason = FAULTS[fault]
     play(triad)
     if reason == "no-quorum":
@@ -163,7 +163,6 @@ CONFIGURATIONS: dict[str, tuple[str, str, str]] = {
 
 @pytest.mark.parametrize("mistake", CONFIGURATIONS)
 def test_the_first_failure_names_a_wrong_servername(mistake: str, triad: FakeTriad) -> None:
-    """Issue "what administrators are told", who is who."""
     text, code, reason = CONFIGURATIONS[mistake]
     p, s, t = (node.endpoint for node in triad.nodes)
     servers = text.format(p=p, s=s, t=t, alias=p.replace("127.0.0.1", "localhost"))
@@ -292,7 +291,7 @@ Users of CAD:  (Total of 2 licenses issued;  Total of {used} licenses in use)
 def test_flexnet_servers_are_judged_by_lmstat(
     change: dict[str, str], code: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Issue "ready for people": from a file, and from `lmutil` on the PATH."""
+    """From a file, and from `lmutil` on the PATH."""
     facts = {"third": "license server UP v11.19.0", "daemon": "UP v11.19.0", "used": "0"} | change
     path = tmp_path / "lmstat.txt"
     path.write_text(REPORT.format(servers="27000@lic1,27000@lic2,27000@lic3", **facts))
@@ -337,7 +336,7 @@ class DeadShare:
 
 
 def test_a_file_that_blocks_for_ever_does_not_block_the_diagnosis() -> None:
-    """Issue "ready for people": at most 5 s with any fault."""
+    """At most 5 s with any fault."""
     path = DeadShare()
     try:
         diagnosis = doctor(servers="27000@a.invalid", license_file=path, timeout=0.1)
@@ -393,7 +392,7 @@ def test_a_bundle_has_no_password_of_a_url(tmp_path: Path) -> None:
 def test_the_bundle_has_no_names_and_no_secrets(
     triad: FakeTriad, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Issue "ready for people": ``--redact``."""
+    """``--redact``."""
     folder = tmp_path / "Acme Corp"
     folder.mkdir()
     ini = triad.write_ini(folder / "Acme Risk.ini")

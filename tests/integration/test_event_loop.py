@@ -186,7 +186,7 @@ def test_each_kind_of_reply_framing_is_parsed(behave: hostile.Behaviour, body: b
 
 
 def test_each_call_is_logged_as_on_threads(caplog: pytest.LogCaptureFixture) -> None:
-    """Issue "the client in full": ``PALCLIENT_LOG=debug`` logs each call, answered or not."""
+    """``PALCLIENT_LOG=debug`` logs each call, answered or not."""
 
     async def test(transport: Transport) -> None:
         with hostile.Server(hostile.answers) as server:
@@ -206,7 +206,7 @@ def test_each_call_is_logged_as_on_threads(caplog: pytest.LogCaptureFixture) -> 
     [hostile.drips, hostile.drips_its_head, hostile.is_silent, hostile.says_continue_for_ever],
 )
 def test_the_deadline_covers_the_whole_call(behave: hostile.Behaviour) -> None:
-    """Design page "architecture": the deadline covers the whole call, not each read.
+    """The deadline covers the whole call, not each read.
 
     A server that sends one byte at a time would defeat a timeout per read.
     """
@@ -381,7 +381,7 @@ def test_a_connection_opened_while_closing_is_closed_after_its_reply() -> None:
 
 
 def test_another_thread_can_drop_connections_and_busy_ones_close_after_their_reply() -> None:
-    """Design page "architecture", Clocks: after a sleep, all connections are dropped."""
+    """After a sleep, all connections are dropped."""
 
     async def test(transport: Transport) -> None:
         with hostile.Server(hostile.answers) as server:
@@ -400,7 +400,7 @@ def test_another_thread_can_drop_connections_and_busy_ones_close_after_their_rep
 
 
 def test_a_connection_can_be_reused_by_other_loops_and_threads() -> None:
-    """Issue: several loops in one process; decision 11: one pool for all of them."""
+    """Several loops in one process, and one pool for all of them."""
     transport = Transport()
     with hostile.Server(hostile.answers) as server:
         for _ in range(3):
@@ -438,7 +438,7 @@ def open_descriptors() -> int:
 
 
 def test_a_hanging_name_lookup_delays_neither_the_deadline_nor_the_end_of_the_loop() -> None:
-    """Design page "architecture": a daemon thread resolves names; the deadline abandons it."""
+    """A daemon thread resolves names; the deadline abandons it."""
     gate = threading.Event()
 
     def hangs(_host: str, _flags: int) -> tuple[Address, ...]:
@@ -615,7 +615,7 @@ def steps_of(
 def test_a_cancelled_task_leaves_no_connection_and_no_task(
     cancel_at: int,
 ) -> None:
-    """Issue: cancel before and during connecting, sending and reading."""
+    """Cancel before and during connecting, sending and reading."""
 
     async def test(transport: Transport) -> None:
         with hostile.Server(hostile.is_silent) as server:
@@ -676,7 +676,7 @@ def test_another_thread_can_wake_a_flow_also_before_its_wait() -> None:
 
 
 def test_a_relay_keeps_the_order_and_counts_dropped_events() -> None:
-    """Issue: events are delivered on the loop, in order.
+    """Events are delivered on the loop, in order.
 
     The queue holds at most 1,000 events; the oldest are dropped and counted.
     """

@@ -273,7 +273,7 @@ def test_a_callback_may_call_the_api() -> None:
 
 
 def test_beyond_1000_events_the_oldest_are_dropped_and_counted() -> None:
-    """Architecture: queue of 1,000, the oldest dropped and counted."""
+    """Queue of 1,000, the oldest dropped and counted."""
     dispatcher, started, go_on = EventDispatcher(), threading.Event(), threading.Event()
     heard: list[float] = []
 
@@ -296,7 +296,7 @@ def test_beyond_1000_events_the_oldest_are_dropped_and_counted() -> None:
 
 
 def test_without_a_callback_no_event_thread_starts() -> None:
-    """Architecture: the event thread starts with the first event, if ``on_event`` was given."""
+    """The event thread starts with the first event, if ``on_event`` was given."""
     with master() as (_, servername), Client(servername) as client, client.checkout("X"):
         assert event_thread() is None
 
@@ -317,7 +317,7 @@ def test_a_garbage_collected_lease_reports_returned_and_drops_its_callback() -> 
 
 
 def test_counters_are_correct_and_immutable() -> None:
-    """Issue "the client in full": the counters are an immutable value."""
+    """The counters are an immutable value."""
     with master(b"0.6") as (canned, servername), Client(servername) as client:
         before = client.counters
         assert before == Counters()
@@ -362,7 +362,7 @@ def test_with_options_shares_connections_and_changes_the_defaults() -> None:
 
 
 def test_pickling_a_client_or_a_lease_raises_with_advice() -> None:
-    """Issue "the client in full": pickling a lease or client raises with advice."""
+    """Pickling a lease or client raises with advice."""
     with master() as (_, servername), Client(servername) as client, client.checkout("X") as lease:
         for thing, advice in (
             (client, "make one in the other process"),
@@ -397,7 +397,7 @@ def test_the_client_adds_one_null_handler() -> None:
 @pytest.mark.parametrize("level, seen", [("debug", True), ("INFO", True), ("loud", False)])
 # A parametrized value.
 def test_palclient_log_prints_the_log_lines(level: str, seen: bool) -> None:  # noqa: FBT001
-    """Issue "the client in full": ``PALCLIENT_LOG=debug`` logs each call to standard error."""
+    """``PALCLIENT_LOG=debug`` logs each call to standard error."""
     with (
         master() as (_, servername),
         Child(SILENT, servername, environment={"PALCLIENT_LOG": level}) as child,
@@ -434,7 +434,7 @@ with Client(sys.argv[1]) as client, client.checkout("X") as lease:
 @pytest.mark.parametrize("imported", ["before", "after"])
 @pytest.mark.parametrize("owner", ["logging", "handler"])
 def test_renewals_do_not_wait_for_the_logging_lock(imported: str, owner: str) -> None:
-    """Issue "the client in full": Ctrl-C inside ``getLogger`` leaves the logging lock held.
+    """Ctrl-C inside ``getLogger`` leaves the logging lock held.
 
     A handler holds its own lock while it writes, for example to a pipe that nobody reads.
 
@@ -460,7 +460,7 @@ with Client(sys.argv[1]) as client, client.checkout("X"):
 def test_log_lines_appear_once_on_standard_error(
     stream: str,
 ) -> None:
-    """Issue "the client in full": ``PALCLIENT_LOG=debug`` adds no second line on standard error.
+    """``PALCLIENT_LOG=debug`` adds no second line on standard error.
 
     An application that logs elsewhere still gets the lines on standard error.
     """
@@ -475,7 +475,7 @@ def test_log_lines_appear_once_on_standard_error(
 def test_a_log_handler_that_raises_is_reported_and_leaks_no_seat(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Issue "the client in full": an exception in a log handler does no harm on any thread."""
+    """An exception in a log handler does no harm on any thread."""
 
     class Broken(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
@@ -523,7 +523,7 @@ def test_a_loss_is_logged_as_a_warning(caplog: pytest.LogCaptureFixture) -> None
 def test_a_failover_longer_than_a_lease_is_warned_of_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Architecture, numbers that must fit: warn if a failover lasts longer than a lease.
+    """Warn if a failover lasts longer than a lease.
 
     The canned node reports a failover time of 79 s and grants leases of half a second.
     """
@@ -549,7 +549,7 @@ def test_a_failover_longer_than_a_lease_is_warned_of_once(
 
 
 def test_hundreds_of_leases_share_a_thread_and_use_at_most_1_kib_each() -> None:
-    """Issue "the client in full", figures: measured with 300 leases.
+    """Measured with 300 leases.
 
     The tables of 300 leases have the same relative spare capacity as those of 10,000.
     """

@@ -41,7 +41,7 @@ from tests.hostile import Behaviour, Server
 from tests.scripted import Node
 
 SHORT_S = 0.2  # the deadline where no node serves
-A_NODE = 3  # requests per node and probe period (core/locate.py, rule 4)
+A_NODE = 3  # requests per node and probe period (core/server_selection.py, rule 4)
 LINUX = pytest.mark.skipif(
     sys.platform != "linux", reason="only Linux drops the SYN of a full queue"
 )
@@ -375,7 +375,7 @@ def test_circular_hints_are_followed_once_per_round(
 def test_circular_hints_with_growing_terms_cause_no_request_storm(
     new_client: Callable[[str], Client],
 ) -> None:
-    """core/locate.py, rule 4: ask a node at most three times per probe period."""
+    """core/server_selection.py, rule 4: ask a node at most three times per probe period."""
     circle = [
         Node(role=role, problem="not-master", master=to)
         for role, to in (
@@ -565,7 +565,7 @@ def answers_after(node: Node, delay_s: float) -> Behaviour:
 
 @pytest.mark.slow
 def test_a_master_that_replies_after_2_s_is_usable() -> None:
-    """Architecture, Attempts: the next attempt lasts longer, so a slow master can reply."""
+    """The next attempt lasts longer, so a slow master can reply."""
     hint = [
         Node(role=role, problem="not-master", master="primary")
         for role in ("secondary", "tertiary")
@@ -592,7 +592,7 @@ def test_a_single_server_that_replies_after_2_s_is_usable() -> None:
 
 
 def test_each_address_of_a_name_is_tried() -> None:
-    """Issue 4: only the last address of the name has a node; the next call starts there."""
+    """Only the last address of the name has a node; the next call starts there."""
     looked_up: list[str] = []
 
     def resolve(host: str, _flags: int) -> tuple[tuple[int, tuple[object, ...]], ...]:

@@ -147,7 +147,7 @@ def test_httpx_errors_become_outcomes(
 
 
 def test_an_os_error_counts_as_a_network_error() -> None:
-    """Design page "architecture": ``httpx.TransportError`` and ``OSError`` are network errors."""
+    """``httpx.TransportError`` and ``OSError`` are network errors."""
 
     def handler(_request: httpx.Request) -> httpx.Response:
         raise ConnectionResetError(errno.ECONNRESET, "reset")
@@ -186,7 +186,7 @@ class Mistaken:
 
 
 def test_an_unexpected_error_of_the_users_transport_reaches_the_caller_unchanged() -> None:
-    """Design page "architecture": such an error is no sign of a silent node.
+    """Such an error is no sign of a silent node.
 
     No other node is asked, and the seat that may be taken is returned.
     """
@@ -199,7 +199,7 @@ def test_an_unexpected_error_of_the_users_transport_reaches_the_caller_unchanged
 
 
 def test_an_unexpected_error_reaches_the_caller_on_an_event_loop() -> None:
-    """Design page "architecture": the same as on threads."""
+    """The same as on threads."""
     mistaken = Mistaken("PUT", 1)
 
     async def main() -> None:
@@ -232,7 +232,7 @@ def test_an_unexpected_error_on_the_renewal_thread_is_logged_and_ends_no_lease(
 
 
 def test_an_httpx_client_is_used_unchanged_and_left_open() -> None:
-    """Issue: an injected httpx transport or client.
+    """An injected httpx transport or client.
 
     We do not close it, never follow redirects, and apply our own deadline.
     """
@@ -289,7 +289,7 @@ def test_an_endless_body_is_cut_off_at_the_limit() -> None:
 
 @pytest.mark.parametrize("library", [httpx, httpx2])
 def test_transports_and_clients_of_both_libraries_are_accepted(library: Any) -> None:
-    """Issue: httpx2 continues httpx, and programs move to it."""
+    """httpx2 continues httpx, and programs move to it."""
     mock = library.MockTransport(fakeserver.answer({"X": 1}))
 
     async def awaited() -> None:

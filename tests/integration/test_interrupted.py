@@ -91,7 +91,7 @@ def interrupted(take: Callable[[], Lease], moment: int) -> str:
     "ignore:.*was dropped without checkin:ResourceWarning"
 )  # Ctrl-C between the checkout and the with block
 def test_ctrl_c_during_checkout_or_return_leaves_no_seat_and_no_lock() -> None:
-    """Issue "the client in full": an interrupted checkout leaves no seat taken.
+    """An interrupted checkout leaves no seat taken.
 
     The next checkout of the same process succeeds, so no lock is left held.
     """

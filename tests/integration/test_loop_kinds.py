@@ -74,7 +74,7 @@ def test_the_client_works_on_each_kind_of_loop(new_loop: NewLoop, triad: FakeTri
 def test_a_cancelled_checkout_leaves_no_seat_and_no_descriptor(
     new_loop: NewLoop, triad: FakeTriad
 ) -> None:
-    """Decision 11: on new and reused connections, on each kind of loop."""
+    """On new and reused connections, on each kind of loop."""
 
     async def cancelled_after(turns: int, client: AsyncClient) -> None:
         task = asyncio.create_task(client.checkout("X"))
@@ -104,7 +104,7 @@ def test_a_cancelled_checkout_leaves_no_seat_and_no_descriptor(
 
 @pytest.mark.parametrize("new_loop", KINDS)
 def test_a_blocked_loop_does_not_delay_renewals(new_loop: NewLoop) -> None:
-    """Issue: a separate thread renews leases."""
+    """A separate thread renews leases."""
     master = CannedMaster(b"0.6")
 
     async def main() -> None:
@@ -175,7 +175,7 @@ if child:
 def test_a_forked_child_starts_its_own_thread_for_a_loop_without_add_reader(
     triad: FakeTriad,
 ) -> None:
-    """Architecture: after a fork, the child owns no lease, and the thread does not exist there."""
+    """After a fork, the child owns no lease, and the thread does not exist there."""
     with Child(FORKS, triad.servername) as child:
         assert child.end() == 0, child.complained
     assert in_use(triad) == 0

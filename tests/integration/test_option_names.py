@@ -19,7 +19,6 @@ import pytest
     ],
 )
 def test_the_option_is_named(words: str, expected: str) -> None:
-    """Issue 14, words."""
     command = [sys.executable, "-m", *words.split()]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
     assert done.returncode == 2

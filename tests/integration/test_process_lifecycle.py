@@ -80,7 +80,7 @@ print("parent is done", flush=True)
 
 
 def test_a_forked_child_owns_no_lease_and_can_check_out(triad: FakeTriad) -> None:
-    """Architecture: leases are FOREIGN in the child, and returning them is a no-op there.
+    """Leases are FOREIGN in the child, and returning them is a no-op there.
 
     Parent and child do not affect each other.
     """
@@ -143,7 +143,7 @@ print("child ended with", status, flush=True)
 def test_a_child_forked_while_all_locks_are_held_works(
     triad: FakeTriad,
 ) -> None:
-    """Architecture: after fork, the child uses no lock and no socket of its parent."""
+    """After fork, the child uses no lock and no socket of its parent."""
     with Child(FORK_IN_THE_MIDDLE, triad.servername, environment=FORKING) as program:
         program.wait_for("child ended with")
         assert (program.end(), program.complained) == (0, "")
@@ -196,7 +196,7 @@ print("in use", client.usage()[0].in_use, flush=True)
     "rounds", [2, pytest.param(200, marks=[pytest.mark.slow, pytest.mark.timeout(300)])]
 )
 def test_a_server_of_eight_forked_workers_never_hangs(rounds: int, triad: FakeTriad) -> None:
-    """Issue "the client in full": a pre-fork server with eight workers, 200 rounds.
+    """A pre-fork server with eight workers, 200 rounds.
 
     Threads of the parent use the same client meanwhile.
     """
@@ -223,7 +223,7 @@ if __name__ == "__main__":
 
 
 def test_a_multiprocessing_child_returns_its_seats_at_exit(triad: FakeTriad) -> None:
-    """Architecture: returns on exit.
+    """Returns on exit.
 
     Such a process skips the interpreter's exit handlers, including those of its parent.
     """
@@ -607,7 +607,7 @@ with client.checkout("X") as lease:
 
 @pytest.mark.slow
 def test_a_resumed_process_renews_its_leases_on_new_connections() -> None:
-    """Architecture: after a delay of more than 2 s, drop all connections and renew first."""
+    """After a delay of more than 2 s, drop all connections and renew first."""
     master = CannedMaster(ttl_s=b"9.0")
     with hostile.Server(master) as server, Child(SAY_EVENTS, f"{server.port}@127.0.0.1") as program:
         program.wait_for("held")

@@ -416,7 +416,7 @@ def test_each_machine_has_its_line(tool: Tool) -> None:
 
 
 def test_make_ini_creates_the_file_for_new_clients(tool: Tool) -> None:
-    """Issue "what administrators are told": for installers on Windows; nothing is overwritten."""
+    """For installers on Windows; nothing is overwritten."""
     said = tool("--to", NEW.replace(",", " , "), "--make-ini", "client.ini")
     path = tool.folder / "client.ini"
     assert (said.code, path.read_bytes()) == (0, f"[License]\r\nSERVERNAME={NEW}\r\n".encode())
@@ -515,7 +515,6 @@ def test_paths_between_nul_bytes_are_exact(tool: Tool) -> None:
 def test_errors_name_options_and_not_arguments_of_the_api(
     capsys: pytest.CaptureFixture[str], words: list[str], option: str
 ) -> None:
-    """Issue 14, words."""
     assert cli.main(words) == 2
     assert capsys.readouterr().err.startswith(f"{option} must be ")
 
@@ -543,7 +542,7 @@ sys.exit(main(is_redirect_tool=is_tool))
 def test_ctrl_c_gives_one_json_document_from_the_first_import_on(
     tool: Tool, words: list[str], imports: int
 ) -> None:
-    """Issue 14: most of the time of a short run is that of its imports."""
+    """Most of the time of a short run is that of its imports."""
     tool.ini()
     said = subprocess.run(
         [sys.executable, "-c", INTERRUPTED, str(imports), *words, "--to", NEW, "--json", "."],
@@ -656,7 +655,7 @@ def test_verify_uses_tls_if_the_environment_asks_for_it(
 
 
 def test_verify_wants_the_triad_that_servername_names(tool: Tool) -> None:
-    """Issue "what administrators are told", who is who: order, doubles, strangers and silence."""
+    """Order, doubles, strangers and silence."""
     path = tool.ini()
     with (
         FakeTriad(features={"X": 1}, in_process=True) as triad,

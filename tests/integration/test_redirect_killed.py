@@ -176,7 +176,7 @@ def test_a_killed_undo_can_be_repeated(folders: Path, tmp_path: Path) -> None:
 
 
 def test_a_killed_run_is_continued_with_the_same_journal(folders: Path, tmp_path: Path) -> None:
-    """Issue 18: after two kills the third run changes the rest, and one undo restores all."""
+    """After two kills the third run changes the rest, and one undo restores all."""
     journal = tmp_path / "journal"
     for changed in (20, 40):
         run(interrupted(RUN, 20), folders, journal, NEW, home=tmp_path)
@@ -193,7 +193,7 @@ def test_a_killed_run_is_continued_with_the_same_journal(folders: Path, tmp_path
 def test_a_run_killed_at_random_moments_ends_with_the_same_journal(
     folders: Path, tmp_path: Path
 ) -> None:
-    """Issue 18: the command as users repeat it, killed until it is through."""
+    """The command as users repeat it, killed until it is through."""
     random = Random(18)
     kills = 0
     environment = clean_environment() | {"XDG_STATE_HOME": str(tmp_path), "HOME": str(tmp_path)}
@@ -223,7 +223,7 @@ def test_a_run_killed_at_random_moments_ends_with_the_same_journal(
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
 def test_runs_killed_at_random_moments_can_be_undone(folders: Path, tmp_path: Path) -> None:
-    """Issue 6: 500 files per run; killed at random moments from start to end."""
+    """500 files per run; killed at random moments from start to end."""
     random = Random(6)
     interrupted_runs = 0
     for round_number in range(200):

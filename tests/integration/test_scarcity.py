@@ -51,7 +51,7 @@ print(lease.state.value, flush=True)
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such limit")
 def test_renewals_work_if_descriptors_were_exhausted_at_their_start() -> None:
-    """Issue "the client in full": a temporary shortage must not end the renewals for good."""
+    """A temporary shortage must not end the renewals for good."""
     with (
         hostile.Server(CannedMaster(b"0.9")) as server,
         Child(WITHOUT_DESCRIPTORS, f"{server.port}@127.0.0.1") as child,

@@ -1,4 +1,4 @@
-"""No secret is in logs, errors, reports, JSON, support bundles or command lines (issue 16)."""
+"""No secret is in logs, errors, reports, JSON, support bundles or command lines."""
 
 from __future__ import annotations
 

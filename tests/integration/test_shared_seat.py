@@ -38,7 +38,7 @@ def checkouts(master: CannedMaster) -> int:
 
 
 def test_all_uses_share_one_seat_which_the_last_one_returns(master: CannedMaster) -> None:
-    """Issue "every process": counted users, returned with the last one after a short linger."""
+    """Counted users, returned with the last one after a short linger."""
     gate = threading.Barrier(8, timeout=LIMIT_S)
 
     def work(_: int) -> str:

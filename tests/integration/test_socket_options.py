@@ -14,7 +14,7 @@ from tests.canned import CannedMaster
 
 
 def test_sockets_work_without_times_for_keep_alive(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Issue 14: the system's own times apply then."""
+    """The system's own times apply then."""
 
     def refuse(_sock: socket.socket, level: int, option: int, _value: int) -> None:
         if level == socket.IPPROTO_TCP and option != socket.TCP_NODELAY:

@@ -165,7 +165,7 @@ def test_another_thread_can_wake_a_task(transport: Transport) -> None:
 
 
 def test_ctrl_c_during_a_wait_closes_the_connections_and_the_flow(transport: Transport) -> None:
-    """Issue: Ctrl-C during a checkout returns the seat; first, every pending call is closed."""
+    """Ctrl-C during a checkout returns the seat; first, every pending call is closed."""
     closed = []
 
     def interrupts(visit: hostile.Visit) -> None:
@@ -280,7 +280,7 @@ def single(make_call: Callable[[], Call]) -> Flow[Event]:
 def test_a_loop_drives_many_flows_and_a_silent_node_delays_none_of_them(
     transport: Transport,
 ) -> None:
-    """Design page "architecture": a dead node must not delay any lease."""
+    """A dead node must not delay any lease."""
     loop, ends, never = Loop(transport), Ends(50), Ends(1)
     with hostile.Server(hostile.is_silent) as silent, hostile.Server(hostile.answers) as good:
         with running(loop):
@@ -350,7 +350,7 @@ def test_flows_can_be_submitted_before_the_loop_runs_but_not_after_its_end(
 
 
 def test_a_loop_reports_a_late_wakeup(transport: Transport) -> None:
-    """Design page "architecture", Clocks: waking more than 2 s late means that the machine slept.
+    """Waking more than 2 s late means that the machine slept.
 
     This is reported before any flow resumes.
     """

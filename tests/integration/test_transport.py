@@ -161,7 +161,7 @@ SLOW = [hostile.is_silent, hostile.drips, hostile.drips_its_head, hostile.says_c
 def test_slow_bytes_do_not_extend_the_deadline(
     transport: Transport, behave: hostile.Behaviour
 ) -> None:
-    """Design page "architecture", Flows: the read loop checks the deadline of the call.
+    """The read loop checks the deadline of the call.
 
     A byte from time to time does not extend it.
     """
@@ -229,7 +229,7 @@ def test_any_complete_http_reply_is_returned(
 
 
 def test_a_connection_is_reused(transport: Transport) -> None:
-    """Design page "architecture": a checkout at a known master is one request if connected."""
+    """A checkout at a known master is one request if connected."""
     with hostile.Server(hostile.answers) as server:
         for _ in range(5):
             assert answered(transport, call_to(server.port)).body == b'{"good":true}'
@@ -240,7 +240,7 @@ def test_a_connection_is_reused(transport: Transport) -> None:
 
 
 def test_a_request_that_may_be_held_gets_a_new_connection(transport: Transport) -> None:
-    """Issue "three hosts": an idle one may be dead, and would look like a node that holds it."""
+    """An idle one may be dead, and would look like a node that holds it."""
     with hostile.Server(hostile.answers) as server:
         answered(transport, call_to(server.port))
         answered(transport, replace(call_to(server.port), may_be_held=True))
@@ -304,7 +304,7 @@ def test_idle_connections_are_bounded_and_the_most_recent_is_reused(transport):
 def test_a_busy_connection_is_closed_after_all_were_dropped(
     transport: Transport,
 ) -> None:
-    """Design page "architecture", Clocks: after a sleep, all connections are dropped.
+    """After a sleep, all connections are dropped.
 
     This includes a connection whose reply is just arriving.
     """
@@ -502,7 +502,7 @@ def test_calls_on_one_thread_do_not_wait_for_each_other(transport: Transport) ->
 
 
 def test_a_name_lookup_that_hangs_is_abandoned_at_the_deadline() -> None:
-    """Design page "architecture": a daemon thread resolves names; the deadline abandons it."""
+    """A daemon thread resolves names; the deadline abandons it."""
     gate = threading.Event()
 
     def hangs(_host: str, _flags: int) -> tuple[Address, ...]:
@@ -586,7 +586,7 @@ def test_an_invalid_name_is_reported_as_unknown(host: str) -> None:
 
 
 def test_known_addresses_are_used_while_the_resolver_is_slow() -> None:
-    """Design page "architecture": use the last working addresses while the resolver is slow."""
+    """Use the last working addresses while the resolver is slow."""
     gate, asked = threading.Event(), []
 
     def slower_each_time(host: str, _flags: int) -> tuple[Address, ...]:
@@ -801,7 +801,7 @@ def test_a_request_larger_than_the_socket_buffers_is_sent_completely(transport: 
 def test_a_forked_child_does_not_touch_its_parents_connection(
     transport: Transport,
 ) -> None:
-    """Design page "architecture": after fork, the child neither uses nor shuts down a socket."""
+    """After fork, the child neither uses nor shuts down a socket."""
     with hostile.Server(hostile.answers) as server:
         answered(transport, call_to(server.port))
         pid = os.fork()
@@ -822,6 +822,5 @@ def test_a_forked_child_does_not_touch_its_parents_connection(
 
 
 def test_the_clock_is_monotonic() -> None:
-    """Design page "architecture", Clocks."""
     readings = [monotonic() for _ in range(1000)]
     assert readings == sorted(readings)

@@ -146,7 +146,7 @@ def copy_distribution(name: str, target: Path) -> None:
 
 
 def test_both_packages_are_installed_with_their_types(plain: Installed) -> None:
-    """Issue "the main job": type checkers read both packages (PEP 561)."""
+    """Type checkers read both packages (PEP 561)."""
     found = plain.python("""
         from importlib.util import find_spec
         for name in ("palclient", "fakeserver"):
@@ -159,7 +159,7 @@ def test_both_packages_are_installed_with_their_types(plain: Installed) -> None:
 
 
 def test_the_wheel_contains_nothing_else(plain: Installed) -> None:
-    """Issue "the main job": no tests and no tools."""
+    """No tests and no tools."""
     (record,) = plain.packages.glob("palclient-*.dist-info/RECORD")
     tops = {
         line.partition("/")[0]
@@ -170,7 +170,7 @@ def test_the_wheel_contains_nothing_else(plain: Installed) -> None:
 
 
 def test_every_module_of_the_client_imports_without_an_extra(plain: Installed) -> None:
-    """Design page "architecture", budgets. Only ``palclient.qt`` and the integrations need more."""
+    """Only ``palclient.qt`` and the integrations need more."""
     names = plain.python("""
         import importlib, palclient, pkgutil, sys
         foreign = ".platforms.posix" if sys.platform == "win32" else ".platforms.windows."
@@ -190,12 +190,12 @@ def test_every_module_of_the_client_imports_without_an_extra(plain: Installed) -
 
 
 def test_the_console_script_prints_its_help(plain: Installed) -> None:
-    """Design page "api", the command line: without any extra."""
+    """Without any extra."""
     assert "demo" in plain.run(plain.programs / "palclient", "--help")
 
 
 def test_an_installed_client_and_triad_work_together(plain: Installed) -> None:
-    """Issue "the main job": with the triad's processes."""
+    """With the triad's processes."""
     said = plain.python("""
         from fakeserver import FakeTriad
         from palclient import checkout

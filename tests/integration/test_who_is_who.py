@@ -82,7 +82,7 @@ def test_status_says_which_entry_is_wrong(
     triad: FakeTriad,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Issue "what administrators are told", who is who: 0 where seats can be had."""
+    """0 where seats can be had."""
     command = ["status", "--servers", filled(servername, triad)]
     messages = [filled(message, triad) for message in findings]
     assert cli.main(command) == exit_code

@@ -80,7 +80,6 @@ def card(page: Any, role: str) -> Any:
 def test_the_master_is_killed_by_the_button_and_the_seat_is_kept(
     page: Any, triad: FakeTriad
 ) -> None:
-    """Issue "ready for people", a tester with the page alone."""
     events: list[object] = []
     with (
         Client(triad.servername, holder=HOSTILE, on_event=events.append) as client,
@@ -135,7 +134,7 @@ def test_everything_works_with_the_keyboard(page: Any, triad: FakeTriad) -> None
 
 
 def test_every_fault_has_a_button(page: Any) -> None:
-    """Issue "ready for people": made from the catalog."""
+    """Made from the catalog."""
     card(page, "tertiary").get_by_role("button", name="Faults…").click()
     dialog = page.get_by_role("dialog", name="Faults of the tertiary")
     names = {name for name in FAULTS if dialog.get_by_role("button", name=name, exact=True).count()}

@@ -139,7 +139,7 @@ def test_a_parsed_servername_is_taken_as_it_is() -> None:
 
 
 def test_a_list_of_servers_is_an_error() -> None:
-    """Style 14: a likely mistake gets its own message."""
+    """A likely mistake gets its own message."""
     servers: Any = ["27000@lic1", "27000@lic2", "27000@lic3"]
     with pytest.raises(ConfigError, match="servers must be a str, not list"):
         find_servername(servers=servers)
@@ -283,7 +283,7 @@ def test_settings_of_flexnet_are_reported_and_never_used() -> None:
 
 
 def test_the_environment_is_read_only_when_needed() -> None:
-    """architecture.md: the common case is cheap."""
+    """The common case is cheap."""
 
     def never(*_: object) -> Any:
         raise AssertionError
@@ -295,7 +295,7 @@ def test_the_environment_is_read_only_when_needed() -> None:
 
 
 def test_platformdirs_and_the_hints_are_imported_only_when_needed(tmp_path: Path) -> None:
-    """architecture.md: importing is cheap."""
+    """Importing is cheap."""
     program = tmp_path / "program.py"
     program.write_text(
         "import sys\n"

@@ -106,7 +106,7 @@ def test_the_tree_is_the_one_of_the_api_page() -> None:
 @pytest.mark.parametrize("error", EXAMPLES, ids=lambda error: type(error).__name__)
 @pytest.mark.parametrize("protocol", range(pickle.HIGHEST_PROTOCOL + 1))
 def test_an_error_pickles_and_keeps_its_attributes(error: PalError, protocol: int) -> None:
-    """api: every error pickles, for process pools and task queues."""
+    """api.md: every error pickles, for process pools and task queues."""
     again = pickle.loads(pickle.dumps(error, protocol))  # noqa: S301  # our own bytes
     assert type(again) is type(error)
     assert (str(again), again.args, vars(again)) == (str(error), error.args, vars(error))
@@ -158,7 +158,7 @@ def test_codes_are_those_of_flexnet() -> None:
 
 
 def test_retryable_errors() -> None:
-    """api: ``retryable``."""
+    """api.md: ``retryable``."""
     assert {type(example).__name__ for example in EXAMPLES if example.retryable} == {
         "SeatsTaken",
         "TriadUnavailable",

@@ -105,7 +105,7 @@ def test_any_bytes_are_an_options_file_with_problems_or_the_documented_error(
 
 @given(TEXTS)
 def test_line_ends_do_not_matter(text: str) -> None:
-    """Issue 6: CRLF."""
+    """CRLF."""
     plain = re.sub(r"\r\n|\r", "\n", text)
     assert read_license_file(plain.replace("\n", "\r\n").encode()) == read_license_file(
         plain.encode()
@@ -164,7 +164,7 @@ def written(servers: list[ServerLine], features: list[FeatureLine]) -> str:
 def test_writing_and_reading_round_trips(
     servers: list[ServerLine], features: list[FeatureLine]
 ) -> None:
-    """Issue 6: the grammar round-trips."""
+    """The grammar round-trips."""
     found = read_license_file(written(servers, features).encode())
     assert [(one.host, one.hostid, one.port) for one in found.servers] == [
         (one.host, one.hostid, one.port) for one in servers

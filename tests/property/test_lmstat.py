@@ -111,7 +111,7 @@ def comparable(triad: TriadStatus) -> list[NodeStatus]:
 
 @given(triads(), st.lists(pools(), max_size=3).map(tuple))
 def test_our_reports_are_read_back(triad: TriadStatus, usage: tuple[FeatureUsage, ...]) -> None:
-    """Issue 14: ``--lmstat`` and ``read_lmstat`` agree on every value."""
+    """``--lmstat`` and ``read_lmstat`` agree on every value."""
     report = "\n".join(format_report(triad, usage, at=AT))
     status, found = read_lmstat(report.encode())
     assert comparable(status) == comparable(triad)

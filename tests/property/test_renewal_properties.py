@@ -122,7 +122,7 @@ PARTS = st.one_of(
 
 
 class RenewalFlows(RuleBasedStateMachine):
-    """Style 4, 5, 15: no exception, no request storm, no lease valid too long, no stuck flow."""
+    """No exception, no request storm, no lease valid too long, no stuck flow."""
 
     def __init__(self) -> None:
         super().__init__()

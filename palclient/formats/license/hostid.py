@@ -64,7 +64,7 @@ def _is_internet(value: str) -> bool:
 
 
 def is_hostid_of(hostid: str, own: Collection[str]) -> bool:
-    """Return whether a license's host ID names a machine with the host IDs ``own`` (T12).
+    """Return whether a license's host ID names a machine with the host IDs ``own``.
 
     ``hostid`` may be several, separated by blanks; one that matches is enough.
     """

@@ -17,7 +17,7 @@ class LicenseFile:
     """A license file; all its lines are in the order of the file.
 
     ``features`` has the FEATURE, INCREMENT and UPGRADE lines. Invalid lines appear only in
-    ``problems``. With ``server_errors``, the errors of SERVER lines, no server can start (T12).
+    ``problems``. With ``server_errors``, the errors of SERVER lines, no server can start.
     """
 
     servers: tuple[ServerLine, ...] = ()
@@ -42,12 +42,12 @@ class LicenseFile:
 
     @property
     def primary_is_master(self) -> bool:
-        """Whether the first SERVER line has PRIMARY_IS_MASTER (T5)."""
+        """Whether the first SERVER line has PRIMARY_IS_MASTER."""
         return bool(self.servers) and self.servers[0].primary_is_master
 
     @property
     def heartbeat_interval_s(self) -> int:
-        """The heartbeat interval of the first SERVER line, or the default of 20 s (T10)."""
+        """The heartbeat interval of the first SERVER line, or the default of 20 s."""
         interval_s = self.servers[0].heartbeat_interval_s if self.servers else None
         return DEFAULT_INTERVAL_S if interval_s is None else interval_s
 

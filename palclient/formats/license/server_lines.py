@@ -31,7 +31,7 @@ class ServerLine:
     """A SERVER line; ``heartbeat_interval_s`` is HEARTBEAT_INTERVAL or SERVER_TIMEOUT, or None.
 
     ``hostid`` is as written, without quotes; several are separated by blanks. Without a ``port``
-    the server takes the first free one of 27000 to 27009 (T13). ``key`` is the public key with
+    the server takes the first free one of 27000 to 27009. ``key`` is the public key with
     which this server signs its answers, 64 hexadecimal digits.
     """
 

@@ -1,4 +1,4 @@
-"""How nodes that are started one by one know each other: a secret, or certificates (issue 16)."""
+"""How nodes that are started one by one know each other: a secret, or certificates."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_a_whole_triad_has_no_options_of_one_node(capsys: pytest.CaptureFixture[
 def test_nodes_with_certificates_need_no_secret(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Issue 16: either is enough, and a secret that is set counts."""
+    """Either is enough, and a secret that is set counts."""
     own = AUTHORITY.issue_cert("127.0.0.1")
     assert settings_of(tmp_path, own, own).credentials.secret == ""
     monkeypatch.setenv("FAKESERVER_SECRET", "0123456789abcdef")
@@ -115,13 +115,13 @@ def test_nodes_with_certificates_need_no_secret(
 def test_a_certificate_that_the_others_refuse_is_told_at_the_start(
     tmp_path: Path, issued: trustme.LeafCert, said: str
 ) -> None:
-    """Issue 16: not only when the other servers are started."""
+    """Not only when the other servers are started."""
     with pytest.raises(FakeTriadError, match=rf"server.crt: the other servers .*{said}"):
         settings_of(tmp_path, issued, issued)
 
 
 def test_the_key_of_another_certificate_is_told(tmp_path: Path) -> None:
-    """Issue 16: with the files, and what they must be."""
+    """With the files, and what they must be."""
     other = AUTHORITY.issue_cert("127.0.0.1")
     with pytest.raises(FakeTriadError, match=r"server.key .*the key that of the certificate"):
         settings_of(tmp_path, AUTHORITY.issue_cert("127.0.0.1"), other)

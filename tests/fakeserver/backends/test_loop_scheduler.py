@@ -1,4 +1,4 @@
-"""Several event loops run in turns on one thread (issue 5: in-process nodes; style 16)."""
+"""Several event loops run in turns on one thread."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_loops_communicate_on_one_thread() -> None:
 
 @pytest.mark.usefixtures("waiting")
 def test_a_suspended_loop_does_nothing_while_the_others_run() -> None:
-    """F, freezing: data and calls are kept, and handled when the loop resumes."""
+    """Data and calls are kept, and handled when the loop resumes."""
     calls: list[str] = []
     here, there = socket.socketpair()
     here.setblocking(False)

@@ -9,7 +9,7 @@ from palclient.platforms.machine import read_memory_bytes
 
 
 def test_pools_may_be_as_large_as_the_memory_of_three_nodes_allows() -> None:
-    """Issue 15: limits from memory, not from a constant."""
+    """Limits from memory, not from a constant."""
     most = read_memory_bytes() // 3072
     assert checked_features({"X": most - 1, "Y": 1}) == {"X": most - 1, "Y": 1}
     with pytest.raises(ValueError, match=f"the memory of this machine holds {most} at most"):

@@ -162,7 +162,6 @@ def test_a_node_on_the_network_knows_its_names(name: str) -> None:
 
 @pytest.mark.parametrize("origin", [b"null", b"file://", b"http://wiki", b"http://localhost:3000"])
 def test_a_node_refuses_each_other_origin(origin: bytes) -> None:
-    """Issue 16."""
     host = b"host", b"localhost:27000"
     Guard().check([host, (b"origin", b"http://localhost:27000")], is_from_peer=False)
     with pytest.raises(Refused, match="Origin"):

@@ -521,7 +521,7 @@ def test_a_returning_node_outside_the_quorum_does_not_disturb_the_master() -> No
 
 @pytest.mark.parametrize("master", [True, False])
 def test_one_message_with_an_impossible_term_changes_nothing(*, master: bool) -> None:
-    """Issue 16: written to disk, the highest term would end every later election."""
+    """Written to disk, the highest term would end every later election."""
     triad = VirtualTriad()
     triad.start(*Role)
     triad.run_until_serving(1)
@@ -547,7 +547,7 @@ def test_one_message_with_an_impossible_term_changes_nothing(*, master: bool) ->
 
 
 def test_one_foreign_master_ends_no_node() -> None:
-    """Issue 16: a single node may have the wrong files, or be a stranger."""
+    """A single node may have the wrong files, or be a stranger."""
     triad = VirtualTriad()
     triad.start(*Role)
     triad.run_until_serving(1)

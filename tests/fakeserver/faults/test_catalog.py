@@ -49,7 +49,7 @@ PAGE = (ROOT / "docs" / "reference" / "control.md").read_text(encoding="utf-8")
 def test_an_invalid_fault_is_refused_with_a_message(
     triad: FakeTriad, name: str, settings: dict[str, Any], message: str
 ) -> None:
-    """F; style: numbers from outside have limits. An invalid fault changes nothing."""
+    """Numbers from outside have limits. An invalid fault changes nothing."""
     with pytest.raises(ValueError, match=message):
         triad.primary.play(name, **settings)
     assert triad.primary.faults == ()
@@ -87,7 +87,7 @@ def test_a_fault_with_two_names_is_one_fault(old: str, new: str) -> None:
 
 @pytest.mark.parametrize("name", sorted(FAULTS))
 def test_a_fault_has_its_own_file_and_is_documented(name: str) -> None:
-    """Issue 'A house that a stranger can read': file and test have the name of the fault."""
+    """File and test have the name of the fault."""
     shape = FAULTS[name]
     own_name = str(next(each.default for each in fields(shape) if each.name == "name"))
     assert shape.__module__ == f"fakeserver.faults.{own_name}"

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.real
 
 
 def test_a_clock_that_runs_too_fast(triad: FakeTriad) -> None:
-    """F, clock_rate: the node's dates drift. After ``heal`` the rate is normal, without a jump."""
+    """The node's dates drift. After ``heal`` the rate is normal, without a jump."""
 
     def server_s() -> float:
         date = ask_node(triad.tertiary, "GET", "/v1/status")[1]["server_time"]

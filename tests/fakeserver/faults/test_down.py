@@ -14,7 +14,7 @@ pytestmark = pytest.mark.real
 
 @wine_gap("it sends a FIN before each reset")
 def test_a_port_refuses_connections_until_heal(triad: FakeTriad) -> None:
-    """F, down: new connections are refused, open ones are reset, and the process continues."""
+    """New connections are refused, open ones are reset, and the process continues."""
     pid = triad.primary.pid
     with connected(triad.primary) as kept:
         kept.sendall(STATUS)

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.real
     sys.platform != "linux", reason="other kernels have no way to leave a connection unanswered"
 )
 def test_a_port_drops_connection_attempts(triad: FakeTriad) -> None:
-    """F, drop_syn: connecting blocks until a timeout, and open connections stall."""
+    """Connecting blocks until a timeout, and open connections stall."""
     with connected(triad.primary) as kept:
         triad.primary.drop_syn()
         for _ in range(2):

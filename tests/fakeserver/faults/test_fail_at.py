@@ -103,7 +103,7 @@ def test_a_master_killed_during_a_grant_gives_the_client_one_seat(
 
 
 def test_a_follower_is_killed_between_writing_and_acknowledging(triad: FakeTriad) -> None:
-    """F, E4: the acknowledgement of the other follower is enough."""
+    """The acknowledgement of the other follower is enough."""
     triad.tertiary.fail_at("after_persist_before_acknowledge")
     assert put(triad.primary, str(uuid.uuid4())) == 201
     triad.tertiary.wait_down(LIMIT_S)
@@ -168,7 +168,7 @@ def test_a_node_is_killed_during_a_handover(triad: FakeTriad, place: str, role: 
 
 
 def test_heal_disarms_a_failpoint_and_a_restart_has_none(triad: FakeTriad) -> None:
-    """F: a failpoint is used once."""
+    """A failpoint is used once."""
     triad.primary.fail_at("after_persist_before_replicate")
     triad.heal()
     assert put(triad.primary, str(uuid.uuid4())) == 201
@@ -180,7 +180,7 @@ def test_heal_disarms_a_failpoint_and_a_restart_has_none(triad: FakeTriad) -> No
 
 
 def test_every_failpoint_is_tested() -> None:
-    """Style 20: each failpoint must have a test in which it kills a node."""
+    """Each failpoint must have a test in which it kills a node."""
     here = __file__
     with open(here, encoding="utf-8") as file:
         text = file.read()

@@ -31,7 +31,7 @@ def test_a_pool_that_is_full_stays_full_over_a_failover(triad: FakeTriad) -> Non
 
 
 def test_a_pool_of_more_seats_than_one_checkout_takes_is_filled_and_freed() -> None:
-    """F, fill: in several operations, between which the master sends its heartbeats."""
+    """In several operations, between which the master sends its heartbeats."""
     with FakeTriad(features={"X": 10_500}, heartbeat_s=2.0) as triad:
         triad.wait_until_serving(30)
         triad.fill("X")
@@ -41,7 +41,7 @@ def test_a_pool_of_more_seats_than_one_checkout_takes_is_filled_and_freed() -> N
 
 
 def test_the_first_seats_are_renewed_while_a_large_pool_is_filled() -> None:
-    """F, fill: it takes longer than a lease lasts."""
+    """It takes longer than a lease lasts."""
     # By id: the checkouts since its last renewal.
     ages: dict[str, int] = {}
 

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.real
     ],
 )
 def test_a_reply_is_invalid(triad: FakeTriad, kind: Any, error: type[Exception]) -> None:
-    """F, garbage: no HTTP, an HTML page, or JSON of another form. The request was executed."""
+    """No HTTP, an HTML page, or JSON of another form. The request was executed."""
     triad.primary.garbage(kind, clients_only=True)
     with pytest.raises(error):
         take(triad.primary)[1]["seq"]

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.real
 def test_a_fault_for_clients_only_spares_open_connections_of_peers(
     triad: FakeTriad, name: str
 ) -> None:
-    """F: ``clients_only`` affects open connections of clients, and not those of peers."""
+    """``clients_only`` affects open connections of clients, and not those of peers."""
     asked = b"POST /v1/peer/heartbeat HTTP/1.1\r\nhost: [::1]\r\ncontent-length: 2\r\n\r\n{}"
     with connected(triad.tertiary) as peer, connected(triad.tertiary) as client:
 
@@ -34,7 +34,7 @@ def test_a_fault_for_clients_only_spares_open_connections_of_peers(
 
 
 def test_a_fault_waits_for_a_node_that_is_down_or_frozen(triad: FakeTriad) -> None:
-    """F: the fault starts when the node runs again. ``heal`` resumes a frozen node only."""
+    """The fault starts when the node runs again. ``heal`` resumes a frozen node only."""
     triad.secondary.pause()
     triad.secondary.wrong_version(clients_only=True)
     triad.tertiary.kill()
@@ -53,7 +53,7 @@ def test_a_fault_waits_for_a_node_that_is_down_or_frozen(triad: FakeTriad) -> No
 
 
 def test_faults_are_combined_and_healed_one_by_one(triad: FakeTriad) -> None:
-    """F: a fault replaces an earlier one of the same kind."""
+    """A fault replaces an earlier one of the same kind."""
     triad.primary.overloaded(1.0, clients_only=True)
     triad.primary.slow(1000, clients_only=True)
     triad.primary.slow(0.05, clients_only=True)
@@ -86,7 +86,7 @@ def test_a_reset_keeps_only_the_cluster_and_the_processes(triad: FakeTriad) -> N
 
 
 def test_a_node_that_was_down_during_a_reset_restores_nothing() -> None:
-    """F, reset: its stored state is replaced, too. Otherwise it would win the next election."""
+    """Its stored state is replaced, too. Otherwise it would win the next election."""
     with FakeTriad(features={"X": 1}, start=("primary",), ttl_s=30.0) as triad:
         triad.secondary.restart()
         term = take(triad.wait_until_serving(LIMIT_S))[1]["term"]
@@ -100,7 +100,7 @@ def test_a_node_that_was_down_during_a_reset_restores_nothing() -> None:
 
 @pytest.mark.slow
 def test_a_reset_starts_what_was_killed(triad: FakeTriad) -> None:
-    """F, reset: the next test gets three running nodes without old state."""
+    """The next test gets three running nodes without old state."""
     name = str(uuid.uuid4())
     term = take(triad.primary, name)[1]["term"]
     triad.primary.kill()

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.real
 
 
 def test_a_slow_node_answers_late_on_every_connection(triad: FakeTriad) -> None:
-    """F, latency: the delay is in seconds. After ``heal``, delayed data is sent at once."""
+    """The delay is in seconds. After ``heal``, delayed data is sent at once."""
     with connected(triad.tertiary) as kept:
         triad.tertiary.latency(0.1, 0.02)
         began = time.monotonic()

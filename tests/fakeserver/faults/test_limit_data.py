@@ -14,7 +14,7 @@ pytestmark = pytest.mark.real
 @pytest.mark.parametrize("after_bytes", [None, 9])
 @wine_gap("it sends a FIN before each reset")
 def test_a_reply_is_interrupted(triad: FakeTriad, after_bytes: int | None) -> None:
-    """F, limit_data: a part of the reply arrives, then the connection is reset."""
+    """A part of the reply arrives, then the connection is reset."""
     triad.primary.limit_data(after_bytes, clients_only=True)
     pieces: list[bytes] = []
     with connected(triad.primary) as client:

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.real
 
 
 def test_a_reply_arrives_one_byte_at_a_time(triad: FakeTriad) -> None:
-    """F, slicer: this defeats timeouts that restart with each byte."""
+    """This defeats timeouts that restart with each byte."""
     triad.primary.slicer(0.05, clients_only=True)
     with connected(triad.primary) as client:
         client.sendall(STATUS)

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.real
 
 
 def test_a_node_accepts_connections_and_ignores_requests(triad: FakeTriad) -> None:
-    """F, timeout: open connections are affected, too. With clients_only the triad still works."""
+    """Open connections are affected, too. With clients_only the triad still works."""
     name = str(uuid.uuid4())
     with connected(triad.primary) as kept:
         triad.primary.timeout(clients_only=True)
@@ -32,7 +32,7 @@ def test_a_node_accepts_connections_and_ignores_requests(triad: FakeTriad) -> No
 
 @pytest.mark.slow
 def test_a_node_ignores_its_peers_too(triad: FakeTriad) -> None:
-    """F, T4: without clients_only the other nodes lose the node, and the secondary serves.
+    """Without clients_only the other nodes lose the node, and the secondary serves.
 
     After ``heal`` the primary becomes master again (T5).
     """

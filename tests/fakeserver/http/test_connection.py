@@ -1,4 +1,4 @@
-"""The fast path and h11 give the same replies to the same bytes (decision 12)."""
+"""The fast path and h11 give the same replies to the same bytes."""
 
 from __future__ import annotations
 

@@ -106,7 +106,7 @@ def test_a_crowd_is_accepted_in_several_turns() -> None:
 
 
 def test_an_idle_connection_is_probed() -> None:
-    """Issue "three hosts": or a node keeps the connection of a client that is long gone."""
+    """Or a node keeps the connection of a client that is long gone."""
     with bound("127.0.0.1", 0) as listener:
         listener.listen()
         with socket.create_connection(listener.getsockname()), listener.accept()[0] as accepted:

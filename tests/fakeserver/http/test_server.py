@@ -305,7 +305,7 @@ def test_the_longest_unused_connection_makes_room_but_not_that_of_a_node() -> No
 def test_requests_of_many_clients_are_read_in_several_turns(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Issue 15: a thousand requests at once must not delay the heartbeats of a master."""
+    """A thousand requests at once must not delay the heartbeats of a master."""
     request = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
     monkeypatch.setattr(server, "READ_PER_TURN_BYTES", 5 * len(request))
 
@@ -328,7 +328,7 @@ def test_requests_of_many_clients_are_read_in_several_turns(
 
 
 def test_only_peers_may_send_whole_tables() -> None:
-    """Issue 16: the size is limited before the body is read, so a stranger fills no memory."""
+    """The size is limited before the body is read, so a stranger fills no memory."""
     own = HttpServer(Endpoint(), Guard(secret="of the triad"))  # noqa: S106 - of this test
     path = "/v1/peer/append"
     assert own.body_limit_bytes(path, ()) == codec.REQUEST_LIMIT_BYTES

@@ -43,7 +43,6 @@ def test_the_interval_of_a_license_file_sets_the_failover_time(interval_s: float
 
 @pytest.mark.parametrize("heartbeat_s", [0.01, 0.1, 0.5, 1.0, 2.0, 5.0, 20.0, 120.0])
 def test_the_smallest_ttl_fits_and_nothing_smaller_does(heartbeat_s: float) -> None:
-    """Architecture, the numbers that must fit, in whole milliseconds."""
     ttl_s = default_ttl_s(heartbeat_s)
     check_ttl(ttl_s, heartbeat_s)
     with pytest.raises(ValueError, match="too short"):
@@ -51,13 +50,13 @@ def test_the_smallest_ttl_fits_and_nothing_smaller_does(heartbeat_s: float) -> N
 
 
 def test_the_default_interval_of_20_seconds_needs_a_ttl_of_133() -> None:
-    """Architecture: E = 79 s needs a ttl of 133 s. A heartbeat of 0.1 s needs just under 1 s."""
+    """E = 79 s needs a ttl of 133 s. A heartbeat of 0.1 s needs just under 1 s."""
     assert default_ttl_s(20.0) == pytest.approx(133, abs=0.2)
     assert default_ttl_s(0.1) == 0.998
 
 
 def test_a_ttl_that_is_refused_shows_the_numbers() -> None:
-    """Architecture: the server refuses a ttl that breaks the rule."""
+    """The server refuses a ttl that breaks the rule."""
     with pytest.raises(
         ValueError,
         match=r"ttl_s=0.5 is too short for heartbeat_s=0.1: .* 0.323 s .*0.395 s.* ttl_s=0.998",

@@ -291,7 +291,7 @@ def test_a_handover_of_a_table_that_the_successor_lacks_is_refused(
 
 
 def test_a_failpoint_of_a_grant_is_not_the_barrier() -> None:
-    """F: the records of the barrier are written like those of a grant, but are not a grant."""
+    """The records of the barrier are written like those of a grant, but are not a grant."""
     grant = Grant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)
     written = AppendRecords(
         records=(SeatRecord(feature="RISK", index=0, version=Version(2, 1), seq=1, grant=grant),),

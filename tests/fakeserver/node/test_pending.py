@@ -142,7 +142,7 @@ def test_parked_requests_are_served_in_order_of_arrival() -> None:
 def test_a_new_master_serves_a_few_parked_requests_at_a_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Issue 15: a thousand clients renew at once after a failover, and heartbeats must go on."""
+    """A thousand clients renew at once after a failover, and heartbeats must go on."""
     triad = triad_without_master()
     node, answered = triad.node(SECONDARY), list[int]()
     handle = node.handle

@@ -105,7 +105,7 @@ def test_a_temporary_ballot_is_overwritten_and_loaded(tmp_path: Path, cluster: s
 
 
 def test_a_reset_node_knows_only_the_term(tmp_path: Path) -> None:
-    """F, reset: it votes at once in a higher term, and never in its own or a lower one."""
+    """It votes at once in a higher term, and never in its own or a lower one."""
 
     async def scenario(runtime: NodeRuntime, driver: NodeDriver) -> None:
         runtime.suspend("The triad is being reset.")

@@ -92,7 +92,7 @@ def test_a_ballot_may_be_longer_or_shorter_than_the_one_before(
 def test_the_state_of_another_node_of_the_cluster_is_refused(
     tmp_path: Path, *, is_persistent: bool
 ) -> None:
-    """Issue, bad input: with swapped folders, a node would have a vote it never gave (E1)."""
+    """With swapped folders, a node would have a vote it never gave (E1)."""
 
     def of(role: str | None) -> Storage:
         return Storage(
@@ -262,7 +262,7 @@ def test_a_log_without_a_complete_line_may_lack_records(
 
 
 def test_an_altered_line_in_the_middle_is_refused(folder: Path) -> None:
-    """Issue "the main job", bad input: altered state is not corrected.
+    """Altered state is not corrected.
 
     A crash cannot alter a line and leave the next one complete.
     """
@@ -281,7 +281,7 @@ def test_an_altered_ballot_is_refused(folder: Path) -> None:
 
 
 def test_the_state_of_another_cluster_is_refused(folder: Path) -> None:
-    """Issue "the main job", bad input: the message names both clusters."""
+    """The message names both clusters."""
     with pytest.raises(
         StateRefused, match=r"belongs to cluster 'c1'; this node is one of cluster 'c2'"
     ):
@@ -301,7 +301,7 @@ def test_state_that_is_in_use_is_refused(folder: Path) -> None:
 
 
 def test_a_newer_format_is_refused(folder: Path) -> None:
-    """Issue "the triad in full", bad input: state from a newer version."""
+    """State from a newer version."""
     content = b'{"format":4,"anything":"else"}'
     (folder / "ballot.json").write_bytes(b"%08x %b\n" % (crc32(content), content))
     with pytest.raises(

@@ -67,7 +67,7 @@ def current_fork_server() -> ForkServer:
 
 
 def test_all_nodes_are_children_of_one_single_threaded_fork_server() -> None:
-    """Issue "the triad in full", figures: the fork server is a single-threaded process."""
+    """The fork server is a single-threaded process."""
     with FakeTriad() as one, FakeTriad() as other:
         pid = current_fork_server().pid
         assert {parent_of(node.pid) for triad in (one, other) for node in triad.nodes} == {pid}

@@ -68,7 +68,7 @@ def test_a_seat_survives_the_kill_and_restart_of_its_master(triad: FakeTriad) ->
 
 
 def test_a_frozen_node_accepts_connections_but_does_not_reply(triad: FakeTriad) -> None:
-    """F: like SIGSTOP; after the thaw, the node answers pending requests and no longer serves."""
+    """Like SIGSTOP; after the thaw, the node answers pending requests and no longer serves."""
     triad.primary.pause()
     assert triad.primary.state == "frozen"
     with socket.create_connection(
@@ -83,7 +83,6 @@ def test_a_frozen_node_accepts_connections_but_does_not_reply(triad: FakeTriad) 
 
 
 def test_a_frozen_node_can_be_killed_and_started_again(triad: FakeTriad) -> None:
-    """F."""
     triad.tertiary.pause()
     triad.tertiary.kill()
     assert refuses_connections(triad.tertiary)
@@ -101,7 +100,7 @@ def test_a_stopped_master_hands_over(triad: FakeTriad) -> None:
 
 
 def test_faults_failpoints_and_a_reset(triad: FakeTriad) -> None:
-    """F: link faults, connection faults and a failpoint; a reset clears all and keeps the ports."""
+    """Link faults, connection faults and a failpoint; a reset clears all and keeps the ports."""
     triad.partition("primary", "secondary")
     triad.tertiary.refuse()
     assert refuses_connections(triad.tertiary)
@@ -134,7 +133,7 @@ def test_a_client_is_served_through_a_failover(triad: FakeTriad, tmp_path: Path)
 
 
 def test_closing_leaves_no_thread_port_or_node(tmp_path: Path) -> None:
-    """Style 16: no thread, port or frozen node remains; a second triad reuses the stored state."""
+    """No thread, port or frozen node remains; a second triad reuses the stored state."""
     name = str(uuid.uuid4())
     with FakeTriad(features={"X": 2}, in_process=True, state_dir=tmp_path) as triad:
         triad.wait_until_serving(LIMIT_S)
@@ -174,7 +173,7 @@ def test_wait_until_serving_reports_whether_the_nodes_settled() -> None:
 
 
 def test_replies_are_not_delayed_by_nagles_algorithm() -> None:
-    """Issue "the triad in full", figures: no 40 ms delay from Nagle's algorithm between nodes."""
+    """No 40 ms delay from Nagle's algorithm between nodes."""
 
     async def delays() -> bool:
         taken: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
@@ -220,7 +219,7 @@ def test_a_command_sent_while_a_node_ends_completes(
 
 
 def test_a_command_runs_without_delay(triad: FakeTriad, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Issue 5: a command wakes the nodes and runs next, instead of waiting for a node's timer."""
+    """A command wakes the nodes and runs next, instead of waiting for a node's timer."""
     process: Any = triad.tertiary._process
     due_s: list[float] = []
     woken: list[int] = []
@@ -282,7 +281,7 @@ def test_inside_returns_the_reply_of_a_node_behind_faults(*, in_process: bool) -
 def test_an_invalid_folder_is_reported_before_any_node_starts(
     tmp_path: Path, *, in_process: bool
 ) -> None:
-    """Issue 5, bad input: the error names the folder and the reason."""
+    """The error names the folder and the reason."""
     (tmp_path / "file").write_text("", encoding="ascii")
     with (
         pytest.raises(FakeTriadError, match=r"^The state cannot be kept in .*file.state: "),
@@ -301,7 +300,7 @@ def test_seats_must_be_a_number(seats: Any) -> None:
 @pytest.mark.parametrize("name", ["heartbeat_s", "ttl_s"])
 @pytest.mark.parametrize("seconds", ["5", True, float("nan"), float("inf"), 10**400])
 def test_times_must_be_numbers(name: str, seconds: Any) -> None:
-    """Issue 14: a plain ValueError, before anything is started."""
+    """A plain ValueError, before anything is started."""
     with pytest.raises(ValueError, match=f"^{name} must be a number"):
         FakeTriad({"X": 1}, in_process=True, **{name: seconds})
 
@@ -313,7 +312,7 @@ def asked_for_status(connection: http.client.HTTPConnection) -> None:
 
 
 def test_a_cleared_fault_no_longer_slows_connections(triad: FakeTriad) -> None:
-    """F: a cleared fault costs nothing, also for connections made before or during it."""
+    """A cleared fault costs nothing, also for connections made before or during it."""
     before, meanwhile = (
         http.client.HTTPConnection(triad.primary.host, triad.primary.port, timeout=LIMIT_S)
         for _ in range(2)

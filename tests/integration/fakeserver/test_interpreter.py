@@ -57,7 +57,7 @@ def starts(log: Path) -> int:
 def test_a_program_that_embeds_python_starts_no_process(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Issue "frozen programs": its executable is not a Python interpreter."""
+    """Its executable is not a Python interpreter."""
     executable, log = stub(tmp_path, name)
     monkeypatch.setattr(sys, "executable", str(executable))
     with pytest.raises(FakeTriadError, match=f"'{name}' is not a Python") as refused:

@@ -117,7 +117,7 @@ def test_a_triad_runs_from_a_license_file(tmp_path: Path) -> None:
 def test_reports_name_the_vendor_daemon_of_the_license_file(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 14: the usage report, the lmstat report and the debug log."""
+    """The usage report, the lmstat report and the debug log."""
     servers = "".join(LICENSE.splitlines(keepends=True)[:3])
     features = "FEATURE X acme 1.0 permanent 2 SIGN=1\nFEATURE Y other 1.0 permanent 2 SIGN=1\n"
     file = written(tmp_path, f"{servers}VENDOR acme\nVENDOR other\n{features}")
@@ -140,7 +140,7 @@ def test_reports_name_the_vendor_daemon_of_the_license_file(
 def test_a_license_begins_when_the_wall_clock_is_set(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Issue 14: a machine may get the right time only after it has started its servers."""
+    """A machine may get the right time only after it has started its servers."""
     file = written(tmp_path, LICENSE)
     with FakeTriad(license_file=file, ports=(0, 0, 0), in_process=True) as triad:
         master = triad.wait_until_serving(15.0)
@@ -452,7 +452,7 @@ def test_the_options_file_is_read_at_start_and_on_reload(tmp_path: Path) -> None
 
 
 def test_seats_of_an_expired_line_fill_no_reservation(tmp_path: Path) -> None:
-    """Issue 14: expired lines bring no seats; a denial has the numbers of the usage report."""
+    """Expired lines bring no seats; a denial has the numbers of the usage report."""
     head = "".join(f"SERVER {host} ANY 27000\n" for host in ("a", "b", "c")) + "VENDOR palisade\n"
     lines = (f"INCREMENT X palisade 1.0 {end} 2 SIGN=1\n" for end in ("1-jan-2020", "permanent"))
     options = tmp_path / "options.opt"
@@ -484,7 +484,7 @@ def test_a_node_does_not_start_without_its_options_file(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("end", ["27005", "27000 PRIMARY_IS_MASTER", "27000 HEARTBEAT_INTERVAL=5"])
 def test_other_server_lines_are_told_and_are_no_other_order(tmp_path: Path, end: str) -> None:
-    """Issue 14: also though the first file alone defines the machines."""
+    """Also though the first file alone defines the machines."""
     text = "SERVER c ANY {}\nSERVER a ANY 27000\nSERVER b ANY 27000\nVENDOR palisade\n"
     here = written(tmp_path, text.format(27000), "here.dat")
     there = written(tmp_path, text.format(end), "there.dat")

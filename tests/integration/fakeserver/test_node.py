@@ -381,7 +381,7 @@ def test_a_heartbeat_that_is_due_goes_before_the_requests_that_wait(tmp_path: Pa
 
 
 def test_a_halted_node_prints_its_reason(tmp_path: Path) -> None:
-    """Issue "the main job", bad input: one error line and exit code 2; neither on a normal stop."""
+    """One error line and exit code 2; neither on a normal stop."""
 
     def script(event: Event) -> Iterable[Effect] | None:
         return (
@@ -484,7 +484,7 @@ NEEDS_H11 = "te: trailers\r\n"  # forces the h11 parser
 
 @pytest.mark.parametrize("headers", ["", NEEDS_H11])
 def test_pipelined_requests_are_answered_in_order_and_bounded(tmp_path: Path, headers: str) -> None:
-    """Issue "the triad in full", bad input: replies keep the order of the requests.
+    """Replies keep the order of the requests.
 
     The number of pipelined requests that a node stores is bounded.
     """
@@ -562,7 +562,7 @@ def test_events_are_handled_one_after_the_other(tmp_path: Path) -> None:
 
 
 def test_a_client_that_reads_no_replies_gets_no_more(tmp_path: Path) -> None:
-    """Issue "the triad in full", bad input: memory is bounded."""
+    """Memory is bounded."""
 
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, ClientCall) and isinstance(event.request, Usage):
@@ -800,7 +800,7 @@ def test_records_leave_before_the_own_flush_and_answers_after_it(
 def test_a_dead_heartbeat_connection_renews_the_others_to_this_peer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Issue "three hosts": a firewall has forgotten all of them, or none."""
+    """A firewall has forgotten all of them, or none."""
     renewed = list[Link]()
 
     def renew(link: Link) -> None:
@@ -827,7 +827,7 @@ def test_a_dead_heartbeat_connection_renews_the_others_to_this_peer(
 def test_only_a_second_acknowledgement_of_the_tertiary_waits(
     tmp_path: Path, senders: tuple[Role, Role], at_once: int
 ) -> None:
-    """Decision 18: it is late, not lost, and no client waits for it."""
+    """It is late, not lost, and no client waits for it."""
 
     async def main() -> None:
         replies: asyncio.Queue[Role] = asyncio.Queue()

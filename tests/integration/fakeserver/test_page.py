@@ -102,7 +102,7 @@ def page(control: Control) -> Iterator[Page]:
 
 
 def test_the_page_is_one_file_that_may_run_its_own_script_only(control: Control) -> None:
-    """Issue "ready for people": nothing from elsewhere."""
+    """Nothing from elsewhere."""
     connection = http.client.HTTPConnection("127.0.0.1", control.port, timeout=LIMIT_S)
     with closing(connection):
         connection.request("GET", "/")
@@ -123,7 +123,7 @@ def test_the_page_is_one_file_that_may_run_its_own_script_only(control: Control)
 
 @pytest.mark.parametrize("path", ["/control/heal", "/control/nodes/primary/kill"])
 def test_only_the_own_page_may_send_commands(control: Control, path: str) -> None:
-    """Issue "ready for people": requests of its own origin only, also on this machine."""
+    """Requests of its own origin only, also on this machine."""
     own = f"http://127.0.0.1:{control.port}"
     for origin in (
         "http://evil.example",
@@ -273,7 +273,7 @@ class TooEarly:
 def test_a_new_fault_of_the_catalog_has_a_form(
     control: Control, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Issue "ready for people": buttons for every fault, each once."""
+    """Buttons for every fault, each once."""
     monkeypatch.setitem(FAULTS, "too_early", TooEarly)
     monkeypatch.setitem(FAULTS, "older_name", TooEarly)
     faults = ask(control, "GET", "/control/faults")[1]["faults"]
@@ -340,5 +340,4 @@ def test_the_queue_of_a_full_pool_is_reported(triad: FakeTriad, control: Control
 
 @pytest.mark.parametrize("query", ["", "?feature=NONE", "?feature=FIRST&after=x"])
 def test_an_unknown_pool_or_place_is_refused(control: Control, query: str) -> None:
-    """Issue "the triad in full", bad input."""
     assert ask(control, "GET", f"/control/holders{query}")[0] == 400

@@ -37,7 +37,7 @@ def idle_process() -> Iterator[subprocess.Popen[bytes]]:
 
 
 def test_the_parent_monitor_kills_only_the_remaining_nodes() -> None:
-    """Issue "the main job": no process is left behind.
+    """No process is left behind.
 
     A process that was removed is left alone.
     """
@@ -67,7 +67,7 @@ def test_commands_are_read_line_by_line_until_the_pipe_ends() -> None:
 
 
 def test_the_thread_that_starts_processes_ends_when_it_is_closed() -> None:
-    """Style 16: each thread has a name, an owner and a test that it ends.
+    """Each thread has a name, an owner and a test that it ends.
 
     What a start raises, the caller gets.
     """

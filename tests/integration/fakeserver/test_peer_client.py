@@ -168,7 +168,7 @@ async def linked(
 
 
 def test_another_secret_is_reported_once() -> None:
-    """Issue "three hosts": else it looks like a broken network."""
+    """Else it looks like a broken network."""
     peer = Peer(saying(reply(b"{}", b"503 Stopping")), *[saying(reply(b"{}", b"403 No"))] * 2)
 
     async def main() -> None:
@@ -200,7 +200,7 @@ def test_messages_are_sent_in_sequence_on_one_connection() -> None:
 
 
 def test_a_message_is_sent_at_once() -> None:
-    """Issue 5: on an open connection, a message is written within the same turn of the loop."""
+    """On an open connection, a message is written within the same turn of the loop."""
     peer = Peer()
 
     async def main() -> None:
@@ -315,7 +315,7 @@ def test_a_silent_peer_on_a_reused_connection_gets_the_message_once() -> None:
 
 
 def test_a_message_on_a_dead_connection_is_repeated_on_a_new_one() -> None:
-    """Issue "three hosts": a firewall forgot the connection, and drops what belongs to it."""
+    """A firewall forgot the connection, and drops what belongs to it."""
     peer = Peer(echo, be_silent)
 
     async def main() -> None:
@@ -452,7 +452,7 @@ def test_messages_from_before_a_reset_get_no_reply() -> None:
 
 @pytest.mark.parametrize("when", ["connecting", "asking", "idle"])
 def test_a_closed_link_sends_nothing(when: str) -> None:
-    """Style 16: the connection is closed, and a message delayed by ``slow`` opens none."""
+    """The connection is closed, and a message delayed by ``slow`` opens none."""
     peer = Peer(echo, be_silent)
 
     async def main() -> None:

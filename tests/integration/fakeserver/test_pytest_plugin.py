@@ -91,7 +91,7 @@ def run_suite(
 
 
 def test_importing_the_plugin_loads_nothing_heavy() -> None:
-    """Issue "the triad in full": each session loads the plugin, so its import must be cheap."""
+    """Each session loads the plugin, so its import must be cheap."""
     done = subprocess.run(
         [sys.executable, "-c", IMPORT_AND_LOOK, str(ROOT)],
         capture_output=True,
@@ -104,7 +104,7 @@ def test_importing_the_plugin_loads_nothing_heavy() -> None:
 
 
 def test_pytest_finds_the_plugin_by_its_entry_point() -> None:
-    """Design page "api": the entry point ``pytest11``."""
+    """The entry point ``pytest11``."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     assert project["entry-points"]["pytest11"] == {"fakeserver": pytest_plugin.__name__}
     (found,) = metadata.entry_points(group="pytest11", name="fakeserver")
@@ -117,7 +117,7 @@ def test_pytest_finds_the_plugin_by_its_entry_point() -> None:
 @pytest.mark.real
 @pytest.mark.triad(features={"X": 2})
 def test_a_test_gets_a_serving_triad_and_an_ini_file(triad: FakeTriad, triad_ini: Path) -> None:
-    """Design page "api": use the fixtures in this session."""
+    """Use the fixtures in this session."""
     assert triad.primary.is_master
     assert triad_ini.read_text(encoding="ascii") == f"[Network]\nSERVERNAME={triad.servername}\n"
     assert triad.usage()["features"][0]["total"] == 2
@@ -125,7 +125,7 @@ def test_a_test_gets_a_serving_triad_and_an_ini_file(triad: FakeTriad, triad_ini
 
 @pytest.mark.real
 def test_the_next_test_gets_a_reset_triad(cache: TriadCache) -> None:
-    """Issue "the triad in full": each test gets fresh state without a restart of processes."""
+    """Each test gets fresh state without a restart of processes."""
     settings: dict[str, Any] = {"features": {"X": 2}}
     triad = cache.fresh(settings)
     pids = [node.pid for node in triad.nodes]
@@ -145,7 +145,7 @@ def test_the_next_test_gets_a_reset_triad(cache: TriadCache) -> None:
 @pytest.mark.real
 @pytest.mark.slow
 def test_a_closed_triad_is_replaced_and_the_cache_is_bounded(cache: TriadCache) -> None:
-    """Style 15: the cache is bounded; the next test gets a triad even if one was closed."""
+    """The cache is bounded; the next test gets a triad even if one was closed."""
     first = cache.fresh({"features": {"X": 1}})
     first.close()
     triads = [cache.fresh({"features": {"X": seats}}) for seats in range(1, CACHE_LIMIT + 2)]
@@ -225,7 +225,7 @@ def test_one_of_twenty(triad, number):
 @pytest.mark.real
 @pytest.mark.slow
 def test_twenty_triads_serve_side_by_side(tmp_path: Path) -> None:
-    """Issue "the triad in full", figures: under pytest-xdist, each triad loses its master."""
+    """Under pytest-xdist, each triad loses its master."""
     (tmp_path / "test_it.py").write_text(SIDE_BY_SIDE, encoding="utf-8")
     done = run_suite(
         tmp_path, "-p", "xdist", "-n", "20", "--dist", "load", "--maxschedchunk", "1", limit_s=240.0

@@ -160,7 +160,7 @@ def test_the_triad_reports_its_configuration(whole: FakeTriad, tmp_path: Path) -
 
 
 def test_a_queue_position_survives_a_failover() -> None:
-    """Issue "the triad in full", queue: first come, first served, also at the next master.
+    """First come, first served, also at the next master.
 
     The order in which clients find that master does not matter.
     """
@@ -347,7 +347,7 @@ def test_a_triad_restores_its_state(tmp_path: Path) -> None:
 
 
 def test_the_state_of_another_cluster_is_refused_with_a_reason(tmp_path: Path) -> None:
-    """Issue "the main job", bad input: the error gives the reason, and no node is left running."""
+    """The error gives the reason, and no node is left running."""
     for role, cluster in (("primary", "ours"), ("tertiary", "theirs")):
         Storage(tmp_path / role, cluster=cluster, boot="b", fsync=False).save_ballot(
             SaveBallot(cluster=cluster, term=1, voted_for=None, incarnation=1)
@@ -368,7 +368,7 @@ def test_the_state_of_another_cluster_is_refused_with_a_reason(tmp_path: Path) -
 
 
 def test_swapped_folders_are_refused_with_a_reason(tmp_path: Path) -> None:
-    """Issue "the triad in full", bad input: the state of another node of the same cluster."""
+    """The state of another node of the same cluster."""
     with FakeTriad(features={"X": 5}, state_dir=tmp_path) as triad:
         triad.wait_until_serving(LIMIT_S)
     (tmp_path / "primary").rename(tmp_path / "kept")
@@ -389,7 +389,6 @@ def test_swapped_folders_are_refused_with_a_reason(tmp_path: Path) -> None:
 
 
 def test_a_port_in_use_is_reported() -> None:
-    """Issue "the triad in full", bad input."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with (
@@ -402,7 +401,7 @@ def test_a_port_in_use_is_reported() -> None:
 def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
     whole: FakeTriad, tmp_path: Path
 ) -> None:
-    """Issue "the main job", bad input: exit code 2, one line on stderr, no traceback."""
+    """Exit code 2, one line on stderr, no traceback."""
     command = [
         sys.executable,
         "-m",
@@ -438,7 +437,7 @@ def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
 def test_invalid_triad_arguments_are_refused_before_any_node_starts(
     wrong: dict[str, Any], said: str
 ) -> None:
-    """Architecture, the numbers that must fit; nodes listen on loopback only."""
+    """Nodes listen on loopback only."""
     with pytest.raises(ValueError, match=said):
         FakeTriad(**wrong)
 
@@ -474,7 +473,7 @@ with FakeTriad(features={"X": 5}) as triad:
 
 @pytest.mark.usefixtures("child_tmpdir")
 def test_no_node_outlives_its_parent_even_if_frozen() -> None:
-    """Issue "the main job": no process remains, whatever signal ends the parent."""
+    """No process remains, whatever signal ends the parent."""
     with subprocess.Popen(
         [sys.executable, "-c", PARENT], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as parent:
@@ -505,7 +504,7 @@ def test_nodes_outlive_the_thread_that_started_them_but_not_the_triad() -> None:
 
 
 def test_palclient_triad_prints_its_servername_and_ends_on_a_signal() -> None:
-    """Architecture, fakeserver: ``python -m fakeserver``."""
+    """``python -m fakeserver``."""
     command = [sys.executable, "-m", "fakeserver", "--feature", "X=5"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as by_hand:
         assert by_hand.stdout is not None

@@ -54,7 +54,6 @@ def output(*command: str) -> list[str]:
 def test_bash_completes(
     words: list[str], wanted: list[str], capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    """Design page "api", the command line."""
     path = script("bash", capsys, tmp_path)
     assert [
         line for line in output("bash", "-c", BASH, path, "palclient", *words) if line

@@ -94,7 +94,7 @@ def license_dat(folder: Path, capsys: pytest.CaptureFixture[str]) -> Path:
 def test_a_new_license_has_no_problems_and_a_valid_signature(
     license_dat: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 5: writes such a file for three host IDs and signs it."""
+    """Writes such a file for three host IDs and signs it."""
     license_file = read_license_file(license_dat)
     assert license_file.problems == ()
     assert (license_file.is_triad, license_file.primary_is_master) == (True, True)
@@ -115,7 +115,7 @@ def test_a_new_license_has_no_problems_and_a_valid_signature(
 def test_the_key_pair_is_private_and_reused(
     license_dat: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 5: a key pair file is made and read with --key."""
+    """A key pair file is made and read with --key."""
     assert os.name == "nt" or Path("key.pem").stat().st_mode & 0o777 == 0o600
     assert run(capsys, "new", "other.dat", *NEW, "--key", "key.pem")[0] == 0
     assert Path("other.dat").read_text() == license_dat.read_text()  # Ed25519 is deterministic
@@ -197,7 +197,7 @@ ROOT = str(Path(__file__).parents[3])
 
 
 def test_without_the_extra_the_message_names_it(license_dat: Path) -> None:
-    """Issue 5.  R9: lint needs the standard library only."""
+    """R9: lint needs the standard library only."""
     done = run_without_extra("new", "other.dat", *NEW)
     assert done.returncode == 2
     assert "pip install 'palclient[signing]'" in done.stderr
@@ -269,7 +269,7 @@ def test_with_a_key_each_line_must_have_its_signature(
     "content", [b"", b"x", b"-----BEGIN PRIVATE KEY-----\nMC4\n-----END PRIVATE KEY-----\n"]
 )
 def test_a_file_without_a_key_is_refused(content: bytes, license_dat: Path) -> None:
-    """Issue 5: only the documented errors."""
+    """Only the documented errors."""
     license_dat.with_name("bad.pem").write_bytes(content)
     with pytest.raises(ConfigError, match=r"bad\.pem: not a private key"):
         read_key("bad.pem")
@@ -280,7 +280,7 @@ def test_a_file_without_a_key_is_refused(content: bytes, license_dat: Path) -> N
 
 
 def test_a_key_of_another_kind_is_refused(folder: Path) -> None:
-    """Issue 5: only Ed25519."""
+    """Only Ed25519."""
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
@@ -294,7 +294,7 @@ def test_a_key_of_another_kind_is_refused(folder: Path) -> None:
 def test_an_ini_must_list_the_same_servers(
     license_dat: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 6: in the same order."""
+    """In the same order."""
     ini = license_dat.with_name("palclient.ini")
     ini.write_text("[License]\nSERVERNAME=27000@lic1,27000@lic2,27000@lic3\n")
     assert (
@@ -315,7 +315,7 @@ def test_an_ini_must_list_the_same_servers(
 def test_an_options_file_is_checked_alone_and_against_the_license(
     license_dat: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 6: lint --options FILE."""
+    """lint --options FILE."""
     license_dat.with_name("palisade.opt").write_text(
         "RESERVE 6 RISK_IND80 USER ann\nMAX 1 RISK_IND80 ann\n"
     )
@@ -335,7 +335,7 @@ def test_an_options_file_is_checked_alone_and_against_the_license(
 def test_an_options_file_in_the_place_of_the_license_file_is_checked_as_one(
     start: str, license_dat: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 14: one error, not "Unknown keyword" for each line.  --ini needs a license file."""
+    """One error, not "Unknown keyword" for each line.  --ini needs a license file."""
     options = license_dat.with_name("palisade.opt")
     options.write_text(f"{start}max one F USER ann\nRESERVE 1 F USER ann\n", encoding="utf-8")
     code, said, _ = run(capsys, "lint", "palisade.opt")
@@ -349,7 +349,7 @@ def test_an_options_file_in_the_place_of_the_license_file_is_checked_as_one(
 def test_expiry_is_checked_for_a_given_day(
     license_dat: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 5: expired feature."""
+    """Expired feature."""
     assert license_dat.exists()
     code, said, _ = run(capsys, "lint", "license.dat", "--on", "31-jan-2031")
     assert code == 0
@@ -361,7 +361,7 @@ def test_expiry_is_checked_for_a_given_day(
 
 
 def test_lint_prints_json(license_dat: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """api: --json everywhere."""
+    """api.md: --json everywhere."""
     license_dat.write_text("SERVER a ANY\nSERVER b ANY\n")
     code, said, _ = run(capsys, "lint", "license.dat", "--json")
     found = json.loads(said)
@@ -380,7 +380,7 @@ def test_lint_prints_json(license_dat: Path, capsys: pytest.CaptureFixture[str])
 def test_lint_sorts_problems_by_line_and_column(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 6: those of the syntax together with those of expiry."""
+    """Those of the syntax together with those of expiry."""
     (folder / "one.dat").write_text(
         "SERVER h ANY 1\nVENDOR v\nFEATURE f v 1.0 1-jan-2020 1 odd SIGN=1\n"
     )
@@ -447,7 +447,7 @@ def test_control_characters_of_a_license_are_escaped(
 def test_show_says_which_lines_license_nothing(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 14: superseded and expired lines."""
+    """Superseded and expired lines."""
     (folder / "l.dat").write_text(
         "INCREMENT F p 1.0 permanent 1 ISSUED=8-may-2025\n"
         "INCREMENT F p 1.0 permanent 2 SUPERSEDE ISSUED=26-may-2025\n"
@@ -464,7 +464,7 @@ def test_show_says_which_lines_license_nothing(
 def test_show_prints_every_line_of_a_license(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 6: show."""
+    """Show."""
     (folder / "l.dat").write_text(FILE)
     assert run(capsys, "show", "l.dat") == (
         0,
@@ -525,7 +525,7 @@ def test_lint_needs_the_standard_library_only(license_dat: Path) -> None:
 
 
 def test_the_example_in_the_docs_is_what_new_writes() -> None:
-    """Issue 5: license-file.md.
+    """docs/reference/license-file.md.
 
     Its private key is the bytes 0 to 31, for this page only.
     """

@@ -73,7 +73,7 @@ def lines(triad: TriadStatus, usage: tuple[FeatureUsage, ...]) -> list[str]:
 
 
 def test_the_report_has_the_shape_of_lmstat() -> None:
-    """Issue 14: servers, master, features, counts and users, as public readers look for them."""
+    """Servers, master, features, counts and users, as public readers look for them."""
     cy = replace(ANN.holder, user="cy")
     busy = replace(
         POOL,
@@ -156,7 +156,7 @@ def test_without_a_master_no_server_is_up() -> None:
 
 
 def test_servers_on_one_address_have_the_names_of_their_roles() -> None:
-    """Issue 14: tools keep servers by name, and would see one instead of three."""
+    """Tools keep servers by name, and would see one instead of three."""
     nodes = tuple(
         replace(node, endpoint=Endpoint(host="127.0.0.1", port=27000 + number))
         for number, node in enumerate(TRIAD.nodes)
@@ -169,7 +169,7 @@ def test_servers_on_one_address_have_the_names_of_their_roles() -> None:
 
 @pytest.mark.parametrize("name", ["ann lee", "ann\nUsers of Y: (9", "\u2028x", "", "a\x1b[2Jb"])
 def test_no_name_can_shift_the_columns_or_forge_a_line(name: str) -> None:
-    """Issue, bad input: a client may call itself anything."""
+    """A client may call itself anything."""
     odd = replace(ANN, holder=replace(ANN.holder, user=name), count=3)
     *_, user = lines(TRIAD, (replace(POOL, holders=(odd,)),))
     assert re.fullmatch(r"    \S+ pc7 :0 \(v8.0\) \(lic1/27000 4711\), start .*, 3 licenses", user)
@@ -196,7 +196,7 @@ def report(tmp_path: Path) -> Path:
 def test_status_shows_a_report_without_asking_a_server(
     report: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 14: ``palclient status --from FILE``."""
+    """``palclient status --from FILE``."""
     assert cli.main(["status", "--from", str(report)]) == 0
     said = capsys.readouterr().out
     assert said.startswith(f"Report from {report}\n")

@@ -117,7 +117,7 @@ def test_nothing_but_a_terminal_gets_a_progress_bar(capsys: pytest.CaptureFixtur
 def test_arguments_of_the_python_api_are_shown_as_options(
     text: str, shown: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue "what administrators are told": they never see the Python API."""
+    """They never see the Python API."""
     output.print_message(text)
     output.print_json([text])
     said = capsys.readouterr()

@@ -35,7 +35,7 @@ def test_a_count_that_is_not_a_positive_integer_is_refused(count: Any) -> None:
 
 
 def test_a_number_that_cannot_be_printed_is_refused() -> None:
-    """Issue 14: Python refuses to write so many digits."""
+    """Python refuses to write so many digits."""
     with pytest.raises(ConfigError, match="got a number of thousands of digits"):
         check_request("X", 10**5000)
 
@@ -150,7 +150,7 @@ def test_an_invalid_timeout_is_refused(seconds: Any) -> None:
     ],
 )
 def test_a_timeout_is_a_number_of_any_type(seconds: Any, expected: float) -> None:
-    """Issue 14: it is a float from then on, since others cannot be added to the clock."""
+    """It is a float from then on, since others cannot be added to the clock."""
     assert check_timeout(seconds) == expected
     assert type(check_timeout(seconds)) is float
 
@@ -165,7 +165,7 @@ def test_an_invalid_ttl_is_refused(seconds: Any) -> None:
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="a device of Linux")
 def test_an_output_that_cannot_be_written_is_an_error_without_a_traceback() -> None:
-    """Issue, bad input: users of the command line see no traceback."""
+    """Users of the command line see no traceback."""
     with open("/dev/full", "wb") as full:
         code = "import sys; from palclient.cli import main; sys.exit(main(sys.argv[1:]))"
         ended = subprocess.run(

@@ -42,7 +42,7 @@ def members(kind: type) -> dict[str, object]:
 
 @pytest.mark.parametrize("sync,awaited", PAIRS)
 def test_both_interfaces_have_the_same_names_and_signatures(sync: type, awaited: type) -> None:
-    """api: the same names, parameters and defaults."""
+    """api.md: the same names, parameters and defaults."""
     blocking, own = members(sync), members(awaited)
     assert {RENAMED.get(name, name) for name in blocking} == set(own)
     for name, member in blocking.items():
@@ -56,7 +56,7 @@ def test_both_interfaces_have_the_same_names_and_signatures(sync: type, awaited:
 
 @pytest.mark.parametrize("awaited", [awaited for _, awaited in PAIRS])
 def test_only_methods_that_may_block_are_coroutines(awaited: type) -> None:
-    """api: reading the state of a lease sends no request."""
+    """api.md: reading the state of a lease sends no request."""
     coroutines = {
         name for name, member in members(awaited).items() if inspect.iscoroutinefunction(member)
     }
@@ -86,7 +86,7 @@ def test_a_checkout_is_a_coroutine_to_asyncio_and_to_type_checkers() -> None:
 
 
 def test_pickling_a_lease_raises_an_error_with_advice() -> None:
-    """api: a lease belongs to one process."""
+    """api.md: a lease belongs to one process."""
     with pytest.raises(TypeError, match="check out in the other process"):
         # What it is asked here needs no lease.
         palclient.AsyncLease.__reduce__(None)  # type: ignore[arg-type]

@@ -36,7 +36,7 @@ async def report_awaited(client: AsyncClient) -> str:
 @pytest.mark.parametrize("kind", LEASES)
 @pytest.mark.parametrize("spec_set", [False, True])
 def test_the_attributes_of_a_mocked_lease_can_be_set_and_read(kind: Any, *, spec_set: bool) -> None:
-    """Issue: ``state.value`` works as on a mock of a class with properties."""
+    """``state.value`` works as on a mock of a class with properties."""
     lease = mock.create_autospec(kind, instance=True, spec_set=spec_set)
     assert isinstance(lease, kind)
     lease.state.value = "held"

@@ -84,7 +84,7 @@ def test_a_grant_after_close_raises_client_closed() -> None:
 
 
 def test_a_blocked_renewal_thread_does_not_delay_the_last_returns() -> None:
-    """Architecture: at exit 1 s for each client, 2 s in all."""
+    """At exit 1 s for each client, 2 s in all."""
     with hostile.closed_port() as port:
         session = Client(f"{port}@127.0.0.1")._shared.open()
         session.transport = transport = RecordingTransport()

@@ -36,7 +36,7 @@ def test_older_attempts_with_equal_outcomes_share_an_entry() -> None:
 
 
 def test_the_log_is_bounded_if_every_answer_differs() -> None:
-    """Style 5: every number from outside is bounded."""
+    """Every number from outside is bounded."""
     probes = AttemptLog()
     for number in range(2 * MAX_OLDER):
         probes.add(probe("lic1", f"problem-{number}"))
@@ -46,7 +46,7 @@ def test_the_log_is_bounded_if_every_answer_differs() -> None:
 
 
 def test_the_log_of_a_call_of_15_minutes_counts_every_request() -> None:
-    """Issue "the client in full": ``.probes`` is complete."""
+    """``.probes`` is complete."""
     one: ScriptedTriad = triad(down(), down(), down())
     error = failed(one, timeout_s=900.0)
     asked = sum(len(one.times_of(role)) for role in ("primary", "secondary", "tertiary"))

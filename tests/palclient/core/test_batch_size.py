@@ -14,7 +14,7 @@ def after_answers(batch: BatchSize, count: int) -> BatchSize:
 
 
 def test_a_batch_that_timed_out_is_halved_down_to_one_id() -> None:
-    """Issue "every network"; the second time at least to one that fits into a packet."""
+    """The second time at least to one that fits into a packet."""
     batch, limits = UNLIMITED, []
     for size in (40, 20, 8, 4, 2, 1, 1):
         batch = batch.after_timeout(size)
@@ -23,7 +23,7 @@ def test_a_batch_that_timed_out_is_halved_down_to_one_id() -> None:
 
 
 def test_a_batch_grows_again_after_enough_answers() -> None:
-    """Issue "every network"; a batch that is not full proves nothing about a full one."""
+    """A batch that is not full proves nothing about a full one."""
     batch = UNLIMITED.after_timeout(40)
     assert batch.after_answer(19) is batch
     assert after_answers(batch, FIRST_NEEDED - 1).limit == 20

@@ -91,7 +91,7 @@ def test_a_denial_raises_an_error_with_the_message_of_the_master(name: str) -> N
 
 @pytest.mark.parametrize("name", ["seats-taken", "over-max", "reserved"])
 def test_a_full_pool_raises_seats_taken(name: str) -> None:
-    """api: SeatsTaken with ``in_use``, ``total``, ``retry_after_s``."""
+    """api.md: SeatsTaken with ``in_use``, ``total``, ``retry_after_s``."""
     one = one_node(denying(7, name, in_use=5, total=5, retry_after_s=3))
     with pytest.raises(SeatsTaken) as caught:
         one.checkout()
@@ -196,7 +196,7 @@ def test_a_request_without_an_answer_is_repeated_with_the_same_id() -> None:
 
 
 def test_without_wait_a_checkout_does_not_queue() -> None:
-    """api: ``wait=0``."""
+    """api.md: ``wait=0``."""
     one = one_node(in_turn(TAKEN))
     with pytest.raises(SeatsTaken):
         one.checkout()
@@ -216,14 +216,14 @@ def test_a_queued_checkout_polls_until_it_is_granted() -> None:
 
 
 def test_polls_of_queued_checkouts_have_jitter() -> None:
-    """Style 16: early rather than late, since polling keeps the place in the queue."""
+    """Early rather than late, since polling keeps the place in the queue."""
     one = one_node(in_turn(queued(2), GRANTED), random=1.0)
     one.checkout(wait_s=60.0)
     assert one.times_of("primary") == [0.0, 3.751]
 
 
 def test_a_checkout_leaves_the_queue_after_wait() -> None:
-    """api: SeatsTaken while queued; the place must be given up."""
+    """api.md: SeatsTaken while queued; the place must be given up."""
     one = one_node(in_turn(queued(3)))
     with pytest.raises(SeatsTaken, match="place 3 of 5") as caught:
         one.checkout(wait_s=12.0)
@@ -235,7 +235,7 @@ def test_a_checkout_leaves_the_queue_after_wait() -> None:
 
 @pytest.mark.parametrize("poll_s", [0, 1e-9, 0.05])
 def test_a_poll_interval_of_zero_causes_no_storm(poll_s: float) -> None:
-    """Style 5: numbers from the server are bounded."""
+    """Numbers from the server are bounded."""
     one = one_node(in_turn(queued(3, poll_s=poll_s)))
     with pytest.raises(SeatsTaken):
         one.checkout(wait_s=3.0)
@@ -263,7 +263,7 @@ def test_a_server_without_a_queue_can_set_the_poll_interval(
 
 
 def test_polling_a_full_pool_ends_after_wait() -> None:
-    """api: the whole call ends within timeout + wait."""
+    """api.md: the whole call ends within timeout + wait."""
     one = one_node(in_turn(TAKEN))
     with pytest.raises(SeatsTaken, match="All 5 seats of CAD are taken"):
         one.checkout(wait_s=2.5)
@@ -272,7 +272,7 @@ def test_polling_a_full_pool_ends_after_wait() -> None:
 
 
 def test_a_checkout_with_unlimited_wait_survives_a_failover() -> None:
-    """api: ``wait=None``; each answer of the queue restarts the timeout."""
+    """api.md: ``wait=None``; each answer of the queue restarts the timeout."""
     one = one_node(in_turn(queued(1)))
     one.at(100.0, "primary", down())
     one.at(104.0, "secondary", master(8))
@@ -282,7 +282,7 @@ def test_a_checkout_with_unlimited_wait_survives_a_failover() -> None:
 
 
 def test_a_master_that_stops_answering_polls_is_a_timeout() -> None:
-    """api: CheckoutTimeout; the queued checkout may have been granted."""
+    """api.md: CheckoutTimeout; the queued checkout may have been granted."""
     one = one_node(in_turn(queued(1)))
     for name in ("primary", "secondary", "tertiary"):
         one.at(1.0, name, down())
@@ -294,7 +294,7 @@ def test_a_master_that_stops_answering_polls_is_a_timeout() -> None:
 
 
 def test_dead_servers_keep_no_place_in_their_queue() -> None:
-    """Issue "every network": closing what holds nothing costs nothing, so nothing is given up."""
+    """Closing what holds nothing costs nothing, so nothing is given up."""
     one = ScriptedTriad()
     for name in ("primary", "secondary", "tertiary"):
         one.says(name, down())
@@ -327,7 +327,7 @@ def test_a_queued_checkout_can_be_denied() -> None:
 def test_a_checkout_always_ends_within_timeout_plus_wait(
     part: Part, timeout_s: float, wait_s: float
 ) -> None:
-    """api: ``timeout=0`` gives each node one attempt."""
+    """api.md: ``timeout=0`` gives each node one attempt."""
     one = ScriptedTriad()
     for name in ("primary", "secondary", "tertiary"):
         one.says(name, part)
@@ -338,7 +338,7 @@ def test_a_checkout_always_ends_within_timeout_plus_wait(
 
 
 def test_a_grant_that_does_not_match_is_an_error_and_is_returned() -> None:
-    """Issue "every network": ProtocolError names the member, and the id is to be given up."""
+    """ProtocolError names the member, and the id is to be given up."""
     one = one_node(in_turn(Reply(status=201, body={**grant("id-1"), "nonce": "another"})))
     with pytest.raises(ProtocolError, match='nonce must be "n" as in the request, got "another"'):
         one.checkout()
@@ -372,13 +372,13 @@ def test_a_return_is_one_request_to_the_known_master() -> None:
 
 
 def test_many_seats_are_returned_in_time_on_a_network_that_drops_large_packets() -> None:
-    """Issue "every network": a client that closes has 2 s, and has sent no other batch before."""
+    """A client that closes has 2 s, and has sent no other batch before."""
     ids = {f"id-{number}" for number in range(200)}
     assert returned(one_node(drops_over(12)), *ids) == ids
 
 
 def test_a_return_ends_in_time_and_raises_nothing() -> None:
-    """Design: ``checkin()`` always returns within 2 s."""
+    """``checkin()`` always returns within 2 s."""
     for part in (
         down(),
         frozen(),
@@ -426,7 +426,7 @@ def test_usage_comes_from_the_master() -> None:
 
 
 def test_usage_ends_as_a_checkout_does() -> None:
-    """api: TriadUnavailable and ProtocolError."""
+    """api.md: TriadUnavailable and ProtocolError."""
     one = ScriptedTriad()
     for name in ("primary", "secondary", "tertiary"):
         one.says(name, down())
@@ -457,7 +457,7 @@ def seen(
 
 
 def test_a_status_asks_every_node_at_once() -> None:
-    """api: ``status``; a silent node is ``unreachable``, not an error."""
+    """api.md: ``status``; a silent node is ``unreachable``, not an error."""
     one, found = seen(state("master"), frozen(), down())
     assert [node.state for node in found.nodes] == ["master", "unreachable", "unreachable"]
     assert [node.reachable for node in found.nodes] == [True, False, False]

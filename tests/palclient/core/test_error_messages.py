@@ -63,7 +63,6 @@ def ended(*probes: Probe, answered: int = 0, master_named: bool = False) -> Unan
 
 
 def test_every_server_has_a_line_in_the_order_in_which_it_was_asked() -> None:
-    """Style 14."""
     error = error_messages.explain_unavailable(
         request(),
         ended(
@@ -113,7 +112,7 @@ def test_ports_of_one_server_with_equal_outcomes_share_a_line() -> None:
 
 
 def test_an_overloaded_master_is_no_problem_of_the_network() -> None:
-    """Issue "what administrators are told": it has answered."""
+    """It has answered."""
     busy = [probe("lic1", "overloaded", answered=True), probe("lic2", "not-master", answered=True)]
     error = error_messages.explain_unavailable(
         request(), ended(*busy, answered=2, master_named=True)
@@ -125,7 +124,7 @@ def test_an_overloaded_master_is_no_problem_of_the_network() -> None:
 
 
 def test_a_triad_on_one_host_has_a_line_for_each_server() -> None:
-    """Style 14: three entries of SERVERNAME are three servers, also where all say the same."""
+    """Three entries of SERVERNAME are three servers, also where all say the same."""
     lines = str(
         error_messages.explain_unavailable(
             request(),
@@ -154,7 +153,7 @@ def test_an_answer_is_shown_rather_than_a_later_timeout() -> None:
 
 
 def test_three_causes_have_their_own_errors() -> None:
-    """api: none answered; some answered and none serves; the master stopped answering."""
+    """api.md: none answered; some answered and none serves; the master stopped answering."""
     some = probe("lic1", "not-master", answered=True)
     assert type(error_messages.explain_unavailable(request(), ended(some))) is NoServerReachable
     assert type(error_messages.explain_unavailable(request(), ended(some, answered=1))) is NoQuorum
@@ -173,7 +172,7 @@ def test_three_causes_have_their_own_errors() -> None:
 
 
 def test_the_longest_attempt_at_a_silent_server_is_shown() -> None:
-    """Issue "every network": the deadline cuts the last attempt short."""
+    """The deadline cuts the last attempt short."""
     silent = [
         probe("lic1", "timed out", f"no answer within {took_s:g} s", took_s=took_s)
         for took_s in (1.3, 3.0, 0.18)
@@ -184,7 +183,7 @@ def test_the_longest_attempt_at_a_silent_server_is_shown() -> None:
 
 
 def test_a_name_that_is_unknown_gets_advice_on_dns() -> None:
-    """Issue "every network"; also when the other servers answer."""
+    """Also when the other servers answer."""
     unknown = [probe(host, "name unknown", "no such host") for host in ("lic2", "lic3", "lic2")]
     for answered in (0, 1):
         error = error_messages.explain_unavailable(request(), ended(*unknown, answered=answered))
@@ -196,7 +195,7 @@ def test_a_name_that_is_unknown_gets_advice_on_dns() -> None:
 
 
 def test_a_resolver_that_is_silent_gets_the_same_advice() -> None:
-    """Issue "every network": no firewall between here and the license servers matters yet."""
+    """No firewall between here and the license servers matters yet."""
     detail = "the name lic2 was not resolved within 1.2 s"
     error = error_messages.explain_unavailable(request(), ended(probe("lic2", "timed out", detail)))
     assert "cannot resolve lic2" in error.advice
@@ -212,7 +211,7 @@ def test_a_resolver_that_is_silent_gets_the_same_advice() -> None:
     ],
 )
 def test_an_unreachable_host_may_be_a_firewall(detail: str, *, may_be_firewall: bool) -> None:
-    """Issue "every network": a firewall that rejects answers EHOSTUNREACH."""
+    """A firewall that rejects answers EHOSTUNREACH."""
     error = error_messages.explain_unavailable(
         request(), ended(probe("lic1", "unreachable", detail))
     )
@@ -222,7 +221,7 @@ def test_an_unreachable_host_may_be_a_firewall(detail: str, *, may_be_firewall: 
 
 
 def test_invalid_answers_are_not_reported_as_timeouts() -> None:
-    """Issue "every network": the member, its value and the valid value are named."""
+    """The member, its value and the valid value are named."""
     triad = ScriptedTriad()
     for name in NAMES:
         triad.says(name, garbage(json.dumps({**speech(), "term": "seven"}).encode()))
@@ -266,7 +265,7 @@ def test_the_error_for_a_problem_has_the_server_and_its_message(name: str) -> No
 
 @pytest.mark.parametrize("name", [name for name in STATUS_OF if name in error_messages.ADVICE])
 def test_every_denial_comes_with_advice(name: str) -> None:
-    """api: what to do next."""
+    """api.md: what to do next."""
     error = error_messages.explain_denial(
         request(), Problem(sender=node_info(), name=name, status=409)
     )
@@ -285,7 +284,7 @@ def test_a_denial_without_a_message_is_named_by_its_type() -> None:
 
 
 def test_the_error_of_a_queued_checkout_has_the_position() -> None:
-    """api: SeatsTaken while queued."""
+    """api.md: SeatsTaken while queued."""
     error = error_messages.explain_denial(
         request(), Queued(sender=node_info(), position=3, of=5, poll_s=2.0)
     )

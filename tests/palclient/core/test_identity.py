@@ -143,7 +143,6 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
 def test_each_entry_that_is_another_server_is_found(
     servername: str, nodes: list[NodeStatus], wanted: list[tuple[Mismatch, int, str]]
 ) -> None:
-    """Issue "what administrators are told", who is who."""
     findings = compare_identity(parse_servername(servername), nodes)
     assert [(each.mismatch, each.position, each.message) for each in findings] == wanted
 

@@ -27,7 +27,7 @@ def record(*, ttl_s: float = 180.0, waited_s: float = 0.0, sent_at: float = 100.
 
 
 def test_only_the_master_the_deadline_or_the_holder_ends_a_lease() -> None:
-    """Design, The lease's life: a network error proves nothing, so it is no event."""
+    """A network error proves nothing, so it is no event."""
     ends = {
         event
         for (phase, event), after in TRANSITIONS.items()
@@ -49,7 +49,7 @@ def test_a_returned_lease_stays_returned() -> None:
 
 
 def test_only_a_new_grant_restores_a_lost_lease() -> None:
-    """Style 15: never report held without a confirmation."""
+    """Never report held without a confirmation."""
     back = {
         event
         for (phase, event), after in TRANSITIONS.items()
@@ -59,7 +59,7 @@ def test_only_a_new_grant_restores_a_lost_lease() -> None:
 
 
 def test_every_phase_can_be_returned() -> None:
-    """api: ``checkin`` in any state."""
+    """api.md: ``checkin`` in any state."""
     assert all(TRANSITIONS[phase, LeaseEvent.RETURNED] is Phase.RETURNED for phase in Phase)
 
 
@@ -69,7 +69,6 @@ def test_every_phase_can_be_returned() -> None:
 def test_other_transitions_raise_an_error_and_change_nothing(
     phase: Phase, event: LeaseEvent
 ) -> None:
-    """Style 4."""
     lease = record()
     lease.phase = phase
     with pytest.raises(KeyError):
@@ -79,7 +78,6 @@ def test_other_transitions_raise_an_error_and_change_nothing(
 
 @pytest.mark.parametrize("phase, event", TRANSITIONS)
 def test_each_transition_of_the_table(phase: Phase, event: LeaseEvent) -> None:
-    """Style 4."""
     lease = record()
     lease.phase = phase
     lease.step(event)
@@ -87,7 +85,7 @@ def test_each_transition_of_the_table(phase: Phase, event: LeaseEvent) -> None:
 
 
 def test_valid_and_state_are_computed_when_they_are_read() -> None:
-    """Design, Flows: they depend on no flag that another thread must set."""
+    """They depend on no flag that another thread must set."""
     lease = record()
     assert (lease.is_valid(276.14), lease.state(276.14)) == (True, LeaseState.HELD)
     assert (lease.is_valid(276.16), lease.state(276.16)) == (False, LeaseState.LOST)

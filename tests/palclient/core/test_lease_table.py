@@ -98,7 +98,7 @@ def far_master(rtt_s: float, *, ttl_s: float) -> Part:
 def test_a_renewal_is_sent_after_90_to_100_percent_of_a_third_of_the_ttl(
     random: float, expected: float
 ) -> None:
-    """Design, Flows: measured from when the last confirmed request was sent."""
+    """Measured from when the last confirmed request was sent."""
     renewer = VirtualRenewer(random=random)
     renewer.hold("a")
     renewer.until(400)
@@ -123,7 +123,7 @@ def test_a_renewal_includes_all_leases_that_are_nearly_due() -> None:
 
 
 def test_leases_that_were_checked_out_in_sequence_share_requests() -> None:
-    """Issue 4: a random draw for each lease would split every batch."""
+    """A random draw for each lease would split every batch."""
     renewer, random = VirtualRenewer(), Random(4)
     renewer.leases.random = random.random
     for number in range(1000):
@@ -159,7 +159,7 @@ def test_a_shorter_lease_is_renewed_earlier() -> None:
 
 
 def test_a_confirmation_counts_from_when_its_own_request_was_sent() -> None:
-    """Design, Flows: t_sent + 0.98 * (waited_s + ttl_s) - guard; it was parked for 1.499 s."""
+    """t_sent + 0.98 * (waited_s + ttl_s) - guard; it was parked for 1.499 s."""
     renewer = VirtualRenewer()
     record = renewer.hold("a")
     renewer.until(50.0)
@@ -172,7 +172,7 @@ def test_a_confirmation_counts_from_when_its_own_request_was_sent() -> None:
 
 
 def test_a_renewal_at_a_slow_master_is_not_sent_to_others() -> None:
-    """Issue: 200 clients after one failover.
+    """200 clients after one failover.
 
     No caller waits for a renewal, so others are asked only after a probe's time; ttl 12: 0.5 s.
     """
@@ -196,7 +196,7 @@ def test_a_shorter_ttl_takes_effect() -> None:
 
 
 def test_a_failover_costs_one_request_for_each_node_and_no_lease() -> None:
-    """Design: the same renewal is parked at both survivors."""
+    """The same renewal is parked at both survivors."""
     renewer = VirtualRenewer()
     renewer.hold("a", "b", "c")
     renewer.triad.says("primary", down())
@@ -213,7 +213,7 @@ def test_a_failover_costs_one_request_for_each_node_and_no_lease() -> None:
 
 
 def test_a_renewal_unconfirmed_for_t_makes_a_lease_suspect_and_an_answer_recovers_it() -> None:
-    """Style 15: unsure is a state; T = min(5 s, ttl/12)."""
+    """Unsure is a state; T = min(5 s, ttl/12)."""
     renewer = VirtualRenewer()
     record = renewer.hold("a")
     for name in ("primary", "secondary", "tertiary"):
@@ -236,7 +236,7 @@ def test_a_renewal_unconfirmed_for_t_makes_a_lease_suspect_and_an_answer_recover
 
 @pytest.mark.parametrize("ttl_s", [1.0, 6.0, 180.0, 3600.0])
 def test_an_unconfirmed_lease_expires_at_its_time(ttl_s: float) -> None:
-    """Design, Flows: t_sent + 0.98 * (waited_s + ttl_s) - guard, guard = min(0.25 s, ttl/20)."""
+    """t_sent + 0.98 * (waited_s + ttl_s) - guard, guard = min(0.25 s, ttl/20)."""
     renewer = VirtualRenewer(ttl_s=ttl_s)
     record = renewer.hold("a", reacquire=False)
     for name in ("primary", "secondary", "tertiary"):
@@ -276,7 +276,7 @@ def test_a_late_answer_does_not_restore_an_expired_lease_without_an_event() -> N
 
 @pytest.mark.parametrize("ttl_s", [6.0, 180.0])
 def test_a_batch_that_does_not_pass_the_network_is_halved_until_it_does(ttl_s: float) -> None:
-    """Issue "every network": path MTU; 40 renewals in one request never arrive."""
+    """Path MTU; 40 renewals in one request never arrive."""
     renewer = VirtualRenewer(ttl_s=ttl_s, random=0.5)
     renewer.triad.says("primary", drops_over(25, ttl_s=ttl_s))
     renewer.hold(*(f"id-{number}" for number in range(40)))
@@ -292,7 +292,7 @@ def test_a_batch_that_does_not_pass_the_network_is_halved_until_it_does(ttl_s: f
 
 
 def test_hundreds_of_leases_on_such_a_network_are_kept() -> None:
-    """Issue "every network": there is no time for one halving after the other."""
+    """There is no time for one halving after the other."""
     renewer = VirtualRenewer(ttl_s=12.0)
     renewer.triad.says("primary", drops_over(12, ttl_s=12.0))
     renewer.hold(*(f"id-{number}" for number in range(180)))
@@ -301,7 +301,6 @@ def test_hundreds_of_leases_on_such_a_network_are_kept() -> None:
 
 
 def test_a_batch_grows_again_when_the_network_lets_it_pass() -> None:
-    """Issue "every network"."""
     renewer = VirtualRenewer(random=0.5)
     renewer.triad.says("primary", drops_over(25))
     renewer.hold(*(f"id-{number}" for number in range(40)))
@@ -311,7 +310,6 @@ def test_a_batch_grows_again_when_the_network_lets_it_pass() -> None:
 
 
 def test_returns_that_do_not_pass_the_network_are_halved_too() -> None:
-    """Issue "every network"."""
     renewer = VirtualRenewer()
     renewer.triad.says("primary", drops_over(25))
     for number in range(100):
@@ -325,7 +323,7 @@ def test_returns_that_do_not_pass_the_network_are_halved_too() -> None:
 def test_a_lease_recovers_when_the_path_becomes_slow(
     rtt_s: float, ttl_s: float, random: float
 ) -> None:
-    """Issue "every network": attempts and connects scale with the path, within the ttl."""
+    """Attempts and connects scale with the path, within the ttl."""
     renewer = VirtualRenewer(ttl_s=ttl_s, random=random)
     record = renewer.hold("a")
     renewer.triad.says("primary", far_master(rtt_s, ttl_s=ttl_s))
@@ -337,7 +335,7 @@ def test_a_lease_recovers_when_the_path_becomes_slow(
 
 
 def test_after_a_sleep_all_leases_are_renewed_at_once() -> None:
-    """Design, Flows: a late wake-up renews everything first."""
+    """A late wake-up renews everything first."""
     renewer = VirtualRenewer()
     renewer.hold("a", "b")
     renewer.until(10.0)
@@ -350,7 +348,7 @@ def test_after_a_sleep_all_leases_are_renewed_at_once() -> None:
 
 
 def test_a_lease_that_the_master_does_not_know_is_claimed_at_once() -> None:
-    """Design, The lease's life: invalid meanwhile; the same seq proves that no one else had it."""
+    """Invalid meanwhile; the same seq proves that no one else had it."""
     renewer = VirtualRenewer()
     record = renewer.hold("a")
     renewer.triad.says("primary", answers(renewals=unknown))
@@ -385,7 +383,7 @@ def test_another_seq_or_cluster_is_another_seat(changes: dict[str, Any]) -> None
 
 @pytest.mark.parametrize("reacquire", [True, False])
 def test_a_refused_claim_loses_the_lease(*, reacquire: bool) -> None:
-    """Design: ``Lost``, once; ``reacquire`` decides whether it is claimed again."""
+    """``Lost``, once; ``reacquire`` decides whether it is claimed again."""
     renewer = VirtualRenewer()
     record = renewer.hold("a", reacquire=reacquire)
     renewer.triad.says(
@@ -403,7 +401,7 @@ def test_a_refused_claim_loses_the_lease(*, reacquire: bool) -> None:
 
 
 def test_a_claim_without_an_answer_for_t_loses_the_lease() -> None:
-    """Design: unanswered for T, Lost."""
+    """Unanswered for T, Lost."""
     renewer = VirtualRenewer()
     renewer.hold("a")
 
@@ -439,7 +437,7 @@ def test_an_unanswered_claim_is_given_up_without_reacquire() -> None:
 
 
 def test_a_claim_with_a_grant_that_does_not_match_is_lost_and_returned() -> None:
-    """Issue "every network": a grant with a wrong nonce is not a grant."""
+    """A grant with a wrong nonce is not a grant."""
     renewer = VirtualRenewer()
     record = renewer.hold("a")
     wrong = {"status": 201, **grant("a"), "nonce": "another"}
@@ -466,7 +464,7 @@ def test_an_id_that_was_returned_is_never_claimed_again() -> None:
     "name", ["overloaded", "electing", "no-quorum", "bad-request", "a-problem-of-2031"]
 )
 def test_no_other_problem_of_one_id_ends_its_lease(name: str) -> None:
-    """Design: only the local deadline or the master (-41) ends a lease."""
+    """Only the local deadline or the master (-41) ends a lease."""
     renewer = VirtualRenewer()
     record = renewer.hold("a")
     renewer.triad.says(
@@ -493,7 +491,7 @@ def test_a_lost_lease_is_claimed_again_when_the_triad_is_back() -> None:
 
 
 def test_a_lost_lease_is_claimed_again_on_a_slow_network() -> None:
-    """Design: attempts of a twelfth of the ttl would always time out there."""
+    """Attempts of a twelfth of the ttl would always time out there."""
     renewer = VirtualRenewer(ttl_s=6.0)
     renewer.hold("a")
     for name in ("primary", "secondary", "tertiary"):
@@ -537,7 +535,7 @@ def test_an_answer_older_than_a_claim_does_not_affect_it() -> None:
 def test_a_reply_without_one_of_the_ids_causes_no_storm(
     results: dict[str, Any],
 ) -> None:
-    """Style 5: it is repeated at the interval of probes until the lease expires."""
+    """It is repeated at the interval of probes until the lease expires."""
     renewer = VirtualRenewer()
     renewer.hold("a", reacquire=False)
     renewer.triad.says("primary", answers(renewals={"results": results, "waited_s": 0.0}))
@@ -567,7 +565,7 @@ def test_a_lease_that_is_missing_in_replies_does_not_delay_the_others() -> None:
 
 @pytest.mark.parametrize("ttl_s", [1e-9, 0.0, 0.001])
 def test_a_renewal_with_a_ttl_of_zero_ends_the_lease_without_a_storm(ttl_s: float) -> None:
-    """Style 5: numbers from the server are bounded.
+    """Numbers from the server are bounded.
 
     The lease is claimed again at the interval of claims; the others are renewed as before.
     """
@@ -643,7 +641,7 @@ def test_a_claim_refused_after_the_return_changes_nothing(answer: dict[str, Any]
 
 
 def test_returning_twice_is_harmless() -> None:
-    """api: ``checkin``."""
+    """api.md: ``checkin``."""
     renewer = VirtualRenewer()
     renewer.hold("a")
     assert renewer.leases.remove("a") is not None
@@ -651,7 +649,7 @@ def test_returning_twice_is_harmless() -> None:
 
 
 def test_a_lease_that_was_dropped_is_returned() -> None:
-    """api: a lease that is dropped without checkin is returned."""
+    """api.md: a lease that is dropped without checkin is returned."""
     renewer = VirtualRenewer()
     record = renewer.hold("a")
     renewer.leases.drop("a")
@@ -665,7 +663,7 @@ def test_a_lease_that_was_dropped_is_returned() -> None:
 
 
 def test_a_return_is_repeated_until_a_master_confirms_it() -> None:
-    """Design: the renewal thread continues an unconfirmed return."""
+    """The renewal thread continues an unconfirmed return."""
     renewer = VirtualRenewer()
     for name in ("primary", "secondary", "tertiary"):
         renewer.triad.says(name, down())
@@ -710,7 +708,7 @@ def test_many_returns_go_in_batches() -> None:
 def test_a_return_that_is_missing_in_the_reply_is_repeated_after_a_delay(
     results: dict[str, bool],
 ) -> None:
-    """Style 5; an id that was not requested does not count as returned."""
+    """An id that was not requested does not count as returned."""
     renewer = VirtualRenewer()
     renewer.triad.says("primary", answers(returns={"results": results}))
     renewer.triad.says(
@@ -725,7 +723,7 @@ def test_a_return_that_is_missing_in_the_reply_is_repeated_after_a_delay(
 
 
 def test_returns_that_are_confirmed_one_by_one_are_repeated_after_a_delay() -> None:
-    """Style 5: one request for each id in succession would be a storm."""
+    """One request for each id in succession would be a storm."""
     renewer = VirtualRenewer()
     renewer.triad.says(
         "primary", answers(returns=lambda call: {"results": {ids_of(call)[0]: True}})
@@ -737,7 +735,7 @@ def test_returns_that_are_confirmed_one_by_one_are_repeated_after_a_delay() -> N
 
 
 def test_slower_attempts_are_cancelled_while_the_flow_continues() -> None:
-    """Design, Flows: a renewal flow does not end, so this cannot wait for its end."""
+    """A renewal flow does not end, so this cannot wait for its end."""
     renewer = VirtualRenewer()
     renewer.hold("a")
     renewer.triad.says("primary", frozen())
@@ -831,7 +829,7 @@ def test_electing_nodes_park_a_renewal_and_get_no_other() -> None:
 
 
 def test_leases_share_equal_objects_and_nothing_else() -> None:
-    """Issue 15: a client holds thousands of leases, which differ in few members."""
+    """A client holds thousands of leases, which differ in few members."""
     renewer = VirtualRenewer()
     first, same = (renewer.hold(lease_id, ttl_s=float("60.5")) for lease_id in "ab")
     other = renewer.hold("c", ttl_s=90.5)

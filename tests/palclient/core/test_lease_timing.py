@@ -18,7 +18,7 @@ from tests.palclient.core.test_lease_states import record
 def test_a_lease_is_valid_for_its_ttl_less_the_margins(
     ttl_s: float, waited_s: float, after_s: float
 ) -> None:
-    """Design, Flows: t_sent + 0.98 * (waited_s + ttl_s) - guard, guard = min(0.25 s, ttl/20)."""
+    """t_sent + 0.98 * (waited_s + ttl_s) - guard, guard = min(0.25 s, ttl/20)."""
     assert valid_until(100.0, ttl_s, waited_s) == pytest.approx(100.0 + after_s)
     assert record(ttl_s=ttl_s, waited_s=waited_s).valid_until == pytest.approx(100.0 + after_s)
 
@@ -37,7 +37,7 @@ def test_clock_errors_of_two_percent_do_not_make_seats_overlap(
 def test_an_attempt_lasts_a_twelfth_of_the_ttl_and_five_seconds_at_most(
     ttl_s: float, expected: float
 ) -> None:
-    """Design, Flows: T = min(5 s, ttl/12)."""
+    """T = min(5 s, ttl/12)."""
     assert usual_attempt_s(ttl_s) == attempt_s(ttl_s) == expected
 
 
@@ -68,7 +68,7 @@ def test_an_attempt_lasts_as_long_as_the_measured_path_needs_within_the_ttl(
 
 @pytest.mark.parametrize("ttl_s", [1.0, 6.0, 60.0, 133.0, 180.0])
 def test_a_failover_that_fits_the_numbers_ends_before_the_lease_does(ttl_s: float) -> None:
-    """Design, Flows: 0.646 * ttl >= E + T + 2P + spread leaves time for a renewal in a failover."""
+    """0.646 * ttl >= E + T + 2P + spread leaves time for a renewal in a failover."""
     left_s = 0.98 * ttl_s - min(0.25, ttl_s / 20) - ttl_s / 3
     probe_s = RetryPolicy().within(ttl_s).probe_s
     failover_s = 0.646 * ttl_s - usual_attempt_s(ttl_s) - 2 * probe_s - min(1.0, ttl_s / 12)

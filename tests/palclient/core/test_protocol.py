@@ -207,7 +207,7 @@ def test_a_grant_of_another_feature_is_refused(changes: dict[str, Any]) -> None:
 def test_a_grant_of_a_lower_version_is_a_mismatch(
     asked: str, granted: str, *, is_lower: bool
 ) -> None:
-    """Issue "every network"; versions compare as in a license file, if they are numbers."""
+    """Versions compare as in a license file, if they are numbers."""
     asks = replace(CHECKOUT, version=asked)
     found = asks.mismatch(read(asks, {**grant("id-1"), "version": granted}).grant)
     assert found == (f'version must be at least {asked}, got "{granted}"' if is_lower else "")
@@ -215,14 +215,14 @@ def test_a_grant_of_a_lower_version_is_a_mismatch(
 
 @pytest.mark.parametrize("nonce", ["x", ""])
 def test_a_grant_with_another_nonce_is_a_mismatch(nonce: str) -> None:
-    """Issue "every network": it answers another request."""
+    """It answers another request."""
     found = CHECKOUT.mismatch(read(CHECKOUT, {**grant("id-1"), "nonce": nonce}).grant)
     assert found == f'nonce must be "n" as in the request, got "{nonce}"'
 
 
 @pytest.mark.parametrize("ttl_s", [0, -1, LEAST_TTL_S / 2, 1e10, "180", None, True])
 def test_a_lease_with_an_unusable_ttl_is_refused(ttl_s: object) -> None:
-    """Style 5: numbers from outside are bounded; a ttl of zero would cause a storm."""
+    """Numbers from outside are bounded; a ttl of zero would cause a storm."""
     assert "ttl_s" in refusal(CHECKOUT, {**speech(), **grant("id-1"), "ttl_s": ttl_s})
 
 
@@ -366,7 +366,7 @@ def test_unknown_members_and_roles_are_skipped() -> None:
 
 
 def test_messages_of_a_server_are_escaped_and_shortened() -> None:
-    """Style 5: they are printed on terminals and in logs."""
+    """They are printed on terminals and in logs."""
     reply = read(CHECKOUT, problem("expired", detail="\x1b[2J\r\nok \ud800" + "x" * 10_000), 403)
     assert reply.words.startswith(r"\x1b[2J\r\nok \ud800xxx")
     assert len(reply.words) == MAX_TEXT
@@ -460,7 +460,7 @@ def reads_or_refuses(asked: Request, body: bytes, status: int) -> None:
 
 @given(st.sampled_from(REQUESTS), st.binary(max_size=200), st.integers(100, 599))
 def test_arbitrary_bytes_are_read_or_refused(asked: Request, body: bytes, status: int) -> None:
-    """Style 5: input from outside raises no other exception."""
+    """Input from outside raises no other exception."""
     reads_or_refuses(asked, body, status)
 
 

@@ -17,7 +17,7 @@ def table() -> LeaseTable:
 
 
 def test_an_idle_renewal_thread_ends_after_a_while() -> None:
-    """Design: a client that is dropped without close() must not leave its thread behind."""
+    """A client that is dropped without close() must not leave its thread behind."""
     flow = wait_until_idle(table(), now=100.0)
     assert next(flow).wake_at == 100.0 + IDLE_S
     step = flow.send(Woke(now=100.0 + IDLE_S))
@@ -27,7 +27,7 @@ def test_an_idle_renewal_thread_ends_after_a_while() -> None:
 
 
 def test_a_renewal_thread_that_is_woken_early_continues() -> None:
-    """Design, one renewal thread: a pause between two checkouts must not end it."""
+    """A pause between two checkouts must not end it."""
     flow = wait_until_idle(table(), now=100.0)
     next(flow)
     for now in (101.0, 102.0, 103.0):

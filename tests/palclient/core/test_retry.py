@@ -25,7 +25,7 @@ def steady() -> float:
 
 
 def test_delays_double_from_the_probe_to_the_longest() -> None:
-    """Design, Flows: backoff applies while no node answers."""
+    """Backoff applies while no node answers."""
     assert [RetryPolicy().delay_s(failures, steady) for failures in range(1, 6)] == [
         0.5,
         1.0,
@@ -37,13 +37,13 @@ def test_delays_double_from_the_probe_to_the_longest() -> None:
 
 
 def test_a_delay_is_lengthened_at_random_and_never_shortened() -> None:
-    """Style 16: jitter; probes at most every 0.5 s per node."""
+    """Jitter; probes at most every 0.5 s per node."""
     assert RetryPolicy().delay_s(1, highest) == 0.625
     assert RetryPolicy().delay_s(3, highest) == 2.5
 
 
 def test_a_wait_strategy_of_tenacity_rules_the_delays_but_not_below_the_probe() -> None:
-    """api: ``RetryPolicy(wait=...)``."""
+    """api.md: ``RetryPolicy(wait=...)``."""
     assert [
         RetryPolicy(wait=wait_incrementing(start=1, increment=2)).delay_s(failures, steady)
         for failures in (1, 2, 3)
@@ -58,14 +58,14 @@ def test_a_wait_strategy_of_tenacity_rules_the_delays_but_not_below_the_probe() 
 def test_renewals_probe_steadily_and_so_often_that_a_failover_fits_into_the_lease(
     ttl_s: float, probe_s: float
 ) -> None:
-    """Design, Flows: P = min(0.5 s, ttl/24)."""
+    """P = min(0.5 s, ttl/24)."""
     policy = RetryPolicy(wait=wait_fixed(60)).within(ttl_s)
     assert [policy.delay_s(failures, steady) for failures in (1, 2, 9)] == [probe_s] * 3
     assert policy.stagger_s <= policy.probe_s
 
 
 def test_numbers_of_any_type_are_accepted() -> None:
-    """Issue 14: Decimal and float cannot be multiplied, and that would fail in a thread."""
+    """Decimal and float cannot be multiplied, and that would fail in a thread."""
     policy = RetryPolicy(
         probe_s=Decimal("0.5"),  # type: ignore[arg-type]
         stagger_s=Fraction(1, 20),  # type: ignore[arg-type]
@@ -89,7 +89,7 @@ def test_numbers_of_any_type_are_accepted() -> None:
     ],
 )
 def test_a_policy_without_a_minimum_delay_is_refused(policy: dict[str, float]) -> None:
-    """Style 5; api: invalid arguments raise ConfigError."""
+    """api.md: invalid arguments raise ConfigError."""
     with pytest.raises(ConfigError, match="probe_s must be positive"):
         RetryPolicy(**policy)  # type: ignore[arg-type]  # wait is not among them
 

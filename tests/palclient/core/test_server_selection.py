@@ -98,7 +98,7 @@ def failed(one: ScriptedTriad, *, timeout_s: float = 10.0, wait_s: float = 0.0) 
 
 
 def test_a_known_master_is_asked_alone_and_once() -> None:
-    """Design, Flows: the common case is one request."""
+    """The common case is one request."""
     one = triad(standby("secondary", 8), master(8), standby("secondary", 8))
     one.knows_master("secondary", 8)
     assert one.checkout().grant.term == 8
@@ -177,7 +177,6 @@ def test_beside_a_frozen_master_the_request_is_parked_at_the_others() -> None:
     ids=["successor", "follower"],
 )
 def test_after_the_election_only_the_new_master_is_asked(part: Part, asked: list[str]) -> None:
-    """Issue, 200 clients after one failover."""
     one = triad(down(), part, master(8) if len(asked) > 2 else standby("secondary", 8))
     one.knows_master()
     one.checkout()
@@ -222,7 +221,7 @@ def test_a_master_that_regains_its_quorum_serves_parked_requests() -> None:
 
 
 def test_an_attempt_at_a_frozen_master_ends_after_t_and_is_repeated_at_a_pace() -> None:
-    """Design, Flows, Attempts: T grows while no ttl is known; at most one probe in 0.5 s."""
+    """T grows while no ttl is known; at most one probe in 0.5 s."""
     one = triad(frozen(), electing(7), electing(7))
     one.knows_master()
     failed(one, timeout_s=9.0)
@@ -269,7 +268,7 @@ def test_on_a_slow_network_only_the_known_master_is_asked() -> None:
 
 
 def test_a_slow_master_answers_the_second_attempt() -> None:
-    """Architecture, Attempts: an attempt that was too short is followed by a longer one."""
+    """An attempt that was too short is followed by a longer one."""
     one = triad(after(2.0), standby("primary", 7), standby("primary", 7))
     assert one.checkout(timeout_s=10.0).grant.term == 7
     assert one.times_of("primary") == [0.0, 1.8]
@@ -345,7 +344,7 @@ def test_a_master_is_found_again_after_a_short_network_failure() -> None:
 
 
 def test_a_failure_of_the_master_is_known_to_all_requests() -> None:
-    """Design: what is known of the triad is a value, and observations change it."""
+    """What is known of the triad is a value, and observations change it."""
     one = triad(down(), electing(7), electing(7))
     one.knows_master()
     failed(one, timeout_s=2.0)
@@ -529,7 +528,7 @@ def test_a_hint_does_not_shorten_retry_after() -> None:
 
 
 def test_a_master_that_stays_overloaded_is_a_timeout_and_no_lack_of_quorum() -> None:
-    """api: NoQuorum is for nodes none of which may serve."""
+    """api.md: NoQuorum is for nodes none of which may serve."""
     one = triad(overloaded(7, 1.0))
     one.knows_master()
     error = failed(one, timeout_s=3.0)
@@ -671,7 +670,7 @@ def test_every_way_of_not_answering_leads_to_the_next_node(outcome: Outcome) -> 
 
 
 def test_the_error_without_any_answer_lists_every_server() -> None:
-    """api: NoServerReachable; style 14."""
+    """api.md: NoServerReachable."""
     one = triad(down(), fails(Outcome.NAME_UNKNOWN, sent=False), frozen())
     error = failed(one)
     assert isinstance(error, NoServerReachable)
@@ -714,7 +713,7 @@ def test_a_refusal_may_say_that_the_seat_can_still_be_granted() -> None:
 
 
 def test_when_no_node_may_serve_the_error_is_no_quorum() -> None:
-    """api: some answered, none serves."""
+    """api.md: some answered, none serves."""
     one = triad(down(), no_quorum(7), down())
     error = failed(one)
     assert isinstance(error, NoQuorum)
@@ -736,7 +735,7 @@ def test_a_parked_request_is_answered_before_the_deadline() -> None:
 def test_a_master_that_is_silent_to_this_client_alone_is_a_timeout(
     known: bool,  # noqa: FBT001 - a parameter of the test
 ) -> None:
-    """api: a serving master is silent; its followers still name it."""
+    """api.md: a serving master is silent; its followers still name it."""
     one = triad(frozen())
     if known:
         one.knows_master()
@@ -771,7 +770,7 @@ def test_without_a_deadline_a_call_waits_for_the_next_master() -> None:
 
 
 def test_a_timeout_of_zero_asks_every_node_once() -> None:
-    """api: ``timeout=0``; nothing is parked."""
+    """api.md: ``timeout=0``; nothing is parked."""
     one = triad(down(), electing(7), no_quorum(7))
     assert isinstance(failed(one, timeout_s=0.0), NoQuorum)
     assert one.counts() == {"primary": 1, "secondary": 1, "tertiary": 1}
@@ -779,7 +778,7 @@ def test_a_timeout_of_zero_asks_every_node_once() -> None:
 
 
 def test_a_timeout_of_zero_follows_a_hint_only_to_a_new_node() -> None:
-    """api: each node is asked once, also if hints form a circle."""
+    """api.md: each node is asked once, also if hints form a circle."""
     one = triad(standby("secondary", 8), master(8))
     assert one.checkout(timeout_s=0.0).grant.term == 8
     circle = triad(standby("secondary", 8), standby("primary", 8), standby("primary", 8))
@@ -788,7 +787,7 @@ def test_a_timeout_of_zero_follows_a_hint_only_to_a_new_node() -> None:
 
 
 def test_a_timeout_of_zero_does_not_wait_for_an_overloaded_node() -> None:
-    """api: every node once, and that is all."""
+    """api.md: every node once, and that is all."""
     one = triad(overloaded(7, 30.0), electing(7), electing(7))
     one.knows_master()
     failed(one, timeout_s=0.0)
@@ -883,7 +882,7 @@ def test_waking_a_flow_early_changes_nothing() -> None:
 
 
 def test_an_event_of_a_cancelled_call_is_ignored() -> None:
-    """Design, Flows: the event may occur before the flow has cancelled the call."""
+    """The event may occur before the flow has cancelled the call."""
     one = triad()
     flow = ask_master(request(), one.context, now=one.start, deadline=one.start + 5)
     assert len(next(flow).start) == 1
@@ -894,7 +893,7 @@ def test_an_event_of_a_cancelled_call_is_ignored() -> None:
 
 
 def test_an_answer_has_the_time_at_which_its_request_was_sent() -> None:
-    """Design: a lease counts from when the *answered* request was sent, not the first one."""
+    """A lease counts from when the *answered* request was sent, not the first one."""
     one = triad(frozen(), electing(7), electing(7))
     one.at(0.4, "secondary", master(8))
     ended = one.run(

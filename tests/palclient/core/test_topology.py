@@ -123,7 +123,7 @@ def test_a_second_master_in_one_term_is_noticed_after_a_timeout_of_the_first() -
 
 
 def test_a_late_failure_does_not_count_against_the_successor() -> None:
-    """Design, Flows: the failure belongs to the term in which the call began."""
+    """The failure belongs to the term in which the call began."""
     known = after(says(P, 7, is_master=True), says(S, 8, is_master=True))
     assert after(NodeFailed(node=P, term=7), of=known).master == S
     returned = after(says(P, 9, is_master=True), of=known)
@@ -358,7 +358,7 @@ def test_the_round_trip_is_measured_from_recent_answers(
 
 
 def test_a_change_of_master_is_reported_once() -> None:
-    """api: MasterChanged(old, new, term); not for the first master."""
+    """api.md: MasterChanged(old, new, term); not for the first master."""
     reported: list[MasterChanged] = []
     knowledge = Knowledge(TRIAD, nullcontext(), reported.append)
     history: list[Observation] = [

@@ -14,7 +14,6 @@ from tests.palclient.core.virtual_renewal import VirtualRenewer
 
 
 def test_flexnets_own_failover_of_79_s_asks_for_leases_of_133_s() -> None:
-    """Architecture, numbers that must fit."""
     assert round(least_ttl_s(79), 1) == 133.1
     assert not outlasts(133.0, 79)
     assert outlasts(133.2, 79)
@@ -22,7 +21,7 @@ def test_flexnets_own_failover_of_79_s_asks_for_leases_of_133_s() -> None:
 
 @pytest.mark.parametrize("heartbeat_s", [0.02, 0.1, 0.5, 1.0, 1.3, 5.0, 6.0, 20.0, 120.0])
 def test_client_and_server_agree_on_the_shortest_lease(heartbeat_s: float) -> None:
-    """Architecture: the server refuses a ttl that breaks the rule, the client warns of it.
+    """The server refuses a ttl that breaks the rule, the client warns of it.
 
     Two readings of one formula, over all its pieces.
     """
@@ -30,7 +29,7 @@ def test_client_and_server_agree_on_the_shortest_lease(heartbeat_s: float) -> No
 
 
 def test_during_a_failover_the_check_is_postponed() -> None:
-    """Issue: 200 clients after one failover."""
+    """200 clients after one failover."""
     renewer = VirtualRenewer(ttl_s=9.0)
     renewer.hold("id-1")
     renewer.triad.spawn(
@@ -49,7 +48,7 @@ def test_during_a_failover_the_check_is_postponed() -> None:
 def test_the_master_is_asked_once_when_the_first_third_of_a_lease_is_over(
     ttl_s: float, warnings: list[tuple[float, float]]
 ) -> None:
-    """Architecture: one warning; a process that ends sooner saves the request."""
+    """One warning; a process that ends sooner saves the request."""
     warned: list[tuple[float, float]] = []
     renewer = VirtualRenewer(ttl_s=ttl_s)
     task = renewer.triad.spawn(

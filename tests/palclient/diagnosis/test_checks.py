@@ -147,7 +147,7 @@ def test_a_healthy_triad_passes() -> None:
     ],
 )
 def test_each_finding_has_its_words(given: Facts, code: str, reason: str, words: str) -> None:
-    """Issue "ready for people": what was found, and advice."""
+    """What was found, and advice."""
     (check,) = found(given)
     assert (check.code, check.reason) == (code, reason)
     assert words in check.found

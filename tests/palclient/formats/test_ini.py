@@ -282,7 +282,7 @@ def test_a_file_is_read_by_its_path(tmp_path: Path) -> None:
 
 
 def test_an_unreadable_file_is_an_ini_error_with_its_path(tmp_path: Path) -> None:
-    """Style 14: no foreign exception, the cause kept."""
+    """No foreign exception, the cause kept."""
     (tmp_path / "folder.ini").mkdir()
     (tmp_path / "loop.ini").symlink_to(tmp_path / "loop.ini")
     for name in ("missing.ini", "folder.ini", "loop.ini", "nul\0.ini"):
@@ -295,7 +295,7 @@ def test_an_unreadable_file_is_an_ini_error_with_its_path(tmp_path: Path) -> Non
 
 @pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="Windows has no named pipes in folders")
 def test_a_named_pipe_does_not_block_the_reader(tmp_path: Path) -> None:
-    """Style 16: every wait is bounded."""
+    """Every wait is bounded."""
     named_pipe(tmp_path / "pipe.ini")
     with pytest.raises(IniError, match="not a file"):
         read_ini(tmp_path / "pipe.ini")

@@ -53,7 +53,7 @@ def feature(rest: str) -> LicenseFile:
 
 
 def test_a_triad_is_read_line_by_line() -> None:
-    """api: the attributes of a license file."""
+    """api.md: the attributes of a license file."""
     license_file = read(
         f"{SERVERS}USE_SERVER\nFEATURE A palisade 8.0 31-dec-2030 5 {SIGN}\nPACKAGE A palisade 8.0"
         f" COMPONENTS='B' {SIGN}\n".replace("'", '"')
@@ -108,7 +108,6 @@ def test_server_timeout_sets_the_interval_too() -> None:
 
 
 def test_keywords_are_read_in_upper_and_lower_case() -> None:
-    """Issue 6, license file."""
     text = (
         f"{SERVERS}FEATURE A palisade 8.0 31-DEC-2030 5 {SIGN}\nINCREMENT A palisade 8.0 permanent"
         f" 5 {SIGN}\n"
@@ -124,14 +123,14 @@ def test_keywords_are_read_in_upper_and_lower_case() -> None:
 
 @pytest.mark.parametrize("end", ["\r\n", "\r", "\n"])
 def test_all_line_ends_are_read(end: str) -> None:
-    """Issue 6: CRLF."""
+    """CRLF."""
     text = f"{SERVERS}FEATURE A palisade 8.0 permanent 5 \\\n  {SIGN}\n"
     assert read(text.replace("\n", end)) == read(text)
     assert not read(text.replace("\n", end)).problems
 
 
 def test_a_continued_line_may_contain_a_comment() -> None:
-    """Issue 6: continuation lines, comments."""
+    """Continuation lines, comments."""
     license_file = read(
         f'{SERVERS}FEATURE A palisade 8.0 \\\n# was 3\n  permanent 5 NOTICE="Licensed \\\n\t to '
         f' me" {SIGN} \\\n'
@@ -144,7 +143,7 @@ def test_a_continued_line_may_contain_a_comment() -> None:
 
 
 def test_a_comment_continues_after_a_backslash_but_not_into_a_keyword() -> None:
-    """Issue 6: comments.
+    """Comments.
 
     A FEATURE line that is commented out must not leave its second half behind.
     """
@@ -157,12 +156,12 @@ def test_a_comment_continues_after_a_backslash_but_not_into_a_keyword() -> None:
 
 
 def test_a_host_id_in_decimal_is_no_comment() -> None:
-    """Issue 6: host ID forms."""
+    """Host ID forms."""
     assert read("SERVER lic1 \\\n #386956968 27000\nVENDOR p\n").servers[0].hostid == "#386956968"
 
 
 def test_a_comment_inside_a_continued_line_does_not_continue() -> None:
-    """Issue 6: comments.
+    """Comments.
 
     A line that was commented out may still end with its backslash.
     """
@@ -187,7 +186,7 @@ def test_a_comment_at_the_end_of_a_line_is_reported_and_ignored() -> None:
 
 
 def test_a_quoted_text_may_continue_without_a_backslash() -> None:
-    """Issue 6: quoted strings.  As newer servers read it, and with a warning."""
+    """Quoted strings.  As newer servers read it, and with a warning."""
     text = (
         f'{SERVERS}FEATURE A palisade 8.0 permanent 5 NOTICE="Licensed\nto me" {SIGN}\nFEATURE B'
         f' palisade 8.0 permanent 5 NOTICE="x {SIGN}\n'
@@ -209,14 +208,13 @@ def test_a_signature_in_braces_has_blanks_inside() -> None:
 
 
 def test_the_examples_run() -> None:
-    """Style 12."""
     for module in (reader, options_file, license_file):
         tried = doctest.testmod(module)
         assert (tried.failed, tried.attempted > 0) == (0, True)
 
 
 def test_an_unknown_line_does_not_continue() -> None:
-    """Issue 6: continuation lines without a backslash."""
+    """Continuation lines without a backslash."""
     assert messages(f"{SERVERS}FEATUER A palisade\nHOSTID=ANY\n") == [
         "5:1 error: Unknown keyword FEATUER.",
         "6:1 warning: Unknown keyword HOSTID=ANY; the line is ignored.",
@@ -229,7 +227,7 @@ def test_ctrl_z_at_the_end_of_a_file_is_ignored() -> None:
 
 
 def test_misplaced_lines_and_options_are_reported() -> None:
-    """Issue 6: checks.  What a triad needs means nothing for one server."""
+    """Checks.  What a triad needs means nothing for one server."""
     assert messages("SERVER h ANY 27000 PRIMARY_IS_MASTER SERVER_TIMEOUT=5\nVENDOR d\n") == [
         "1:20 warning: PRIMARY_IS_MASTER has no effect for a single server.",
         "1:38 warning: SERVER_TIMEOUT has no effect for a single server.",
@@ -241,7 +239,7 @@ def test_misplaced_lines_and_options_are_reported() -> None:
 
 
 def test_numbers_of_any_length_are_refused() -> None:
-    """Style 5: Python itself refuses to read numbers of thousands of digits."""
+    """Python itself refuses to read numbers of thousands of digits."""
     assert messages(f"SERVER h ANY 27000 HEARTBEAT_INTERVAL={'9' * 5000}\nVENDOR d\n")[
         0
     ].startswith("1:20 error: HEARTBEAT_INTERVAL must be a number of seconds, got '9999")
@@ -250,14 +248,14 @@ def test_numbers_of_any_length_are_refused() -> None:
 
 
 def test_blanks_after_a_backslash_are_reported() -> None:
-    """Issue 6: continuation lines."""
+    """Continuation lines."""
     assert messages(f"{SERVERS}FEATURE A palisade 8.0 permanent 5 \\ \n {SIGN}\n") == [
         "5:36 warning: Blanks after the backslash."
     ]
 
 
 def test_a_keyword_after_a_backslash_starts_a_new_line() -> None:
-    """Issue 6: continuation lines.  One lost line must not take its neighbour along."""
+    """Continuation lines.  One lost line must not take its neighbour along."""
     text = (
         f"{SERVERS}FEATURE A palisade 8.0 permanent 5 {SIGN} \\\nFEATURE B palisade 8.0 permanent 5"
         f" {SIGN}\n"
@@ -273,7 +271,7 @@ def test_a_keyword_after_a_backslash_starts_a_new_line() -> None:
     ["permanent", "PERMANENT", "1-jan-0", "01-jan-00", "1-JAN-000", "31-dec-0000", "0-jan-0"],
 )
 def test_permanent_dates(text: str) -> None:
-    """Issue 6: dates."""
+    """Dates."""
     license_file = feature(f"8.0 {text} 5 {SIGN}")
     assert license_file.features[0].expiry is None
     assert not license_file.problems
@@ -294,7 +292,7 @@ def test_permanent_dates(text: str) -> None:
     ],
 )
 def test_a_line_with_an_invalid_date_licenses_nothing(text: str) -> None:
-    """Issue 6: dates.  A date that cannot be read must not become a permanent license."""
+    """Dates.  A date that cannot be read must not become a permanent license."""
     license_file = feature(f"8.0 {text} 5 {SIGN}")
     assert license_file.features == ()
     assert [problem.severity for problem in license_file.problems] == ["error"]
@@ -305,7 +303,7 @@ def test_a_line_with_an_invalid_date_licenses_nothing(text: str) -> None:
     [("5", 5), ("uncounted", None), ("UNCOUNTED", None), ("0", None), ("1000000000", 10**9)],
 )
 def test_counts(text: str, count: int | None) -> None:
-    """Issue 6: counts and 'uncounted'."""
+    """Counts and 'uncounted'."""
     license_file = feature(f"8.0 permanent {text} HOSTID=ANY {SIGN}")
     assert license_file.features[0].count == count
     assert not license_file.problems
@@ -313,12 +311,12 @@ def test_counts(text: str, count: int | None) -> None:
 
 @pytest.mark.parametrize("text", ["-1", "5.0", "many", "1000000001", "\u0665", "1" * 5000])
 def test_a_line_with_an_invalid_count_licenses_nothing(text: str) -> None:
-    """Issue 6: counts."""
+    """Counts."""
     assert feature(f"8.0 permanent {text} HOSTID=ANY {SIGN}").features == ()
 
 
 def test_an_upgrade_has_two_versions() -> None:
-    """Issue 6: UPGRADE."""
+    """UPGRADE."""
     license_file = read(f"{SERVERS}UPGRADE A palisade 7.0 8.0 permanent 5 {SIGN}\n")
     assert [(f.kind, f.from_version, f.version) for f in license_file.features] == [
         ("UPGRADE", "7.0", "8.0")
@@ -326,7 +324,7 @@ def test_an_upgrade_has_two_versions() -> None:
 
 
 def test_lines_of_older_files_are_read() -> None:
-    """Issue 6: the grammar.
+    """The grammar.
 
     A key, a vendor string and a host ID without keywords; DAEMON; FEATURESET.
     """
@@ -346,7 +344,7 @@ def test_lines_of_older_files_are_read() -> None:
 
 
 def test_a_vendor_line_has_keywords_too() -> None:
-    """Issue 6: VENDOR."""
+    """VENDOR."""
     license_file = read("SERVER h ANY\nvendor d options=/opt/d.opt PORT=1701\n")
     assert [(v.path, v.options, v.port) for v in license_file.vendors] == [
         (None, "/opt/d.opt", 1701)
@@ -376,14 +374,14 @@ def test_a_vendor_line_has_keywords_too() -> None:
     ],
 )
 def test_an_invalid_version_gets_an_example(version: str, advice: str) -> None:
-    """Issue 6: each problem with advice."""
+    """Each problem with advice."""
     (problem,) = read(f"{SERVERS}FEATURE A palisade {version} permanent 5 {SIGN}\n").problems
     assert problem.message == f"Invalid version '{version}'."
     assert advice in problem.advice
 
 
 def test_eight_bit_text_is_read() -> None:
-    """Issue 6: Latin-1; a UTF-8 file keeps its letters."""
+    """Latin-1; a UTF-8 file keeps its letters."""
     text = f'{SERVERS}FEATURE A palisade 8.0 permanent 5 NOTICE="Zürich" {SIGN}\n'
     assert (
         read_license_file(text.encode("latin-1")) == read_license_file(text.encode()) == read(text)
@@ -392,7 +390,7 @@ def test_eight_bit_text_is_read() -> None:
 
 
 def test_byte_order_marks_are_reported() -> None:
-    """Issue 6: encodings."""
+    """Encodings."""
     with_bom = read_license_file(b"\xef\xbb\xbf" + SERVERS.encode())
     assert ([problem.severity for problem in with_bom.problems], len(with_bom.servers)) == (
         ["warning"],
@@ -407,7 +405,7 @@ def test_byte_order_marks_are_reported() -> None:
 
 
 def test_a_package_may_have_an_old_key_and_versions_of_its_own() -> None:
-    """Issue 6: PACKAGE."""
+    """PACKAGE."""
     license_file = read(
         f"{SERVERS}FEATURE s palisade 1.0 permanent 3 {SIGN}\nPACKAGE s palisade 1.0 0123456789AB"
         ' COMPONENTS="a:1.5:2 b" OPTIONS=X\n'
@@ -424,7 +422,7 @@ def test_a_package_may_have_an_old_key_and_versions_of_its_own() -> None:
 
 
 def test_invalid_attributes_are_reported() -> None:
-    """Issue 6: quoted strings."""
+    """Quoted strings."""
     assert messages(
         f"{SERVERS}FEATURE A palisade 8.0 permanent 5 NOTICE= {SIGN} {SIGN} HOSTID=x START=x\n"
     ) == [
@@ -457,7 +455,7 @@ def test_invalid_attributes_are_reported() -> None:
     ],
 )
 def test_a_line_with_an_error_in_an_optional_field_licenses_nothing(field: str) -> None:
-    """Issue 14: nor does it replace others.  More errors than are listed change nothing."""
+    """Nor does it replace others.  More errors than are listed change nothing."""
     many = f"FEATURE X palisade x permanent 5 {SIGN}\n" * 600
     text = (
         f"{SERVERS}{many}INCREMENT A palisade 8.0 permanent 5 {SIGN}\n"
@@ -468,7 +466,7 @@ def test_a_line_with_an_error_in_an_optional_field_licenses_nothing(field: str) 
 
 
 def test_valid_optional_fields_give_no_problem() -> None:
-    """Issue 14: what is documented, and what vendors add."""
+    """What is documented, and what vendors add."""
     fields = (
         "ISSUED=1-may-2025 START=01-MAY-2025 HOSTID=ANY BORROW=72 OVERDRAFT=2 HOST_BASED=5"
         ' USER_BASED DUP_GROUP=UHD SUITE_DUP_GROUP=site FLOAT_OK=ANY ISSUER="a b" SN=1-2'
@@ -511,7 +509,7 @@ def in_force(text: str) -> list[int]:
     ],
 )
 def test_supersede_takes_earlier_lines_out_of_force(lines: list[str], expected: list[int]) -> None:
-    """Issue 14: SUPERSEDE and ISSUED."""
+    """SUPERSEDE and ISSUED."""
     text = "".join(
         f"INCREMENT {name} palisade 1.0 permanent 5 {rest} {SIGN}\n"
         for name, _, rest in (line.partition(" ") for line in lines)
@@ -520,13 +518,13 @@ def test_supersede_takes_earlier_lines_out_of_force(lines: list[str], expected: 
 
 
 def test_a_line_supersedes_only_lines_of_its_own_vendor() -> None:
-    """Issue 14: two vendors may sell features of one name."""
+    """Two vendors may sell features of one name."""
     text = f"INCREMENT f a 1.0 permanent 5 {SIGN}\n"
     assert in_force(f"{text}INCREMENT f b 1.0 permanent 5 SUPERSEDE ISSUED=1-jan-2009") == [1, 2]
 
 
 def test_a_superseded_line_is_reported_once_and_not_as_expired() -> None:
-    """Issue 14: one warning says why it has no effect."""
+    """One warning says why it has no effect."""
     text = (
         f"{SERVERS}FEATURE f palisade 1.0 1-jan-2009 5 ISSUED=1-jan-2008 {SIGN}\n"
         f"FEATURE f palisade 1.0 permanent 5 SUPERSEDE ISSUED=1-jan-2009 {SIGN}\n"
@@ -537,13 +535,13 @@ def test_a_superseded_line_is_reported_once_and_not_as_expired() -> None:
 
 @pytest.mark.parametrize("servers", [SERVERS.partition("VENDOR")[0], "SERVER this_host ANY\n"])
 def test_a_client_file_needs_no_vendor_and_no_licenses(servers: str) -> None:
-    """Issue 14: SERVER lines and USE_SERVER alone point clients to the servers."""
+    """SERVER lines and USE_SERVER alone point clients to the servers."""
     assert messages(f"{servers}USE_SERVER\n") == []
     assert messages(servers)[0].endswith("The file has no VENDOR line.")
 
 
 def test_uncounted_licenses_need_no_vendor_line() -> None:
-    """Issue 14: no daemon serves them.  A counted one of the same vendor still needs its line."""
+    """No daemon serves them.  A counted one of the same vendor still needs its line."""
     other = f"FEATURE B other 1.0 permanent uncounted HOSTID=ANY {SIGN}\n"
     package = f'PACKAGE B other 1.0 COMPONENTS="C" {SIGN}\n'
     assert messages(f"{SERVERS}{other}{package}") == []
@@ -554,7 +552,7 @@ def test_uncounted_licenses_need_no_vendor_line() -> None:
 
 
 def test_a_common_daemon_serves_lines_with_auth() -> None:
-    """Issue 14: its VENDOR line has another name than the vendor of the lines."""
+    """Its VENDOR line has another name than the vendor of the lines."""
     line = "INCREMENT gas alpha 1.0 permanent 1 "
     auth = "AUTH={ alpha=( SIGN=12 ) beta=( LK=34 SIGN=56 ) }\n"
     assert messages(f"{SERVERS}{line}{auth}") == []
@@ -565,7 +563,7 @@ def test_a_common_daemon_serves_lines_with_auth() -> None:
 
 
 def test_a_signature_for_several_vendors_is_one_attribute() -> None:
-    """Issue 14: ``AUTH={...}`` has one SIGN for each vendor."""
+    """``AUTH={...}`` has one SIGN for each vendor."""
     license_file = feature('8.0 permanent 5 AUTH={ a=( LK=0 SIGN="1 2" ) b=( SIGN=3 ) } TS_OK')
     assert license_file.problems == ()
     assert license_file.features[0].attributes == (
@@ -592,7 +590,7 @@ LINES = f"{SERVERS}FEATURE A palisade 8.0 permanent 5 {SIGN}\nFEATURE B palisade
     ],
 )
 def test_lines_that_run_together_are_one_error(text: str) -> None:
-    """Issue 14: a file copied from a web page or a letter."""
+    """A file copied from a web page or a letter."""
     (message,) = messages(text)
     assert "error: Several lines run together: the " in message
 
@@ -628,7 +626,7 @@ def test_a_feature_may_have_the_name_of_a_keyword() -> None:
     ],
 )
 def test_a_placeholder_is_no_host(host: str) -> None:
-    """Issue 14: the vendor's template, sent as it is."""
+    """The vendor's template, sent as it is."""
     license_file = read(f"SERVER {host} ANY 27000\nVENDOR palisade\n")
     assert [one.message for one in license_file.server_errors] == [
         f"{host} is a placeholder, not a host."
@@ -644,7 +642,7 @@ def test_a_placeholder_is_no_host(host: str) -> None:
     ],
 )
 def test_a_placeholder_is_no_path(field: str, path: str) -> None:
-    """Issue 14: templates have them on VENDOR lines, too; then the vendor daemon cannot start."""
+    """Templates have them on VENDOR lines, too; then the vendor daemon cannot start."""
     text = f"SERVER lic1 ANY 27000\nVENDOR palisade {field}\n"
     assert [one.message for one in read(text).problems] == [f"{path} is a placeholder, not a file."]
 
@@ -666,7 +664,7 @@ def test_an_unusual_name_is_no_placeholder(host: str) -> None:
     " HOSTNAME=lic1 USER=ann DISK_SERIAL_NUM=3e2e17fd X=1".split(),
 )
 def test_valid_host_ids(text: str) -> None:
-    """Issue 6: host ID forms."""
+    """Host ID forms."""
     assert find_id_error(text) is None
 
 
@@ -687,7 +685,7 @@ def test_valid_host_ids(text: str) -> None:
     ],
 )
 def test_invalid_host_ids(text: str) -> None:
-    """Issue 6: host ID forms."""
+    """Host ID forms."""
     assert find_id_error(text)
 
 
@@ -743,7 +741,7 @@ def test_a_host_id_matches_no_other_machine(hostid: str) -> None:
 def test_servername_lists_the_same_hosts_in_the_same_order(
     servername: str, expected: list[str]
 ) -> None:
-    """Issue 6: given an INI, whether SERVERNAME lists the same hosts in the same order."""
+    """Given an INI, whether SERVERNAME lists the same hosts in the same order."""
     assert [
         f"{one.severity}: {one.message}"
         for one in check_servername(read(SERVERS), parse_servername(servername))
@@ -774,7 +772,7 @@ def test_servername_and_a_port_that_only_one_of_the_two_names() -> None:
 
 
 def test_a_line_is_valid_on_its_last_day_and_gets_a_warning_a_month_before() -> None:
-    """Issue 5: expired feature."""
+    """Expired feature."""
     license_file = feature(f"8.0 31-dec-2030 5 {SIGN}")
     line = license_file.features[0]
     assert [line.is_expired(date(2030, 12, 31)), line.is_expired(date(2031, 1, 1))] == [False, True]
@@ -857,7 +855,7 @@ def test_a_damaged_signature_of_our_own_form_is_recognized() -> None:
 
 
 def test_a_file_that_cannot_be_read_is_a_license_file_error(tmp_path: Path) -> None:
-    """api: reading is total, unless the file cannot be read at all."""
+    """api.md: reading is total, unless the file cannot be read at all."""
     sources: list[str | Path] = [tmp_path, tmp_path / "nope", "a\0b"]
     if hasattr(os, "mkfifo"):
         os.mkfifo(tmp_path / "pipe")
@@ -872,7 +870,7 @@ def test_a_file_that_cannot_be_read_is_a_license_file_error(tmp_path: Path) -> N
 
 
 def test_a_path_is_read_and_kept(tmp_path: Path) -> None:
-    """api: str or PathLike is a path, bytes is content."""
+    """api.md: str or PathLike is a path, bytes is content."""
     path = tmp_path / "license.dat"
     path.write_text(SERVERS)
     assert read_license_file(path).path == read_license_file(str(path)).path == str(path)
@@ -880,7 +878,6 @@ def test_a_path_is_read_and_kept(tmp_path: Path) -> None:
 
 
 def test_the_number_of_problems_is_bounded() -> None:
-    """Style 5."""
     assert (
         len(read(f"{SERVERS}{'x' * 9}\n" + "x\n" * 10 * DIAGNOSTICS_LIMIT).problems)
         == DIAGNOSTICS_LIMIT
@@ -902,14 +899,14 @@ def test_other_problems_do_not_displace_errors_of_server_lines() -> None:
 
 
 def test_a_long_line_takes_linear_time() -> None:
-    """Style 5: a quadratic reader would exceed the suite's timeout."""
+    """A quadratic reader would exceed the suite's timeout."""
     assert read("FEATURE \\\n" + "a \\\n" * 40_000).features == ()
     assert read("FEATURE " + '"a' * 80_000).features == ()
     assert len(read("SERVER lic1 ANY 27000\n" * 10_000).servers) == 10_000
 
 
 def test_a_problem_is_shown_with_its_line_and_a_caret() -> None:
-    """Issue 6: line, column."""
+    """Line, column."""
     text = f"{SERVERS}FEATURE A palisade 8.0 permanent many {'x' * 200}\tSIGN= x\x1b[2J\n"
     shown = "\n".join(read(text).explain(problem) for problem in read(text).problems)
     assert "\x1b" not in shown
@@ -943,7 +940,7 @@ def seen(text: str) -> str:
 
 
 def test_the_page_of_license_files_shows_the_real_messages() -> None:
-    """Issue 6: the messages are the product."""
+    """The messages are the product."""
     check_page("license-file.md", "license", seen)
 
 
@@ -954,7 +951,7 @@ def test_the_page_has_no_duplicate_examples() -> None:
 
 
 def test_the_caret_is_under_its_word_after_wide_characters() -> None:
-    """Issue 6, "line, column": some characters are two columns wide on a terminal."""
+    """Some characters are two columns wide on a terminal."""
     file = read("SERVER lic1 ANY 27000\nVENDOR palisade\nFEATURE 許可 palisade eight permanent 5\n")
     problem = next(problem for problem in file.problems if "eight" in problem.message)
     assert (

@@ -67,7 +67,7 @@ def pool(text: str) -> FeatureUsage:
 
 
 def test_the_servers_of_a_triad_are_read_with_their_roles_and_the_master() -> None:
-    """Issue 14: who is master, who is down and why."""
+    """Who is master, who is down and why."""
     status = read_lmstat(TRIAD.encode()).status
     assert [(node.endpoint, node.state, node.role, node.master) for node in status.nodes] == [
         (Endpoint(host="lic1", port=28000), "standby", Role.PRIMARY, Role.SECONDARY),
@@ -85,7 +85,7 @@ def test_the_servers_of_a_triad_are_read_with_their_roles_and_the_master() -> No
 
 
 def test_users_reservations_lingering_seats_and_the_queue_are_read() -> None:
-    """Issue 14: counts, users, reserved, lingering, queued."""
+    """Counts, users, reserved, lingering, queued."""
     cad, one, free, late = read_lmstat((TRIAD + USERS).encode()).usage
     assert (cad.total, cad.in_use, cad.reserved, cad.queued) == (40, 8, 4, 1)
     assert (cad.version, cad.vendor, cad.expires) == ("31.0", "beta", "2030-12-31")
@@ -158,7 +158,7 @@ def test_a_user_without_a_version_is_read() -> None:
 
 
 def test_a_feature_with_several_licenses_has_the_highest_version_and_the_last_day() -> None:
-    """Issue 14: the same values as from a triad."""
+    """The same values as from a triad."""
     found = pool(
         f'{USERS.splitlines()[0]}\n"CAD" v9.0, vendor: d, expiry: 1-feb-2030\n'
         '"CAD" v12.0, vendor: d, expiry: 1-jan-2030\n"CAD" v8, vendor: d, expiry: 1-jan-2031\n'
@@ -185,7 +185,7 @@ def test_the_encodings_of_windows_are_read(encoding: str) -> None:
 def test_the_command_shows_a_feature_for_each_server_that_has_it(
     form: str, second: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 14: the command and the API agree."""
+    """The command and the API agree."""
     block = (
         "License server status: 1@lic{0}\nlic{0}: license server UP (MASTER) v11.1\n"
         "Users of f:  (Total of {0} licenses issued;  Total of 0 licenses in use)\n"
@@ -241,7 +241,7 @@ def test_a_single_server_of_an_old_release_is_read() -> None:
     ],
 )
 def test_a_server_that_is_down_has_the_reason(text: str, endpoint: str, detail: str) -> None:
-    """Issue 14: who is down and why."""
+    """Who is down and why."""
     status, usage = read_lmstat(text.encode())
     (node,) = status.nodes
     assert (str(node.endpoint), node.state, node.detail) == (endpoint, "unreachable", detail)
@@ -276,7 +276,7 @@ def test_a_file_written_by_powershell_is_read(tmp_path: Path) -> None:
 
 
 def test_a_large_report_takes_linear_time() -> None:
-    """Style 5: a quadratic reader would exceed the suite's timeout."""
+    """A quadratic reader would exceed the suite's timeout."""
     user = "    ann pc7 :0 (v1.0) (lic1/27000 101), start Thu 1/7 9:04\n"
     head = "Users of f:  (Total of 1 license issued;  Total of 1 license in use)\n"
     assert len(pool(head + user * 50_000).holders) == 50_000
@@ -284,14 +284,13 @@ def test_a_large_report_takes_linear_time() -> None:
 
 
 def test_the_example_runs() -> None:
-    """Style 12."""
     assert doctest.testmod(lmstat) == (0, 2)
 
 
 def test_a_vendor_daemon_that_is_down_stays_down_in_our_report(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Issue 14: no tool is told that all is well."""
+    """No tool is told that all is well."""
     path = tmp_path / "report.txt"
     path.write_text(TRIAD.replace("UP v11.13.1", "DOWN"))
     cli.main(["status", "--from", str(path), "--lmstat"])

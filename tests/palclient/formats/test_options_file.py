@@ -105,7 +105,7 @@ def test_each_rule_is_read(text: str, rule: OptionRule) -> None:
 
 
 def test_a_comment_at_the_end_of_a_line_adds_no_members_to_a_group() -> None:
-    """G7, issue 14: a '#' starts a comment, but older servers know only whole lines."""
+    """G7: a '#' starts a comment, but older servers know only whole lines."""
     text = 'GROUP a ann # the boss\nINCLUDE f USER ann # too\nEXCLUDE f USER "#ann"\n; another\n'
     assert read(text).members("GROUP", "a") == ("ann",)
     assert [rule.name for rule in read(text).rules] == ["ann", "#ann"]
@@ -167,7 +167,7 @@ def test_a_rule_applies_to_those_that_it_names(rule: str, is_meant: bool) -> Non
 
 
 def test_names_in_groups_may_match_in_any_case() -> None:
-    """Issue 14: GROUPCASEINSENSITIVE, by default OFF.  Names outside groups keep their case."""
+    """GROUPCASEINSENSITIVE, by default OFF.  Names outside groups keep their case."""
     text = (
         "GROUP team Ann BOB\nHOST_GROUP lab PC*\nINCLUDE f GROUP team\nINCLUDE f HOST_GROUP lab\n"
     )
@@ -216,13 +216,13 @@ def test_names_in_groups_may_match_in_any_case() -> None:
     ],
 )
 def test_the_arguments_of_every_documented_option_are_checked(line: str, message: str) -> None:
-    """Issue 14: also of those that are not simulated."""
+    """Also of those that are not simulated."""
     options = read(line)
     assert [problem.message for problem in options.errors] == [message]
 
 
 def test_valid_lines_of_every_other_option_give_only_a_warning() -> None:
-    """Issue 14: the table must not refuse what is documented."""
+    """The table must not refuse what is documented."""
     lines = (
         "ACTIVATION_EXPIRY_DAYS E:FID=1 3|ACTIVATION_LOWWATER E 6|AUTOMATIC_REREAD off"
         '|DAEMON_SELECT_TIMEOUT 2|DEBUGLOG +"C:\\a b\\d.log"'
@@ -274,7 +274,7 @@ def test_the_rules_of_borrowing_are_read() -> None:
 def test_wildcards_are_valid_in_every_part_of_an_address(
     pattern: str, address: str, *, is_meant: bool
 ) -> None:
-    """Issue 14: as the documentation has it, for IPv4 and IPv6."""
+    """As the documentation has it, for IPv4 and IPv6."""
     options = read(f"INCLUDE f INTERNET {pattern}")
     assert options.problems == ()
     assert options.is_meant(options.rules[0], user="a", host="b", address=address) is is_meant
@@ -295,7 +295,7 @@ def test_wildcards_are_valid_in_every_part_of_an_address(
     ],
 )
 def test_what_is_no_address_is_an_error(text: str) -> None:
-    """Issue 14: masks and ranges are documented nowhere."""
+    """Masks and ranges are documented nowhere."""
     (problem,) = read(f"INCLUDE f INTERNET {text}").errors
     assert problem.message == f"{text} is not an IP address."
 
@@ -365,7 +365,7 @@ LICENSE = read_license_file(
     ],
 )
 def test_options_are_checked_against_the_license(text: str, expected: list[str]) -> None:
-    """Issue 6: lint with --options beside a license."""
+    """lint with --options beside a license."""
     assert LICENSE.problems == ()
     assert [
         f"{problem.line}: {problem.message}" for problem in check_options(read(text), LICENSE)
@@ -373,7 +373,7 @@ def test_options_are_checked_against_the_license(text: str, expected: list[str])
 
 
 def test_lines_out_of_force_bring_no_seats_to_reserve() -> None:
-    """Issue 14: superseded and expired lines."""
+    """Superseded and expired lines."""
     license_file = read_license_file(
         b"SERVER h ANY 27000\nVENDOR v\nINCREMENT f v 1.0 permanent 9 SIGN=1\n"
         b"INCREMENT f v 1.0 permanent 2 SUPERSEDE ISSUED=1-jan-2025 SIGN=1\n"
@@ -419,7 +419,7 @@ def seen(text: str) -> str:
 
 
 def test_the_page_of_options_files_shows_the_real_messages() -> None:
-    """Issue 6: the messages are the product."""
+    """The messages are the product."""
     check_page("options-file.md", "options", seen)
 
 
@@ -433,7 +433,7 @@ def test_the_page_has_no_duplicate_examples() -> None:
     "line", ['INCLUDE f USER "ann', "INCLUDE f GROUP nobody", "INCLUDE f USER \N{EN DASH}x"]
 )
 def test_a_line_with_any_error_has_no_effect(line: str) -> None:
-    """Issue 14: as the page says.  An INCLUDE that names nobody would bar everybody."""
+    """As the page says.  An INCLUDE that names nobody would bar everybody."""
     options = read(f"EXCLUDE f USER bob\n{line}\n")
     assert len(options.errors) == 1
     assert [rule.keyword for rule in options.rules] == ["EXCLUDE"]
@@ -441,7 +441,7 @@ def test_a_line_with_any_error_has_no_effect(line: str) -> None:
 
 @pytest.mark.parametrize("line", ["EXCLUDE {} USER ann", "TIMEOUT {} 900"])
 def test_what_limits_a_feature_is_checked(line: str) -> None:
-    """Issue 14: with a typing error there, a rule applies to nothing."""
+    """With a typing error there, a rule applies to nothing."""
 
     def said(feature: str) -> str:
         return "\n".join(map(str, read_options_file(line.format(feature).encode()).problems))

@@ -307,7 +307,7 @@ def test_an_error_has_no_control_characters_of_the_value() -> None:
 
 
 def test_a_value_of_any_length_is_refused_quickly_and_shown_in_one_line() -> None:
-    """Style 5: every number from outside has a bound."""
+    """Every number from outside has a bound."""
     for text in (
         "27000@" + "a" * 1_000_000,
         ";" * 1_000_000,

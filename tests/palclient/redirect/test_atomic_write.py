@@ -304,7 +304,7 @@ def test_a_new_file_is_complete_and_never_replaces_another(tmp_path: Path) -> No
 
 @posix
 def test_a_full_disk_leaves_the_old_file(tmp_path: Path) -> None:
-    """Issue 6, faults: the limit of 4 KiB a file has the effect of a full disk."""
+    """The limit of 4 KiB a file has the effect of a full disk."""
     path = ini(tmp_path)
     with room_for(4096), pytest.raises(OSError, match=r".") as caught:
         replace_file(str(path), b"n" * 5000)

@@ -81,7 +81,7 @@ def run_modes(folder: Path, files: int) -> Iterator[tuple[str, int]]:
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
 def test_no_mode_keeps_its_files_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Issue 18: they took 1,000 bytes each and more.  Small batches cost more than real ones."""
+    """They took 1,000 bytes each and more.  Small batches cost more than real ones."""
     shrink_batches(monkeypatch, 256)
     # pathlib interns each name, and now and then Python allocates that table of 2 MB anew.
     monkeypatch.setattr("sys.intern", str)
@@ -125,7 +125,7 @@ def test_an_interrupted_run_reports_each_file_that_it_wrote(
 
 @pytest.mark.parametrize("room_bytes", [None, 0, 20_000])
 def test_a_spool_loses_nothing_if_the_disk_is_full(room_bytes: int | None) -> None:
-    """Issue 18: from the start, or in the middle of a batch; later there is room again."""
+    """From the start, or in the middle of a batch; later there is room again."""
     items = [(number % 97, -number) for number in range(5 * BATCH + 5)]
     plain, ordered = Spool[tuple[int, int]](), Spool[tuple[int, int]](key=itemgetter(0))
     for spool in (plain, ordered):

@@ -224,7 +224,7 @@ def test_a_file_without_servername_is_skipped(tmp_path: Path, text: str, reason:
 def test_other_kinds_of_files_fail_and_are_unchanged(
     tmp_path: Path, content: bytes, reason: str
 ) -> None:
-    """I3 and issue 6, faults: binary, huge."""
+    """I3: binary, huge."""
     path = ini(tmp_path, text=content)
     outcome = only(redirected(path))
     assert (outcome.status, outcome.why) == (Status.FAILED, Why.UNUSABLE)
@@ -340,7 +340,7 @@ def test_what_names_no_single_host_is_refused(tmp_path: Path, host: str) -> None
 def test_numbers_that_cannot_be_used_are_refused(
     tmp_path: Path, arguments: dict[str, object]
 ) -> None:
-    """Issue 14: before any file is read."""
+    """Before any file is read."""
     with pytest.raises(ConfigError, match="must be"):
         plan_redirect(ini(tmp_path), **arguments)  # type: ignore[arg-type]  # on purpose
 
@@ -569,7 +569,7 @@ def test_a_file_with_several_names_is_changed_once(tmp_path: Path) -> None:
 
 @posix
 def test_failures_do_not_keep_other_files_from_being_changed() -> None:
-    """R6 and issue 6, faults.
+    """R6.
 
     Unreadable, read-only and missing files, a link loop, a folder, a pipe, a name that is no UTF-8.
     """
@@ -1037,7 +1037,7 @@ def test_a_run_that_is_interrupted_before_its_first_file_leaves_no_journal(
 
 @pytest.mark.parametrize("kept", [0, 1, 3, 5, 6, 8])
 def test_a_later_run_continues_the_journal_of_a_killed_one(tmp_path: Path, kept: int) -> None:
-    """Issue 18: killed at any line, half of which may be written; one undo restores everything."""
+    """Killed at any line, half of which may be written; one undo restores everything."""
     journal = tmp_path / "journal"
     for number in range(4):
         ini(tmp_path, f"{number}.ini", f"{TEXT}{number}")
@@ -1097,7 +1097,7 @@ def test_undo_restores_a_file_that_was_saved_between_two_runs(tmp_path: Path, wr
 
 
 def test_a_run_does_not_keep_the_changes_of_earlier_runs_in_memory(tmp_path: Path) -> None:
-    """Issue 18: its own plan for 100,000 files takes most of the 150 MB."""
+    """Its own plan for 100,000 files takes most of the 150 MB."""
     changes, journal = plan_redirect(ini(tmp_path), to=NEW).changes, str(tmp_path / "journal")
     UndoJournal.create(journal, "ab", changes * 2000).close()
     tracemalloc.start()
@@ -1110,7 +1110,7 @@ def test_a_run_does_not_keep_the_changes_of_earlier_runs_in_memory(tmp_path: Pat
 
 
 def test_a_plan_without_a_diff_changes_the_same(tmp_path: Path) -> None:
-    """Issue 18: the diffs of 100,000 files take a quarter of the memory."""
+    """The diffs of 100,000 files take a quarter of the memory."""
     path = ini(tmp_path)
     plan = plan_redirect([path, tmp_path / "new.ini"], to=NEW, add="License", with_diff=False)
     assert not plan.diff()
@@ -1119,7 +1119,7 @@ def test_a_plan_without_a_diff_changes_the_same(tmp_path: Path) -> None:
 
 
 def test_undo_goes_back_to_the_first_of_several_runs_with_one_journal(tmp_path: Path) -> None:
-    """Issue 18: also with other servers each time, and for a file that the first run created."""
+    """Also with other servers each time, and for a file that the first run created."""
     path, added, journal = ini(tmp_path), tmp_path / "added.ini", tmp_path / "journal"
     plan_redirect([path, added], to="27000@typo", add="License").apply(journal=journal)
     for to in (NEW, "27000@single"):
@@ -1157,7 +1157,6 @@ def test_a_journal_on_a_windows_share_without_locks_is_written_from_its_start(
 
 
 def test_two_runs_cannot_use_one_journal_at_the_same_time(tmp_path: Path) -> None:
-    """Issue 18."""
     path, name = ini(tmp_path), str(tmp_path / "journal")
     plan = plan_redirect(path, to=NEW)
     first = UndoJournal.create(name, "ab", plan.changes)
@@ -1169,7 +1168,7 @@ def test_two_runs_cannot_use_one_journal_at_the_same_time(tmp_path: Path) -> Non
 
 
 def test_a_journal_that_was_undone_is_not_continued(tmp_path: Path) -> None:
-    """Issue 18: undoing it again would not know what to restore."""
+    """Undoing it again would not know what to restore."""
     path, journal = ini(tmp_path), tmp_path / "journal"
     plan_redirect(path, to=NEW).apply(journal=journal)
     undo_redirect(journal)
@@ -1181,7 +1180,7 @@ def test_a_journal_that_was_undone_is_not_continued(tmp_path: Path) -> None:
 
 @posix
 def test_a_full_disk_leaves_the_journal_of_earlier_runs_as_it_was(tmp_path: Path) -> None:
-    """Issue 18: what they changed can still be undone."""
+    """What they changed can still be undone."""
     journal = tmp_path / "journal"
     plan_redirect(ini(tmp_path, "first.ini"), to=NEW).apply(journal=journal)
     before = journal.read_bytes()
@@ -1319,7 +1318,7 @@ def test_nothing_is_changed_if_the_journal_cannot_be_written(tmp_path: Path) -> 
 
 @posix
 def test_nothing_is_changed_if_the_disk_is_full(tmp_path: Path) -> None:
-    """R5 and issue 6, faults."""
+    """R5."""
     for number in range(30):
         ini(tmp_path, f"{number}.ini")
     plan = plan_redirect(tmp_path, to=NEW)
@@ -1480,7 +1479,7 @@ def test_a_group_is_given_up_after_two_timeouts() -> None:
 
 
 def test_the_rest_is_given_up_if_all_threads_hang() -> None:
-    """R8, style 5: the threads are bounded, and so is the wait."""
+    """R8: the threads are bounded, and so is the wait."""
     never = Event()
 
     def work(task: str, is_wanted: Callable[[], bool]) -> str:
@@ -1536,7 +1535,7 @@ def test_a_job_is_not_wanted_after_its_timeout() -> None:
 
 
 def test_an_unexpected_error_is_raised_where_the_results_are_read() -> None:
-    """Style 14: nothing is swallowed on a thread."""
+    """Nothing is swallowed on a thread."""
 
     def work(task: str, is_wanted: Callable[[], bool]) -> str:
         raise KeyError(task, is_wanted)

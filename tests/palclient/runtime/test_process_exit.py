@@ -28,7 +28,7 @@ class RecordingOwner:
 
 @pytest.mark.parametrize("clients", [1, 2, 3, 50])
 def test_a_client_with_silent_servers_leaves_time_for_the_others(clients: int) -> None:
-    """Architecture: at exit 1 s for each client, 2 s in all."""
+    """At exit 1 s for each client, 2 s in all."""
     owners = [RecordingOwner() for _ in range(clients)]
     close_each(list[SeatOwner](owners))
     shares_s = [owner.given_s for owner in owners]

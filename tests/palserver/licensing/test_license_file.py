@@ -178,7 +178,7 @@ def test_signing_and_checking_agree(old: str, new: str) -> None:
 
 
 def test_superseded_and_uncounted_lines_bring_no_seats() -> None:
-    """Issue 14: the parsed value says which line replaces which."""
+    """The parsed value says which line replaces which."""
     license_file = read(
         PLAIN.replace("FEATURE", "INCREMENT")
         + "INCREMENT RISK_IND80 palisade 9.0 permanent 3 SUPERSEDE ISSUED=1-jan-2025\n"
@@ -196,7 +196,7 @@ def test_superseded_and_uncounted_lines_bring_no_seats() -> None:
 
 
 def test_the_feature_line_that_counts_is_the_first_in_force() -> None:
-    """Issue 14: a new FEATURE line replaces the old one."""
+    """A new FEATURE line replaces the old one."""
     license_file = read(
         f"{PLAIN}FEATURE RISK_IND80 palisade 9.0 permanent 3 SUPERSEDE START=1-jan-2025"
     )
@@ -204,7 +204,7 @@ def test_the_feature_line_that_counts_is_the_first_in_force() -> None:
 
 
 def test_a_common_vendor_daemon_serves_lines_of_other_vendors() -> None:
-    """Issue 14: lines with AUTH= need a VENDOR line, but not one of their vendor's name."""
+    """Lines with AUTH= need a VENDOR line, but not one of their vendor's name."""
     other = "INCREMENT GAS elsewhere 9.0 permanent 3 AUTH={ elsewhere=( SIGN=12 ) }\n"
     [line] = licensed_lines(read(PLAIN + other))["GAS"]
     assert (line.seats, line.vendor) == (3, "palisade")

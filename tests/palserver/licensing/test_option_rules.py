@@ -156,7 +156,7 @@ def test_each_license_line_is_valid_for_its_versions_and_dates(
 
 
 def test_lines_that_are_not_valid_now_issue_no_seats() -> None:
-    """Issue 14: a usage report counts neither expired nor future lines."""
+    """A usage report counts neither expired nor future lines."""
     assert [summary(LINES, now)["total"] for now in (0, 60, 100)] == [3, 4, 2]
 
 

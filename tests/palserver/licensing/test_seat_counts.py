@@ -129,7 +129,7 @@ def test_another_options_file_is_counted_anew() -> None:
 def test_a_large_table_is_counted_in_steps_while_leases_are_renewed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Issue 15: 100,000 seats under twenty rules take seconds, and heartbeats must go on."""
+    """100,000 seats under twenty rules take seconds, and heartbeats must go on."""
     monkeypatch.setattr(seat_counts, "COUNTED_AT_ONCE", 1)
     triad = new_triad()
     for number in range(7):

@@ -378,7 +378,6 @@ def test_the_ttl_is_what_was_asked_for_as_far_as_it_outlives_a_failover(
 
 @pytest.mark.parametrize("failover_s", [0.1, 0.395, 4.0, 10.0, 31.0, 79.0, 400.0])
 def test_the_smallest_ttl_just_fits_and_a_smaller_one_does_not(failover_s: float) -> None:
-    """Design, Numbers that must fit."""
 
     def spare_s(ttl_s: float) -> float:
         attempt_s, probe_s, spread_s = min(5, ttl_s / 12), min(0.5, ttl_s / 24), min(1, ttl_s / 12)

@@ -78,7 +78,7 @@ def test_a_member_of_the_right_type_is_returned(
 def test_any_other_member_is_refused_with_what_was_expected_and_what_came(
     read: Callable[[object, str], Any], value: object, message: str
 ) -> None:
-    """Style: "must be X, got Y". Long values are shortened."""
+    """ "must be X, got Y". Long values are shortened."""
     with pytest.raises(FieldError) as caught:
         read(value, "member")
     assert str(caught.value).startswith("member must be ")
@@ -112,7 +112,7 @@ def both_ways(function: Callable[[], object]) -> set[str]:
 @example({"user": "J\u00fcrgen"})
 @example(["\ud800", 2**70])
 def test_msgspec_changes_no_encoded_value(value: object) -> None:
-    """Decision 19: the text is ASCII, and NaN is refused."""
+    """The text is ASCII, and NaN is refused."""
     assert len(both_ways(lambda: json.loads(json_fields.to_json(value).encode("ascii")))) == 1
 
 
@@ -125,7 +125,6 @@ def test_msgspec_changes_no_encoded_value(value: object) -> None:
 @example(b"9" * 5000)
 @example(b"[" * 60_000)
 def test_msgspec_changes_no_decoded_value_and_no_error(content: bytes) -> None:
-    """Decision 19."""
     assert len(both_ways(lambda: json_fields.from_json(content))) == 1
 
 

@@ -128,7 +128,7 @@ def test_free_seats_are_those_without_a_holder_whatever_came_at_once(count: int)
 
 
 def test_a_nonce_that_is_the_id_takes_no_memory() -> None:
-    """Issue 15: palclient's checkouts have such a nonce; a node holds a hundred thousand."""
+    """palclient's checkouts have such a nonce; a node holds a hundred thousand."""
     checkout_id, nonce = (json.loads('"one id"') for _ in range(2))
     assert nonce is not checkout_id
     grant = new_grant(
@@ -149,7 +149,7 @@ def test_a_nonce_that_is_the_id_takes_no_memory() -> None:
 
 
 def test_a_seat_takes_little_memory_also_if_each_has_another_holder() -> None:
-    """Issue 15: 1 KiB for a lease, of which a master needs a quarter for its end and for peaks."""
+    """1 KiB for a lease, of which a master needs a quarter for its end and for peaks."""
     count, lines = 1_000, []
     for index in range(count):
         holder = {"user": f"user{index}", "host": f"pc{index}", "app": "risk", "pid": index}

@@ -8,7 +8,6 @@ from palserver.model.seats import DeadId, Version
 
 
 def test_a_value_is_determined_by_all_its_members() -> None:
-    """Style, rule 3."""
     value = DeadId(id="a", version=Version(1, 2))
     assert {value, replace(value)} == {value}
     others: list[object] = [replace(value, id="b"), replace(value, version=Version(1, 3)), None]

@@ -1,6 +1,6 @@
 """``make compare`` without the other systems.
 
-The tests cover options, missing systems, the checks on histories made by hand, lease renewal, and
+The tests cover options, missing systems, the checks on fixed histories, lease renewal, and
 the tables.
 """
 

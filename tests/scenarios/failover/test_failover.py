@@ -197,7 +197,7 @@ def seen(scenario: str) -> str:
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_a_failover_matches_its_scenario(path: Path) -> None:
-    """Design, Flows; protocol, Parking."""
+    """Protocol, Parking."""
     results = [
         (title, scenario, expected, seen(scenario)) for title, scenario, expected in scenarios(path)
     ]
