@@ -69,6 +69,8 @@ html_theme_options = {"top_of_page_buttons": []}
 MENU = {
     "Start": ["install", "tutorial", "upgrade"],
     "How to": [
+        "howto/ship-an-application",
+        "howto/run-a-server",
         "howto/test-your-application",
         "howto/desktop",
         "howto/asyncio",
@@ -79,6 +81,7 @@ MENU = {
         "reference/api",
         "reference/docstrings",
         "reference/cli",
+        "reference/palserver",
         "reference/failures",
         "reference/doctor",
         "reference/ini",
