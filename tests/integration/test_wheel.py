@@ -183,7 +183,7 @@ def test_every_module_of_the_client_imports_without_an_extra(plain: Installed) -
                 assert "needs Qt" in str(error), error
             except ModuleNotFoundError as error:
                 assert module.name.startswith("palclient.integrations."), module.name
-                assert error.name in {"dask", "ray"}, error
+                assert error.name in {"dask", "distributed", "ray"}, error
             print(module.name)
     """).split()
     assert {"palclient.client.client", "palclient.cli.demo"} <= set(names)

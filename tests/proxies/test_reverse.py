@@ -1,6 +1,7 @@
 """Reach the servers under other names: behind nginx and haproxy, and from a web page."""
 
 import re
+import shutil
 import socket
 import subprocess
 
@@ -9,7 +10,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client
 from tests.children import LIMIT_S
-from tests.proxies.programs import find, nginx
+from tests.proxies.programs import nginx
 from tests.servers import PalServer, Wire
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
@@ -72,7 +73,7 @@ for (const [method, path, body] of [
 def test_a_web_page_under_a_foreign_name_is_refused(master_port, tmp_path):
     """Page and server have one origin, and the page tries to send the header of the client."""
     browser = [
-        find("chromium"),
+        shutil.which("chromium") or pytest.skip("Chromium is not installed"),
         *"--headless --no-sandbox --no-proxy-server --disable-background-networking".split(),
         f"--user-data-dir={tmp_path / 'profile'}",
         f"--host-resolver-rules=MAP {ALIAS} 127.0.0.1, MAP localhost 127.0.0.1, MAP * ~NOTFOUND",
