@@ -1,4 +1,5 @@
-# Targets that need .venv create it first. Nothing outside this folder is changed.
+# Targets that need .venv create it first. Nothing outside this folder is changed, except that
+# some test-* targets install Debian packages when run as root.
 # Needs GNU make 3.81 (macOS) or later. For Windows see docs/install.md.
 
 PYTHON ?= python3
@@ -19,8 +20,8 @@ $(shell test ! -e $(READY) || $(BIN)/python -c '' 2>/dev/null || rm -rf $(VENV))
 .PHONY: test-compat test-engines docs linkcheck release-check lock clean venv venv-demo
 
 help:
-	@echo 'make demo      start three servers, kill the master, check that the seat is kept (15 s)'
-	@echo 'make test      run all checks and the fast tests (two minutes on two cores)'
+	@echo 'make demo      start three servers, kill the master, check that the seat is kept'
+	@echo 'make test      run all checks and the fast tests'
 	@echo 'make test-all  run all checks and all tests'
 	@echo 'make test-lowest, test-newest, test-pythons'
 	@echo '               run the fast tests with the oldest packages that pyproject.toml admits,'
@@ -150,7 +151,7 @@ $(VENV)-load/.ready: requirements/load.txt
 	@$(VENV)-load/bin/python -m $(PIP_INSTALL) --require-hashes -r requirements/load.txt
 	@touch $@
 
-# Skips systems that are not installed (docs/explanation/compare.md).
+# Skips systems that are not installed (docs/figures.md).
 # Options: ROUNDS=5 EPISODES=10 SEED=7
 compare: $(READY)
 	@$(BIN)/python -m tests.proof.compare $(ROUNDS:%=--rounds %) \

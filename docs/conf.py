@@ -67,10 +67,11 @@ html_theme_options = {"top_of_page_buttons": []}
 
 # The pages in the order in which they are read; others of the same folder follow by themselves.
 MENU = {
-    "Start": ["install", "tutorial", "upgrade"],
+    "Start": ["install", "tutorial", "upgrade", "figures"],
     "How to": [
         "howto/ship-an-application",
         "howto/run-a-server",
+        "howto/three-hosts",
         "howto/test-your-application",
         "howto/desktop",
         "howto/asyncio",
@@ -85,12 +86,11 @@ MENU = {
         "reference/failures",
         "reference/doctor",
         "reference/ini",
-        "reference/errors",
+        "reference/servername",
         "reference/*",
     ],
     "Explanation": ["explanation/triad", "explanation/lease", "explanation/*"],
     "Project": ["project/*"],
-    "Decisions": ["decisions/*"],
 }
 
 
@@ -111,12 +111,6 @@ def menu() -> str:
         )
         for caption, pages in MENU.items()
     )
-
-
-def failures_menu() -> str:
-    """Return the directive that puts the pages of errors and exit codes below their overview."""
-    # By the number of digits, so that 2 comes before 126.
-    return "\n```{toctree}\n:hidden:\n:glob:\n\nfailures/*-?\nfailures/*-???\nfailures/*\n```\n"
 
 
 # --------------------------------------------------------------------------------------- docstrings
@@ -153,10 +147,14 @@ def directives_by_kind(package: ModuleType) -> dict[str, str]:
 
 
 # What the site adds at the end of a page.
-ADDED = {"index": menu, "reference/docstrings": docstrings, "reference/failures": failures_menu}
+ADDED = {"index": menu, "reference/docstrings": docstrings}
 
 # Files beside the folder ``docs``, and the pages that show them.
-PROJECT_PAGES = {"CHANGELOG.md": "project/changelog", "SECURITY.md": "project/security"}
+PROJECT_PAGES = {
+    "CHANGELOG.md": "project/changelog",
+    "CONTRIBUTING.md": "project/contributing",
+    "SECURITY.md": "project/security",
+}
 
 
 def change_source(_: Sphinx, page: str, source: list[str]) -> None:
@@ -252,7 +250,7 @@ def folder_page(folder: Path) -> str:
 
 
 class CodesInTheIndex(SphinxTransform):
-    """Put error numbers, exit codes and codes of checks into the index, with their sections.
+    """Put errors, numbers, exit codes and codes of checks into the index, with their sections.
 
     The search finds no plain number in a text, but it does look for entries of the index.
     """
@@ -263,20 +261,24 @@ class CodesInTheIndex(SphinxTransform):
     def apply(self, **_: Any) -> None:
         """Add an entry for each heading that begins with such a code, and each code in a table."""
         for section in list(self.document.findall(nodes.section)):
-            names = re.findall(r"^(?:PAL-D|Exit code )\d+", section[0].astext())
+            names = re.findall(r"^PAL-D\d+", section[0].astext())
             for table in section.children:
                 if isinstance(table, nodes.table):
                     names += codes_of(table)
-            is_main = "main" if self.env.docname.startswith("reference/failures") else ""
+            is_main = "main" if self.env.docname == "reference/failures" else ""
             entries = [("single", name, section["ids"][0], is_main, None) for name in names]
             if entries:
                 section.insert(1, addnodes.index(entries=entries))
 
 
 def codes_of(table: nodes.table) -> list[str]:
-    """Return the error numbers in a table."""
-    cells = (cell.astext() for cell in table.findall(nodes.entry))
-    return sorted({text for text in cells if re.fullmatch(r"-\d+", text)})
+    """Return the error numbers in a table, and the classes or exit codes that its rows are for."""
+    rows = [[cell.astext() for cell in row.children] for row in table.findall(nodes.row)]
+    codes = {text for row in rows for text in row if re.fullmatch(r"-\d+", text)}
+    if rows[0][-1] == "what to do" and rows[0][0] in {"class", "exit code"}:
+        prefix = "Exit code " if rows[0][0] == "exit code" else ""
+        codes |= {prefix + row[0] for row in rows[1:]}
+    return sorted(codes)
 
 
 def setup(app: Sphinx) -> None:

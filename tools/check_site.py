@@ -31,11 +31,8 @@ def pages_by_query() -> dict[str, str]:
     raised = {error.code for error in errors if error.code is not None}
     expected = {str(problem.code): "reference/" for problem in PROBLEMS.values()}
     expected |= {str(number): "reference/failures" for number in raised}
-    expected |= {
-        f"exit code {code.value}": f"reference/failures/exit-code-{code.value}#"
-        for code in ExitCode
-    }
-    expected |= {error.__name__: f"reference/failures/{error.__name__}" for error in errors}
+    expected |= {f"exit code {code.value}": "reference/failures#exit-codes" for code in ExitCode}
+    expected |= {error.__name__: "reference/failures#classes" for error in errors}
     return expected | {kind.code: "reference/doctor" for kind, _ in CHECKS}
 
 

@@ -21,6 +21,7 @@ ENVIRONMENT = {
     "PALCLIENT_SERVERNAME": "the license servers, before any INI file",
     "PALCLIENT_INI": "the INI file that sets SERVERNAME",
     "PALCLIENT_TLS, PALCLIENT_CAFILE": "whether to use TLS, and which certificates to trust",
+    "PALCLIENT_PROXY": "the URL of a proxy, system or none",
     "PALCLIENT_LOG": "debug, info, warning or error: log to standard error",
     "NO_COLOR": "turns colors off",
 }
@@ -71,9 +72,9 @@ def _options(command: Command) -> Iterator[str]:
 
 def _exit_codes() -> Iterator[tuple[str, str]]:
     """Yield the rows of the table in the reference."""
-    page = (ROOT / "docs" / "reference" / "cli.md").read_text("utf-8")
+    page = (ROOT / "docs" / "reference" / "failures.md").read_text("utf-8")
     table = page.partition("| exit code | meaning |")[2].partition("\n\n")[0]
-    for codes, meaning in re.findall(r"^\| ([\d, ]+) \| (.+) \|$", table, flags=re.MULTILINE):
+    for codes, meaning in re.findall(r"^\| (\d+) \| ([^|]+) \|", table, flags=re.MULTILINE):
         yield codes, re.sub(r"\[`?([^]`]+)`?\]\([^)]*\)", r"\1", meaning)
 
 

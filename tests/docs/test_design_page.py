@@ -9,7 +9,6 @@ import ast
 import os
 import re
 import tomllib
-from collections.abc import Callable
 from pathlib import Path
 from typing import TypeGuard
 
@@ -17,8 +16,6 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "explanation" / "design.md"
-DECISIONS = ROOT / "docs" / "decisions"
-WIDTH = 72
 
 
 def layers(package: str) -> list[list[str]]:
@@ -29,18 +26,9 @@ def layers(package: str) -> list[list[str]]:
     return [re.split(r" [|:] ", layer) for layer in contract["layers"]]
 
 
-def layer_diagram(package: str) -> str:
-    """Draw one box for each layer."""
-    rule = "+" + "-" * WIDTH + "+"
-    rows = [rule]
-    for layer in layers(package):
-        rows += [f"|{'   '.join(layer).center(WIDTH)}|", rule]
-    return "\n".join(["```text", *rows, "```", ""])
-
-
 def module_table(package: str) -> str:
     """List the first docstring line of each subpackage, top layer first."""
-    rows = ["| package | contents |", "|---|---|"]
+    rows = [f"| {package} | contents |", "|---|---|"]
     for name in (name for layer in layers(package) for name in layer):
         path = ROOT / package / name
         if (face := path / "__init__.py").exists():
@@ -53,31 +41,12 @@ def summary(file: Path) -> str:
     return (ast.get_docstring(ast.parse(file.read_text("utf-8"))) or "").partition("\n")[0]
 
 
-def decision_table() -> str:
-    """List the titles of the decision records."""
-    rows = ["| number | decision |", "|---|---|"]
-    for path in sorted(DECISIONS.glob("[0-9]*.md")):
-        number, _, title = path.read_text("utf-8").partition("\n")[0][2:].partition(". ")
-        rows.append(f"| {int(number)} | [{title}](../decisions/{path.name}) |")
-    return "\n".join([*rows, ""])
-
-
-GENERATED: dict[str, Callable[[], str]] = {
-    "palclient layers": lambda: layer_diagram("palclient"),
-    "palclient modules": lambda: module_table("palclient"),
-    "palserver modules": lambda: module_table("palserver"),
-    "fakeserver layers": lambda: layer_diagram("fakeserver"),
-    "fakeserver modules": lambda: module_table("fakeserver"),
-    "decisions": decision_table,
-}
-
-
-@pytest.mark.parametrize("name", GENERATED)
+@pytest.mark.parametrize("name", ["palclient", "palserver", "fakeserver"])
 def test_the_page_shows_the_code(name: str) -> None:
     """Each generated part equals what the code gives now."""
     pattern = re.compile(rf"(<!-- {name} -->\n).*?(<!-- end -->)", re.DOTALL)
     page = PAGE.read_text("utf-8")
-    now = pattern.sub(lambda match: f"{match[1]}{GENERATED[name]()}{match[2]}", page)
+    now = pattern.sub(lambda match: f"{match[1]}{module_table(name)}{match[2]}", page)
     if os.environ.get("PALCLIENT_REWRITE"):
         PAGE.write_text(now, "utf-8", newline="\n")
         page = now

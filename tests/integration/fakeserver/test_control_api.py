@@ -59,7 +59,7 @@ def ask(
 
 
 def test_faults_are_injected_and_cleared_over_http(triad: FakeTriad, control: Control) -> None:
-    """F: fault names of the design page; the reply arrives once the fault is active."""
+    """The reply arrives once the fault is active."""
     status, reply = ask(
         control, "PUT", "/nodes/primary/faults/slow", {"latency_s": 0.2, "clients_only": True}
     )
@@ -77,7 +77,7 @@ def test_faults_are_injected_and_cleared_over_http(triad: FakeTriad, control: Co
 def test_processes_are_killed_frozen_and_started_over_http(
     triad: FakeTriad, control: Control
 ) -> None:
-    """F: kill, restart, pause, resume, stop; heal resumes frozen nodes and starts none."""
+    """Kill, restart, pause, resume, stop; heal resumes frozen nodes and starts none."""
     assert ask(control, "POST", "/nodes/tertiary/pause")[1]["state"] == "frozen"
     assert ask(control, "POST", "/nodes/tertiary/resume")[1]["state"] in {
         "standby",
@@ -94,7 +94,7 @@ def test_processes_are_killed_frozen_and_started_over_http(
 
 
 def test_links_are_cut_and_restored_over_http(triad: FakeTriad, control: Control) -> None:
-    """F: cut one link in one or both directions, or a node from both others."""
+    """Cut one link in one or both directions, or a node from both others."""
     ask(control, "PUT", "/links/primary/secondary", {"one_way": True})
     assert [node.faults[0].name for node in (triad.primary, triad.secondary)] == ["partition"] * 2
     assert ask(control, "DELETE", "/links/primary/secondary")[1]["nodes"]["primary"]["faults"] == []
@@ -109,7 +109,7 @@ def test_links_are_cut_and_restored_over_http(triad: FakeTriad, control: Control
 
 
 def test_a_pool_is_filled_and_a_triad_reset_over_http(triad: FakeTriad, control: Control) -> None:
-    """F: fill, expire, reset."""
+    """Fill, expire, reset."""
     triad.wait_until_serving(LIMIT_S)
     assert ask(control, "PUT", "/faults/fill", {"feature": "X"})[0] == 200
     assert triad.usage()["features"][0]["in_use"] == 5
@@ -153,7 +153,7 @@ def test_a_pool_is_filled_and_a_triad_reset_over_http(triad: FakeTriad, control:
 def test_an_invalid_request_is_refused_with_a_message(
     control: Control, status: int, call: str, body: object, said: str
 ) -> None:
-    """Issue "the triad in full", bad input: the reply is a problem, and nothing changes."""
+    """The reply is a problem, and nothing changes."""
     method, path = call.split()
     got, problem = ask(control, method, path, body)
     assert (got, problem["status"]) == (status, status)
@@ -171,7 +171,6 @@ def test_web_pages_cannot_use_the_control_port(control: Control) -> None:
 
 
 def test_a_port_in_use_is_reported_and_no_thread_is_left(triad: FakeTriad) -> None:
-    """Issue "the triad in full", bad input; style 16."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(FakeTriadError, match=f"Cannot bind control port {port}"):
@@ -221,18 +220,17 @@ def test_a_port_in_use_is_reported_and_no_thread_is_left(triad: FakeTriad) -> No
 def test_a_typed_command_calls_the_control_api(
     typed: str, means: tuple[str, str, dict[str, object]]
 ) -> None:
-    """F, from the command line: the same names."""
+    """The same names."""
     assert parse_command(typed.split()) == means
 
 
 def test_the_help_names_every_fault_of_a_node() -> None:
-    """F, from the command line: the help lists all faults."""
+    """The help lists all faults."""
     named = help_text().partition("clients_only=true\n")[2].partition("fill FEATURE")[0].split()
     assert {*named, "fill", "expire", "partition"} == set(FAULTS)
 
 
 def test_an_unknown_typed_command_is_reported() -> None:
-    """F, from the command line."""
     with pytest.raises(ValueError, match=r"Unknown command 'fly me to moon'; type help\."):
         parse_command("fly me to moon".split())
 
@@ -253,7 +251,7 @@ def run_palclient_triad(*arguments: str) -> subprocess.Popen[str]:
 
 @pytest.mark.parametrize("leaves", ["quit", "exit"])
 def test_palclient_triad_prints_an_ini_runs_typed_commands_and_quits(leaves: str) -> None:
-    """Issue "the triad in full": use from other languages; API, command line."""
+    """Use from other languages; API, command line."""
     with run_palclient_triad("--feature", "X=1", "--heartbeat", "1") as hand:
         out, err = hand.communicate(
             "status\n\nkill tertiary\nsink primary\nslow"
@@ -282,7 +280,7 @@ def test_palclient_triad_prints_an_ini_runs_typed_commands_and_quits(leaves: str
 def test_palclient_triad_opens_its_page_where_there_is_a_browser(
     browser: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Issue "ready for people": ``--page`` never fails without one."""
+    """``--page`` never fails without one."""
     for name in ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"):
         monkeypatch.delenv(name, raising=False)
     opened = tmp_path / "opened"

@@ -55,7 +55,7 @@ def wait_for_log(folder: Path, words: str) -> None:
 
 
 def test_servers_with_different_secrets_are_told(tmp_path: Path) -> None:
-    """Issue "three hosts": on standard error and in the log, not as a broken network."""
+    """On standard error and in the log, not as a broken network."""
     ports, given = free_ports(3), dict.fromkeys(ROLES[:2], ())
     secrets = {"FAKESERVER_SECRET": "the secret of the {}"}
     with nodes(tmp_path, ports, given, secrets) as started:
@@ -98,7 +98,7 @@ def status_of_heartbeat(port: int, authority: trustme.CA, own: trustme.LeafCert 
 
 
 def test_servers_know_each_other_by_their_certificates(tmp_path: Path) -> None:
-    """Issue 16: without a secret, each with a certificate of its own; strangers are refused."""
+    """Without a secret, each with a certificate of its own; strangers are refused."""
     authority, ports = trustme.CA(), free_ports(3)
     given = {role: certificate(tmp_path, role, authority, "127.0.0.1") for role in ROLES}
     servers = ",".join(f"{port}@127.0.0.1" for port in ports)
@@ -116,7 +116,7 @@ def test_servers_know_each_other_by_their_certificates(tmp_path: Path) -> None:
 
 
 def test_servers_of_different_authorities_are_told(tmp_path: Path) -> None:
-    """Issue 16: on standard error and in the log, not as a broken network."""
+    """On standard error and in the log, not as a broken network."""
     ports = free_ports(3)
     given = {role: certificate(tmp_path, role, trustme.CA(), "127.0.0.1") for role in ROLES[:2]}
     with nodes(tmp_path, ports, given, {}):

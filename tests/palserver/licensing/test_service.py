@@ -372,7 +372,7 @@ def test_a_lease_that_ran_out_can_be_taken_again_under_its_id_with_a_new_seq(
 def test_the_ttl_is_what_was_asked_for_as_far_as_it_outlives_a_failover(
     asked_s: float, given_s: float
 ) -> None:
-    """Design, Numbers that must fit. The server's own ttl is the maximum (E2)."""
+    """The server's own ttl is the maximum (E2)."""
     assert lease_ttl_s(asked_s, ttl_s=180.0, failover_s=79.0) == pytest.approx(given_s, abs=0.01)
 
 

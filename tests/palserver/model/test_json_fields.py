@@ -78,7 +78,7 @@ def test_a_member_of_the_right_type_is_returned(
 def test_any_other_member_is_refused_with_what_was_expected_and_what_came(
     read: Callable[[object, str], Any], value: object, message: str
 ) -> None:
-    """ "must be X, got Y". Long values are shortened."""
+    """The form is "must be X, got Y". Long values are shortened."""
     with pytest.raises(FieldError) as caught:
         read(value, "member")
     assert str(caught.value).startswith("member must be ")
