@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 
 from palclient.folders import (
     find_application_directory,
@@ -14,9 +13,6 @@ from palclient.values import Value
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-
-
-_FLEXLM_KEY = r"SOFTWARE\FLEXlm License Manager"
 
 
 class Environment(Value):
@@ -46,17 +42,24 @@ def get_environment() -> Environment:
 
 
 def _read_registry() -> tuple[tuple[str, str], ...]:
-    """Return the FLEXlm values of the user and of the machine, each with its full path."""
-    found: list[tuple[str, str]] = []
-    if sys.platform == "win32":
-        import winreg
+    """Return the FLEXlm values of the user and of the machine, each with its full path.
 
-        for hive, name in ((winreg.HKEY_CURRENT_USER, "HKCU"), (winreg.HKEY_LOCAL_MACHINE, "HKLM")):
+    Of the stored variables, these are the ones that this process does not have as they are there.
+    """
+    from palclient.formats.registry_names import SUFFIX, is_environment, list_keys
+    from palclient.platforms.registry import get_registry
+
+    found: list[tuple[str, str]] = []
+    if (registry := get_registry()) is not None:
+        for key in list_keys():
             try:
-                with winreg.OpenKey(hive, _FLEXLM_KEY) as key:
-                    count = winreg.QueryInfoKey(key)[1]
-                    values = [winreg.EnumValue(key, index) for index in range(count)]
-            except OSError:  # no FLEXnet program has written there
+                values = registry.read(key)
+            except OSError:
                 continue
-            found += [(f"{name}\\{_FLEXLM_KEY}\\{value}", str(data)) for value, data, _ in values]
+            found += [
+                (f"{key}\\{name}", str(data))
+                for name, data in values.items()
+                if not is_environment(key)
+                or (name.upper().endswith(SUFFIX) and os.environ.get(name) != data)
+            ]
     return tuple(found)

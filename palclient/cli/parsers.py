@@ -73,6 +73,7 @@ def describe(
             _describe_argument(action)
             for action in actions
             if not isinstance(action, argparse._SubParsersAction)  # noqa: SLF001
+            and action.help != argparse.SUPPRESS
         ),
         parts=tuple(parts),
     )

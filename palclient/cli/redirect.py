@@ -13,13 +13,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from palclient.cli.arguments import (
-    file_name,
-    integer,
-    json_if_interrupted,
-    parse_arguments,
-    seconds,
-)
+from palclient.cli.arguments import json_if_interrupted, parse_arguments
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import (
     print_error_json,
@@ -29,6 +23,7 @@ from palclient.cli.output import (
     progress_bar,
 )
 from palclient.cli.redirect_input import read_path_list
+from palclient.cli.redirect_options import EPILOG, add_options, check_usage
 from palclient.cli.redirect_output import (
     format_undo,
     name_statuses,
@@ -40,9 +35,8 @@ from palclient.cli.redirect_output import (
     print_summary,
     write_table,
 )
-from palclient.errors import ConfigError, TriadUnavailable
-from palclient.formats.lexical import PORT_LIMIT
-from palclient.redirect.job_limit import MAX_JOBS
+from palclient.errors import ConfigError, TriadUnavailable, explain
+from palclient.formats.registry_names import format_reg_file, is_value_path
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -50,12 +44,6 @@ if TYPE_CHECKING:
     from palclient.redirect.results import Status
     from palclient.redirect.run_history import PastRun
     from palclient.redirect.spooled_plan import SpooledPlan, SpooledReport
-
-EPILOG = """exit codes, of which the first that applies counts: 2 wrong usage, an invalid
-SERVERNAME, or --verify found the wrong servers; 5, 6 --verify: a server does not answer, or none is
-master; 130 interrupted; 3 --check found files to change; 1 a file failed, or was changed by
-somebody else meanwhile; 4 no file has a SERVERNAME; 9 --check: no file matches --from; 0 every file
-is as it should be"""
 
 
 def add_to(commands: Any) -> None:
@@ -66,140 +54,8 @@ def add_to(commands: Any) -> None:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments, for the command and for the one-file tool."""
-    _add_files(parser.add_argument_group("files"))
-    _add_edits(parser.add_argument_group("what to write"))
-    _add_safeguards(parser.add_argument_group("safeguards"))
-    _add_output(parser.add_argument_group("output and speed"))
+    add_options(parser)
     parser.set_defaults(run=run, parser=parser)
-
-
-def _add_files(group: Any) -> None:
-    group.add_argument(
-        "paths",
-        metavar="PATH",
-        nargs="*",
-        help="a file, a folder (all *.ini below it), or a pattern: 'C:\\Users\\*\\app\\*.ini'",
-    )
-    group.add_argument(
-        "--list",
-        metavar="FILE",
-        dest="lists",
-        type=file_name,
-        action="append",
-        default=[],
-        help="read paths from this file, one a line, or from an earlier report; - is stdin",
-    )
-    group.add_argument(
-        "--only-failed",
-        metavar="REPORT",
-        type=file_name,
-        help="only the files that failed in an earlier run, from its --report or --json",
-    )
-
-
-def _add_edits(group: Any) -> None:
-    edit = group.add_mutually_exclusive_group(required=True)
-    edit.add_argument("--to", metavar="SPEC", help="write this SERVERNAME: 27000@a,27000@b,27000@c")
-    edit.add_argument(
-        "--port", metavar="N", type=integer(1, PORT_LIMIT), help="change the port, keep the hosts"
-    )
-    edit.add_argument(
-        "--undo",
-        metavar="JOURNAL",
-        type=file_name,
-        help="undo the run that wrote this journal",
-    )
-    edit.add_argument(
-        "--journals", action="store_true", help="list the journals of earlier runs, and end"
-    )
-    group.add_argument(
-        "--from",
-        metavar="TEXT",
-        dest="only_from",
-        action="append",
-        default=[],
-        help="change only files with this SERVERNAME, valid or not; may be repeated",
-    )
-    group.add_argument(
-        "--from-host",
-        metavar="HOST",
-        action="append",
-        default=[],
-        help="change only files that name this host, or one like 'lic*'; may be repeated",
-    )
-    group.add_argument(
-        "--add",
-        metavar="SECTION",
-        help="add SERVERNAME to this section where a file has none; create missing files",
-    )
-    group.add_argument(
-        "--make-ini",
-        metavar="FILE",
-        type=file_name,
-        help="with --to: create this INI file for the installers of new clients, and end",
-    )
-
-
-def _add_safeguards(group: Any) -> None:
-    group.add_argument(
-        "--dry-run", action="store_true", help="show what would change, write nothing"
-    )
-    group.add_argument(
-        "--check", action="store_true", help="write nothing; exit with 3 if files need changing"
-    )
-    group.add_argument(
-        "--verify",
-        action="store_const",
-        const="all",
-        help="write nothing unless the new servers are a triad in this order, with a master",
-    )
-    # A value after a blank would be taken for a path.
-    group.add_argument(
-        "--verify=master",
-        dest="verify",
-        action="store_const",
-        const="master",
-        help="write nothing unless one of the new servers is master",
-    )
-    group.add_argument(
-        "--force", action="store_true", help="write even if --verify finds something wrong"
-    )
-    group.add_argument(
-        "--allow-group-change",
-        action="store_true",
-        help="change your own files even if you cannot keep their group",
-    )
-    group.add_argument(
-        "--preserve-mtime",
-        action="store_true",
-        help="keep the modification time of each file; without it, that is the time of the run",
-    )
-    group.add_argument(
-        "--journal",
-        metavar="FILE",
-        help="where to save the old values for --undo (default: in your state directory)",
-    )
-
-
-def _add_output(group: Any) -> None:
-    group.add_argument(
-        "--report", metavar="FILE.csv", type=file_name, help="write a table of all files"
-    )
-    group.add_argument("--by-machine", action="store_true", help="print a line for each machine")
-    group.add_argument("--json", action="store_true", help="print JSON")
-    group.add_argument(
-        "--jobs",
-        metavar="N",
-        type=integer(1, MAX_JOBS),
-        help=f"files at a time, 1 to {MAX_JOBS} (default: tuned automatically)",
-    )
-    group.add_argument(
-        "--path-timeout",
-        metavar="S",
-        type=seconds,
-        default=10.0,
-        help="give up a path that does not answer within S seconds (default 10)",
-    )
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -255,7 +111,7 @@ def _run(options: argparse.Namespace) -> int:
     """Plan, verify, write and report; return the exit code that `EPILOG` explains."""
     from palclient.redirect.run_history import clean_up_killed_runs
 
-    _check_usage(options)
+    check_usage(options)
     # Before the table is opened, which may be one of them.
     paths = _read_paths(options)
     for past in clean_up_killed_runs():
@@ -269,10 +125,12 @@ def _run(options: argparse.Namespace) -> int:
         return ExitCode.OK
     if options.make_ini is not None:
         return _make_ini(options)
+    if options.make_reg is not None:
+        return _make_reg(options)
     with open_table(options.report) if options.report else nullcontext() as table:
         plan = _plan(paths, options)
         if options.verify:
-            _verify((change.new for change in plan.changes), options)
+            _verify(_list_new_servers(plan), options)
         words = name_statuses(
             is_undo=options.undo is not None, is_trial=options.dry_run or options.check
         )
@@ -301,44 +159,31 @@ def _list_past_runs() -> tuple[PastRun, ...]:
         ) from error
 
 
-def _check_usage(options: argparse.Namespace) -> None:
-    """Raise ``ConfigError`` before any file is read (R6)."""
-    from palclient.formats.servername import parse_servername
-
-    if options.to is not None:
-        options.to = str(parse_servername(options.to, source="--to"))
-    files = {"PATH": options.paths, "--list": options.lists, "--only-failed": options.only_failed}
-    sources = {"--from": options.only_from, "--from-host": options.from_host}
-    trials = {"--dry-run": options.dry_run, "--check": options.check}
-    if options.undo is not None or options.journals:
-        others = {**files, **sources, "--add": options.add, "--make-ini": options.make_ini}
-        others |= {"--journal": options.journal, "--verify": options.verify}
-        _exclude("--journals" if options.journals else "--undo", others)
-    elif options.make_ini is not None:
-        _exclude("--make-ini", {**files, **sources, **trials, "--port": options.port})
-    elif not any(files.values()):
-        raise ConfigError("One of PATH, --list or --only-failed is required.")
-    elif options.add is not None:
-        _exclude("--add", {**sources, "--port": options.port})
-
-
-def _exclude(option: str, others: dict[str, object]) -> None:
-    if given := [name for name, value in others.items() if value]:
-        raise ConfigError(f"{option} cannot be combined with {', '.join(given)}.")
-
-
 def _read_paths(options: argparse.Namespace) -> Iterable[str]:
     creates = options.add is not None
     lists = [read_path_list(name, creates=creates) for name in options.lists]
     if options.only_failed is not None:
         lists.append(read_path_list(options.only_failed, only_failed=True, creates=creates))
-    return chain(options.paths, *lists)
+    return chain(options.paths, _leave_out_values(chain(*lists), options))
+
+
+def _leave_out_values(paths: Iterable[str], options: argparse.Namespace) -> Iterator[str]:
+    """Yield the files of a list; a report may have registry values, too."""
+    for path in paths:
+        if not is_value_path(path):
+            yield path
+        elif (variable := path.rpartition("\\")[2]) not in options.registry:
+            raise ConfigError(
+                f"{path} is a registry value, not a file. Nothing was changed.",
+                advice=f"Add --registry {variable}, on the machine of that value.",
+            )
 
 
 def _plan(paths: Iterable[str], options: argparse.Namespace) -> SpooledPlan:
     from palclient.redirect.atomic_write import WriteOptions
     from palclient.redirect.file_batches import Limits
     from palclient.redirect.plan import make_request
+    from palclient.redirect.registry_values import plan_values
     from palclient.redirect.spooled_plan import plan_files, plan_restores
 
     with progress_bar("reading") as on_progress, _unchanged_if_interrupted():
@@ -353,7 +198,8 @@ def _plan(paths: Iterable[str], options: argparse.Namespace) -> SpooledPlan:
             )
         edit = options.to, options.port, options.only_from, options.from_host
         request = make_request(*edit, add=options.add, with_diff=with_diff, options=write_options)
-        return plan_files(paths, request, limits, on_progress)
+        values = plan_values(options.registry, request, every_user=options.every_user)
+        return plan_files(paths, request, limits, on_progress, values if options.registry else ())
 
 
 @contextmanager
@@ -365,6 +211,17 @@ def _unchanged_if_interrupted(journal: str = "") -> Iterator[None]:
         if not os.path.lexists(journal):
             print_message("No INI file was changed.")
         raise
+
+
+def _list_new_servers(plan: SpooledPlan) -> Iterator[str]:
+    from palclient.formats.search_path import find_servers
+
+    for change in plan.changes:
+        if is_value_path(change.path):
+            old = find_servers(change.old).values()
+            yield from (each for each in find_servers(change.new).values() if each not in old)
+        else:
+            yield change.new
 
 
 def _verify(values: Iterable[str], options: argparse.Namespace) -> None:
@@ -397,9 +254,32 @@ def _make_ini(options: argparse.Namespace) -> int:
     return ExitCode.OK
 
 
+def _make_reg(options: argparse.Namespace) -> int:
+    """Create the file that sets the values of ``--registry`` on the clients."""
+    from palclient.redirect.atomic_write import create_file
+
+    if options.verify:
+        _verify((), options)
+    name = options.make_reg
+    try:
+        create_file(os.path.abspath(name), format_reg_file(options.registry, options.to))  # noqa: PTH100
+    except (OSError, ValueError) as error:
+        raise ConfigError(
+            f"{name}: cannot create the file: {explain(error)}.", path=name
+        ) from error
+    if options.json:
+        print_json({"created": name, "servername": options.to})
+    else:
+        print_result(f"Created {name} with {', '.join(options.registry)}={options.to}")
+        print_message("note: importing it replaces whole values, with any file paths in them.")
+    return ExitCode.OK
+
+
 def _apply(plan: SpooledPlan, options: argparse.Namespace) -> SpooledReport:
     """Write the plan unless this is a trial; return the report, also after Ctrl-C."""
+    from palclient.cli.redirect_settings import announce_environment
     from palclient.redirect.file_batches import Limits
+    from palclient.redirect.results import Status
     from palclient.redirect.run_history import remember_run
     from palclient.redirect.spooled_plan import SpooledReport, predict
     from palclient.redirect.undo_journal import choose_path
@@ -418,7 +298,9 @@ def _apply(plan: SpooledPlan, options: argparse.Namespace) -> SpooledReport:
         _unchanged_if_interrupted(options.undo or journal),
     ):
         limits = Limits(jobs=options.jobs, path_timeout=options.path_timeout)
-        return plan.apply(journal, limits, on_progress)
+        report = plan.apply(journal, limits, on_progress)
+    changed = report.of(Status.CHANGED) if report.values else ()
+    return replace(report, notes=(*report.notes, *announce_environment(changed)))
 
 
 def _print_report(
@@ -427,11 +309,20 @@ def _print_report(
     words: Mapping[Status, str],
     options: argparse.Namespace,
 ) -> None:
+    from palclient.cli.redirect_settings import find_remaining, warn_of
+
+    if options.registry and not report.values:
+        note = f"The registry of this machine and user has no {' or '.join(options.registry)}."
+        report = replace(report, notes=(*report.notes, note))
+    remaining = find_remaining(report.outcomes, options.registry) if options.undo is None else []
+    warn_of(remaining)
     if report.sample.found_any and not report.sample.matched_any and report.sample.is_complete:
-        note = "No file has a SERVERNAME that --from or --from-host names, nor the new one."
+        what = "file or registry value" if options.registry else "file"
+        note = f"No {what} has a SERVERNAME that --from or --from-host names, nor the new one."
         report = replace(report, notes=(*report.notes, note))
     if options.json:
-        print_report_json(report, words, changes=plan.changes if options.dry_run else None)
+        changes = plan.changes if options.dry_run else None
+        print_report_json(report, words, changes=changes, outranking=remaining)
         return
     if options.dry_run:
         print_diff(plan.changes)

@@ -14,6 +14,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from palclient.cli.config import encode_outranking
 from palclient.cli.json_stream import encode_member
 from palclient.cli.output import (
     as_argument,
@@ -26,6 +27,7 @@ from palclient.cli.output import (
 )
 from palclient.errors import ConfigError, explain
 from palclient.formats.excerpt import printable
+from palclient.formats.registry_names import is_value_path
 from palclient.redirect.discovery import host_or_folder, is_unc
 from palclient.redirect.results import Status, Why
 from palclient.redirect.spool import BATCH, Spool, batched
@@ -34,10 +36,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from typing import Literal, TextIO
 
+    from palclient.flexnet_settings import Outranking
     from palclient.redirect.results import FileChange, FileOutcome
     from palclient.redirect.run_history import PastRun
     from palclient.redirect.spooled_plan import SpooledReport
 
+_THIS_MACHINE = "registry"  # in place of a machine's name
 _SHOWN = 20  # files of each kind in the summary; the CSV table and the JSON have all
 _PRINTED = 256  # files or machines that are printed at once, as a diff or as JSON
 _COLUMNS = ("path", "status", "why", "reason", "line", "old", "new", "warnings", "machine")
@@ -151,7 +155,7 @@ def _list_files(report: SpooledReport, status: Status) -> Iterator[tuple[str, st
             outcome.reason,
         )
         for outcome in report.of(status)
-        if outcome.why not in _COMMON or len(report.outcomes) == 1
+        if outcome.why not in _COMMON or len(report.outcomes) == 1 or is_value_path(outcome.path)
     )
     return _list_first(status.value, files)
 
@@ -177,8 +181,9 @@ def _format_counts(report: SpooledReport, words: Mapping[Status, str]) -> str:
         + (f" ({printable(why)}{'; ...' if len(reasons) > 3 else ''})" if skipped else ""),
         f"{report.counts[Status.FAILED]} failed",
     )
-    count = len(report.outcomes)
-    return f"{count} {pluralize(count, 'file')}: {', '.join(parts)}."
+    counts = {"file": len(report.outcomes) - report.values, "registry value": report.values}
+    kinds = [f"{count} {pluralize(count, noun)}" for noun, count in counts.items() if count]
+    return f"{' and '.join(kinds) or '0 files'}: {', '.join(parts)}."
 
 
 def open_table(path: str) -> TextIO:
@@ -239,17 +244,25 @@ def unescape_cell(text: str) -> str:
 
 
 def print_report_json(
-    report: SpooledReport, words: Mapping[Status, str], *, changes: Iterable[FileChange] | None
+    report: SpooledReport,
+    words: Mapping[Status, str],
+    *,
+    changes: Iterable[FileChange] | None,
+    outranking: Sequence[Outranking] = (),
 ) -> None:
     """Print the whole report as JSON, with the diff of the ``changes`` of a dry run."""
-    print_json_parts(_encode_report(report, words, changes))
+    print_json_parts(_encode_report(report, words, changes, outranking))
 
 
 def _encode_report(
-    report: SpooledReport, words: Mapping[Status, str], changes: Iterable[FileChange] | None
+    report: SpooledReport,
+    words: Mapping[Status, str],
+    changes: Iterable[FileChange] | None,
+    outranking: Sequence[Outranking],
 ) -> Iterator[str]:
     counts = {status.name.lower(): report.counts[status] for status in Status}
     head = {**_as_members(counts, words), "journal": report.journal, "notes": report.notes}
+    head["outranking"] = encode_outranking(tuple(outranking))
     machine_of = _map_machines(report)
     machines = (
         (name, _as_members(each, words)) for name, each in _count_machines(report, machine_of)
@@ -323,14 +336,19 @@ def _map_machines(report: SpooledReport) -> Callable[[str], str]:
         folder, name = os.path.split(path)
         return Path(path).absolute().parent.parts if name in {"", "."} else parts_of(folder)
 
-    folders = (folder_of(outcome.path) for outcome in report.outcomes if not is_unc(outcome.path))
+    paths = (outcome.path for outcome in report.outcomes)
+    folders = (folder_of(path) for path in paths if not is_unc(path) and not is_value_path(path))
     common = next(folders, ())
     for folder in folders:
         while folder[: len(common)] != common:
             common = common[:-1]
     common_folder = (str(Path(*common)),)
-    return lambda path: (
-        host_or_folder(path)
-        if is_unc(path)
-        else (folder_of(path)[len(common) :] or common_folder)[0]
-    )
+
+    def machine_of(path: str) -> str:
+        if is_unc(path):
+            return host_or_folder(path)
+        if is_value_path(path):
+            return _THIS_MACHINE
+        return (folder_of(path)[len(common) :] or common_folder)[0]
+
+    return machine_of

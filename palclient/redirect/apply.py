@@ -20,11 +20,13 @@ from palclient.redirect.atomic_write import (
     replace_file,
 )
 from palclient.redirect.diff import format_diff
+from palclient.redirect.registry_values import plan_value_restore, read_digest, write_value
 from palclient.redirect.results import (
     FileChange,
     FileOutcome,
     Splice,
     Status,
+    ValueChange,
     Why,
     intern,
     make_outcome,
@@ -43,6 +45,8 @@ def apply_change(
     Blocks for the disk. ``is_wanted`` is called right before the file is replaced; if it returns
     False, the file stays as it is.
     """
+    if isinstance(change, ValueChange):
+        return write_value(change, is_wanted) or report_interrupted(change)
     lost: tuple[str, ...] = ()
     try:
         if change.old_sha256 is None:
@@ -75,6 +79,8 @@ def plan_restore(
         with_diff: False leaves the diff of the change empty.
     """
     first = history[0]
+    if isinstance(first, ValueChange):
+        return plan_value_restore(history, with_diff=with_diff)
     undo = replace(history[-1].reversed(), new=first.old, new_sha256=first.old_sha256)
     try:
         is_removed = undo.new_sha256 is None and not os.path.lexists(undo.target)
@@ -141,6 +147,8 @@ def report_interrupted(change: FileChange) -> FileOutcome:
 
 def remove_scratch(change: FileChange, run: str) -> None:
     """Remove the scratch file that a killed run may have left."""
+    if isinstance(change, ValueChange):
+        return
     scratch = os.path.join(os.path.dirname(change.target), name_scratch(change, run))
     clean_up_scratch(scratch, change.target)
 
@@ -153,7 +161,9 @@ def clean_up(change: FileChange, run: str) -> bool | None:
     remove_scratch(change, run)
     digest = None
     try:
-        if os.path.lexists(change.target):
+        if isinstance(change, ValueChange):
+            digest = read_digest(change)
+        elif os.path.lexists(change.target):
             digest = sha256(_read(change.target)[0])
     except (OSError, ValueError):
         return None

@@ -59,7 +59,7 @@ class EditRequest:
         """Whether a file with this SERVERNAME is to be changed, or is right already."""
         if not self.sources and not self.from_hosts:
             return True
-        return _simplify(value) in self.sources or any(
+        return simplify(value) in self.sources or any(
             names_host(value, pattern) for pattern in self.from_hosts
         )
 
@@ -69,7 +69,7 @@ def expand_sources(texts: Iterable[str], to: ServerName | None, port: int | None
     values = [*texts, *([str(to)] if to else [])]
     if port is not None:
         values += [str(_with_port(old, port)) for old in map(_parse, texts) if old is not None]
-    return frozenset(map(_simplify, values))
+    return frozenset(map(simplify, values))
 
 
 def plan_edit(path: str, request: EditRequest) -> FileChange | FileOutcome:
@@ -257,7 +257,7 @@ def _with_port(old: ServerName, port: int | None) -> ServerName:
     return ServerName(endpoints=tuple(replace(endpoint, port=port) for endpoint in old.endpoints))
 
 
-def _simplify(text: str) -> str:
+def simplify(text: str) -> str:
     """Return any old value without blanks and quotes, in lower case, with ``a`` for ``@a``."""
     text = "".join(text.split()).strip(QUOTES).lower()
     return re.sub(r"(^|[,;])(?:@|0+(?=[0-9]+@))", r"\1", text)

@@ -14,6 +14,8 @@ from operator import itemgetter
 from typing import Any, BinaryIO
 
 from palclient.errors import ConfigError, explain
+from palclient.formats.registry_names import is_value_path
+from palclient.redirect.registry_edit import make_change
 from palclient.redirect.results import FileChange, Splice, intern
 from palclient.redirect.spool import Items, Spool, View
 
@@ -192,7 +194,17 @@ def _explain_unreadable(path: str, error: OSError) -> ConfigError:
     return ConfigError(message, path=path, advice=advice)
 
 
+def _parse_value_change(line: Any) -> FileChange:
+    target, old, new = texts = line["registry"], line["old"], line["new"]
+    # Undoing writes no other part of the registry, whatever a journal says.
+    if not all(isinstance(text, str) for text in texts) or not is_value_path(target):
+        raise ValueError("this is no value that a run changes")
+    return make_change(target, target, old, new, with_diff=False)
+
+
 def _parse_change(line: Any) -> FileChange:
+    if "registry" in line:
+        return _parse_value_change(line)
     facts = {name: line[name] for name in ("line", *TEXTS, *DIGESTS)}
     known = [line[name] for name in DIGESTS if line[name] is not None]
     texts = [*known, *(line[name] for name in TEXTS)]

@@ -155,6 +155,15 @@ class FileChange:
         )
 
 
+class ValueChange(FileChange):
+    """A planned change of a registry value: ``old`` and ``new`` are its whole text.
+
+    ``path`` and ``target`` are the key and the name; only ``path`` may begin with HKCU.
+    """
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileOutcome:
     """The outcome for one file.
@@ -255,7 +264,7 @@ def make_outcome(
         status=status,
         why=why,
         reason=reason,
-        line=change.line,
+        line=change.line or None,
         old=change.old,
         new=change.new,
         warnings=change.warnings if status is Status.CHANGED else (),

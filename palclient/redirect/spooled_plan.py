@@ -7,9 +7,10 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, replace
-from itertools import count, groupby, islice
+from itertools import chain, count, groupby, islice
 from operator import itemgetter
 
+from palclient.formats.registry_names import is_value_path
 from palclient.redirect.apply import (
     apply_change,
     plan_restore,
@@ -38,12 +39,14 @@ class SpooledReport:
         counts: the number of files of each status.
         sample: a report of one file for each status and why. What it says about the run as a whole
             holds for all files.
+        values: how many of the outcomes are those of registry values.
         is_interrupted: Ctrl-C was pressed.
     """
 
     outcomes: Items[FileOutcome]
     counts: Mapping[Status, int]
     sample: RedirectReport
+    values: int = 0
     journal: str | None = None
     notes: tuple[str, ...] = ()
     is_interrupted: bool = False
@@ -52,12 +55,14 @@ class SpooledReport:
     def collect(cls, outcomes: Iterable[FileOutcome]) -> SpooledReport:
         """Return the report of these outcomes."""
         spool, counts, kinds = Spool[FileOutcome](), Counter[Status](), {}
+        values = 0
         for outcome in outcomes:
             spool.append(outcome)
+            values += is_value_path(outcome.path)
             counts[outcome.status] += 1
             kinds[outcome.status, outcome.why] = outcome
         sample = RedirectReport(outcomes=tuple(kinds.values()))
-        return cls(outcomes=spool, counts=counts, sample=sample)
+        return cls(outcomes=spool, counts=counts, sample=sample, values=values)
 
     def of(self, status: Status) -> Iterator[FileOutcome]:
         """Yield the outcomes with this status."""
@@ -169,15 +174,22 @@ def predict_status(result: Result) -> Status:
 
 
 def plan_files(
-    paths: Iterable[str], request: EditRequest, limits: Limits, on_progress: Progress | None
+    paths: Iterable[str],
+    request: EditRequest,
+    limits: Limits,
+    on_progress: Progress | None,
+    values: Iterable[Result] = (),
 ) -> SpooledPlan:
-    """Return what is to happen to each file, in the order in which the user named them."""
+    """Return what is to happen to each file, in the order in which the user named them.
+
+    ``values``, the plans for registry values, come first.
+    """
     by_name = Spool[tuple[str, int, Result]](key=lambda each: (*each[:2], each[2].path))
     with closing(_search(paths, request, limits, on_progress)) as found:
         by_name.extend((_get_real_name(result), order, result) for order, result in found)
     # A file with several names can be changed only once: the first name counts.
     firsts = (next(names)[1:] for _, names in groupby(by_name, itemgetter(0)))
-    results, counts = _sort_and_count(firsts)
+    results, counts = _sort_and_count(chain(((-1, each) for each in values), firsts))
     run = os.urandom(4).hex()
     return SpooledPlan(results=results, counts=counts, run=run, options=request.options)
 

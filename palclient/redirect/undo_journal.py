@@ -31,7 +31,7 @@ from palclient.redirect.journal_reader import (
     make_room,
     read_journal,
 )
-from palclient.redirect.results import FileChange, FileOutcome, Status
+from palclient.redirect.results import FileChange, FileOutcome, Status, ValueChange
 from palclient.redirect.spool import Items
 
 UNDO_EVENTS = frozenset({"undoing", "undone"})
@@ -301,6 +301,9 @@ def _explain_unwritable(path: str, error: OSError | ValueError) -> ConfigError:
 
 
 def _encode_change(number: int, change: FileChange) -> dict[str, object]:
+    # Without the members of a file, so that 0.1.0 refuses the journal instead of misreading it.
+    if isinstance(change, ValueChange):
+        return {"n": number, "registry": change.target, "old": change.old, "new": change.new}
     return {
         "n": number,
         "line": change.line,

@@ -72,7 +72,7 @@ def restrict(path: str, *, is_folder: bool, also: tuple[str, ...]) -> None:
 @contextmanager
 def _private(*, is_folder: bool, also: tuple[str, ...] = ()) -> Iterator[_SecurityAttributes]:
     # The user is named, since the owner of what an elevated user creates is Administrators.
-    accounts = dict.fromkeys(("SY", "BA", _read_user_sid(), *also))
+    accounts = dict.fromkeys(("SY", "BA", read_user_sid(), *also))
     inheritance = "OICI" if is_folder else ""
     # P: inherit nothing from the parent. FA: all rights.
     text = "D:P" + "".join(f"(A;{inheritance};FA;;;{account})" for account in accounts)
@@ -84,7 +84,8 @@ def _private(*, is_folder: bool, also: tuple[str, ...] = ()) -> Iterator[_Securi
         _free(descriptor)
 
 
-def _read_user_sid() -> str:
+def read_user_sid() -> str:
+    """Return the SID of the user of this process."""
     token, text = HANDLE(), LPWSTR()
     # A TOKEN_USER begins with a pointer to the SID, which follows it and has 68 bytes at most.
     user = (LPVOID * 32)()

@@ -1,0 +1,236 @@
+"""The options of ``palclient redirect``, and which of them go together."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from palclient.cli.arguments import file_name, integer, seconds
+from palclient.errors import ConfigError
+from palclient.formats.lexical import PORT_LIMIT
+from palclient.formats.registry_names import SHARED_VARIABLE, name_variable
+from palclient.platforms import registry
+from palclient.redirect.job_limit import MAX_JOBS
+
+EPILOG = """exit codes, of which the first that applies counts: 2 wrong usage, an invalid
+SERVERNAME, or --verify found the wrong servers; 5, 6 --verify: a server does not answer, or none is
+master; 130 interrupted; 3 --check found files to change; 1 a file failed, or was changed by
+somebody else meanwhile; 4 no file has a SERVERNAME; 9 --check: no file matches --from; 0 every file
+is as it should be"""
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add all options."""
+    _add_files(parser.add_argument_group("files"))
+    _add_registry(parser.add_argument_group("registry of Windows"))
+    _add_edits(parser.add_argument_group("what to write"))
+    _add_safeguards(parser.add_argument_group("safeguards"))
+    _add_output(parser.add_argument_group("output and speed"))
+    # These abbreviations were unique in 0.1.0.
+    for dest, words in {"report": "--r --re", "make_ini": "--m --ma --mak --make --make-"}.items():
+        parser.add_argument(*words.split(), dest=dest, type=file_name, help=argparse.SUPPRESS)
+
+
+def _add_files(group: Any) -> None:
+    group.add_argument(
+        "paths",
+        metavar="PATH",
+        nargs="*",
+        help="a file, a folder (all *.ini below it), or a pattern: 'C:\\Users\\*\\app\\*.ini'",
+    )
+    group.add_argument(
+        "--list",
+        metavar="FILE",
+        dest="lists",
+        type=file_name,
+        action="append",
+        default=[],
+        help="read paths from this file, one a line, or from an earlier report; - is stdin",
+    )
+    group.add_argument(
+        "--only-failed",
+        metavar="REPORT",
+        type=file_name,
+        help="only the files that failed in an earlier run, from its --report or --json",
+    )
+
+
+def _add_registry(group: Any) -> None:
+    group.add_argument(
+        "--registry",
+        metavar="VENDOR",
+        action="append",
+        default=[],
+        help="change the servers in VENDOR_LICENSE_FILE, in FLEXnet's keys and in the stored"
+        " environment of this machine and this user; may be repeated",
+    )
+    group.add_argument(
+        "--every-user",
+        action="store_true",
+        help="with --registry: also for the other users who are logged on",
+    )
+    group.add_argument(
+        "--make-reg",
+        metavar="FILE",
+        type=file_name,
+        help="with --registry and --to: create this .reg file, on any system, and end",
+    )
+
+
+def _add_edits(group: Any) -> None:
+    edit = group.add_mutually_exclusive_group(required=True)
+    edit.add_argument("--to", metavar="SPEC", help="write this SERVERNAME: 27000@a,27000@b,27000@c")
+    edit.add_argument(
+        "--port", metavar="N", type=integer(1, PORT_LIMIT), help="change the port, keep the hosts"
+    )
+    edit.add_argument(
+        "--undo",
+        metavar="JOURNAL",
+        type=file_name,
+        help="undo the run that wrote this journal",
+    )
+    edit.add_argument(
+        "--journals", action="store_true", help="list the journals of earlier runs, and end"
+    )
+    group.add_argument(
+        "--from",
+        metavar="TEXT",
+        dest="only_from",
+        action="append",
+        default=[],
+        help="change only files with this SERVERNAME, valid or not; may be repeated",
+    )
+    group.add_argument(
+        "--from-host",
+        metavar="HOST",
+        action="append",
+        default=[],
+        help="change only files that name this host, or one like 'lic*'; may be repeated",
+    )
+    group.add_argument(
+        "--add",
+        metavar="SECTION",
+        help="add SERVERNAME to this section where a file has none; create missing files",
+    )
+    group.add_argument(
+        "--make-ini",
+        metavar="FILE",
+        type=file_name,
+        help="with --to: create this INI file for the installers of new clients, and end",
+    )
+
+
+def _add_safeguards(group: Any) -> None:
+    group.add_argument(
+        "--dry-run", action="store_true", help="show what would change, write nothing"
+    )
+    group.add_argument(
+        "--check", action="store_true", help="write nothing; exit with 3 if files need changing"
+    )
+    group.add_argument(
+        "--verify",
+        action="store_const",
+        const="all",
+        help="write nothing unless the new servers are a triad in this order, with a master",
+    )
+    # A value after a blank would be taken for a path.
+    group.add_argument(
+        "--verify=master",
+        dest="verify",
+        action="store_const",
+        const="master",
+        help="write nothing unless one of the new servers is master",
+    )
+    group.add_argument(
+        "--force", action="store_true", help="write even if --verify finds something wrong"
+    )
+    group.add_argument(
+        "--allow-group-change",
+        action="store_true",
+        help="change your own files even if you cannot keep their group",
+    )
+    group.add_argument(
+        "--preserve-mtime",
+        action="store_true",
+        help="keep the modification time of each file; without it, that is the time of the run",
+    )
+    group.add_argument(
+        "--journal",
+        metavar="FILE",
+        help="where to save the old values for --undo (default: in your state directory)",
+    )
+
+
+def _add_output(group: Any) -> None:
+    group.add_argument(
+        "--report", metavar="FILE.csv", type=file_name, help="write a table of all files"
+    )
+    group.add_argument("--by-machine", action="store_true", help="print a line for each machine")
+    group.add_argument("--json", action="store_true", help="print JSON")
+    group.add_argument(
+        "--jobs",
+        metavar="N",
+        type=integer(1, MAX_JOBS),
+        help=f"files at a time, 1 to {MAX_JOBS} (default: tuned automatically)",
+    )
+    group.add_argument(
+        "--path-timeout",
+        metavar="S",
+        type=seconds,
+        default=10.0,
+        help="give up a path that does not answer within S seconds (default 10)",
+    )
+
+
+def check_usage(options: argparse.Namespace) -> None:
+    """Raise ``ConfigError`` before any file is read (R6)."""
+    from palclient.formats.servername import parse_servername
+
+    if options.to is not None:
+        options.to = str(parse_servername(options.to, source="--to"))
+    files = {"PATH": options.paths, "--list": options.lists, "--only-failed": options.only_failed}
+    sources = {"--from": options.only_from, "--from-host": options.from_host}
+    trials = {"--dry-run": options.dry_run, "--check": options.check}
+    values = {"--registry": options.registry, "--make-reg": options.make_reg}
+    values["--every-user"] = options.every_user
+    if options.undo is not None or options.journals:
+        others = {**files, **sources, "--add": options.add, "--make-ini": options.make_ini}
+        others |= {"--journal": options.journal, "--verify": options.verify, **values}
+        _exclude("--journals" if options.journals else "--undo", others)
+    elif options.make_ini is not None:
+        _exclude("--make-ini", {**files, **sources, **trials, **values, "--port": options.port})
+    elif options.make_reg is not None:
+        others = {"--port": options.port, "--add": options.add, "--journal": options.journal}
+        others["--every-user"] = options.every_user
+        _exclude("--make-reg", {**files, **sources, **trials, **others})
+    elif not any(files.values()) and not any(values.values()):
+        raise ConfigError("One of PATH, --list, --only-failed or --registry is required.")
+    elif options.add is not None:
+        _exclude("--add", {**sources, "--port": options.port})
+    if any(values.values()):
+        _check_registry(options, has_files=any(files.values()))
+
+
+def _check_registry(options: argparse.Namespace, *, has_files: bool) -> None:
+    """Also replace each vendor by the name of its variable."""
+    options.registry = list(dict.fromkeys(map(name_variable, options.registry)))
+    if not options.registry:
+        option = "--make-reg" if options.make_reg else "--every-user"
+        raise ConfigError(f"{option} needs --registry VENDOR.")
+    if options.add is not None and not has_files:
+        raise ConfigError("--add is for INI files; --registry creates no value.")
+    if SHARED_VARIABLE in options.registry and not (options.only_from or options.from_host):
+        raise ConfigError(
+            f"{SHARED_VARIABLE} may name the servers of other vendors, too.",
+            advice="Name the old servers with --from or --from-host, or name the vendor daemon.",
+        )
+    if options.make_reg is None and registry.get_registry() is None:
+        raise ConfigError(
+            "--registry changes this computer, and only Windows has a registry.",
+            advice="Run it on the client, or add --make-reg FILE to write a file for clients.",
+        )
+
+
+def _exclude(option: str, others: dict[str, object]) -> None:
+    if given := [name for name, value in others.items() if value]:
+        raise ConfigError(f"{option} cannot be combined with {', '.join(given)}.")
