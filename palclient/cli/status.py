@@ -15,6 +15,7 @@ from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import new_screen, print_json, print_message, print_result, print_table
 from palclient.errors import TriadUnavailable
 from palclient.formats.excerpt import printable
+from palclient.platforms import REFUSAL_S
 
 if TYPE_CHECKING:
     from palclient.client.client import Client
@@ -36,8 +37,8 @@ def add_to(commands: Any) -> None:
         "--timeout",
         metavar="S",
         type=number_of_seconds,
-        default=2.0,
-        help="seconds to wait for an answer (default 2)",
+        default=max(2.0, REFUSAL_S),
+        help="seconds to wait for an answer (default 2, on Windows 2.5)",
     )
     parser.add_argument("--usage", action="store_true", help="show who holds seats, too")
     form = parser.add_mutually_exclusive_group()

@@ -22,6 +22,7 @@ from palclient.events import Listener
 from palclient.formats.proxy import Proxy
 from palclient.formats.proxy_settings import parse_choice
 from palclient.models import Counters, Holder, ServerName
+from palclient.platforms import REFUSAL_S
 from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
 from palclient.transport import AnyTransport, Transport
 from palclient.values import replace
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from palclient.models import BorrowedSeat
     from palclient.transport.tls import Trust
 
-STATUS_S = 2.0
+STATUS_S = max(2.0, REFUSAL_S)
 
 Injected = TypeVar("Injected")
 

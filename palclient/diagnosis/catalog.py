@@ -73,7 +73,8 @@ OUTRANKING = CheckKind(
         ),
         "outranked": _warning(
             "palclient ignores this setting, but FLEXnet programs obey it before any INI file."
-            " Remove it, or name the same servers."
+            " Remove it, or name the same servers; on Windows, `palclient redirect --registry"
+            " VENDOR` does that."
         ),
     },
 )
@@ -100,6 +101,9 @@ PORTS = CheckKind(
         "no-connection": _failure(
             "Check that the computer is on, and that no firewall between it and this one drops"
             " connections to this port."
+        ),
+        "too-soon": _failure(
+            "Windows takes about 2 s to report a stopped server. Repeat this with --timeout 10."
         ),
         "other-name": _failure(_CORRECT_NAMES),
     },

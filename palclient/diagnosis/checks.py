@@ -14,6 +14,7 @@ from palclient.diagnosis.facts import Facts
 from palclient.errors import CheckoutDenied, PalError, TriadUnavailable
 from palclient.formats.excerpt import printable
 from palclient.formats.license.checks import check_expiry, check_servername
+from palclient.formats.search_path import names_only
 from palclient.models import DEFAULT_PORTS, FeatureUsage, NodeStatus
 from palclient.values import Value
 
@@ -127,7 +128,7 @@ def _check_outranking(facts: Facts) -> Assessment:
     findings = [
         ("outranked", f"{one.name}={one.value} ({one.place})")
         for one in facts.outranking
-        if one.value.replace(" ", "").lower() != wanted
+        if one.value.replace(" ", "").lower() != wanted and not names_only(one.value, [wanted])
     ]
     if facts.config is not None and (other := facts.overridden) is not None:
         value = f"SERVERNAME={other.servername} in {other.path or other.source}"
@@ -166,11 +167,14 @@ def _check_ports(facts: Facts) -> Assessment:
     if not asked:
         return _NO_SERVERS
     closed = [node for node in asked if not node.connected]
-    return f"{_count(asked, facts)} accept connections", _list_unreached(
-        facts,
-        closed,
-        lambda node: "refused" if node.outcome == Outcome.REFUSED.value else "no-connection",
-    )
+    findings = _list_unreached(facts, closed, _name_closed_port)
+    return f"{_count(asked, facts)} accept connections", findings
+
+
+def _name_closed_port(node: NodeStatus) -> str:
+    if node.outcome == Outcome.REFUSED.value:
+        return "refused"
+    return "too-soon" if "too short for Windows" in node.detail else "no-connection"
 
 
 def _list_unreached(

@@ -1,9 +1,10 @@
 """Test the settings of proxies, the errors of gateways, and what other systems report."""
 
-import errno
 import runpy
 import socket
 import ssl
+import subprocess
+import sys
 import urllib.request
 
 import httpx
@@ -11,9 +12,9 @@ import pytest
 import truststore
 
 import fakeserver
-from palclient import Client, ConfigError, NoServerReachable, doctor, find_servername
+from palclient import Client, ConfigError, NoServerReachable, find_servername
 from palclient.formats.proxy import Proxy
-from palclient.transport import Transport, dial, monotonic, system
+from palclient.transport import Transport, monotonic, system
 from palclient.transport.proxies import find_system_proxies
 from palclient.transport.tls import Handshake, Trust
 from palclient.transport.wakeup import Wakeup
@@ -197,16 +198,34 @@ def test_certificate_errors_of_windows_and_macos_are_explained(codes, words, mon
             assert words in refusal(server.port, tls=True), code
 
 
-def test_the_slow_refusal_of_windows_is_no_firewall(monkeypatch):
-    """The doctor waits long enough; a shorter wait says that it cannot tell."""
+SLOW_REFUSAL = """
+import errno, socket, sys, time
+import palclient.platforms
+palclient.platforms.REFUSAL_S = 2.5
+def connect(_address, timeout, **_):
+    time.sleep(min(timeout, 2.05))
+    raise TimeoutError if timeout < 2.05 else OSError(errno.ECONNREFUSED, "refused")
+socket.create_connection = connect
+from palclient.cli import main
+main([*sys.argv[1:], "--servers", "1@127.0.0.1,2@localhost,3@127.0.0.1"])
+"""
 
-    def connect(_address, timeout, **_):
-        raise TimeoutError if timeout < 2.05 else OSError(errno.ECONNREFUSED, "refused")
 
-    monkeypatch.setattr(socket, "create_connection", connect)
-    monkeypatch.setattr(dial, "REFUSAL_S", 2.5)
-    assert doctor(servers="1@127.0.0.1").first_failure.reason == "refused"
-    assert "too short for Windows to report a stopped server" in refusal(1)
+@pytest.mark.parametrize(
+    "command,words",
+    [
+        ("status", "unreachable: refused"),
+        ("doctor", "no program listens"),
+        ("status --timeout 0.3", "too short for Windows to report a stopped server"),
+        ("doctor --timeout 2", "Repeat this with --timeout"),
+    ],
+)
+def test_the_slow_refusal_of_windows_is_no_firewall(command, words):
+    """The defaults wait long enough; a shorter wait says that it cannot tell."""
+    program = [sys.executable, "-c", SLOW_REFUSAL, *command.split()]
+    done = subprocess.run(program, capture_output=True, text=True, timeout=60, check=True)
+    assert words in done.stdout
+    assert "firewall" not in done.stdout + done.stderr
 
 
 def test_macos_probes_idle_connections(monkeypatch):
