@@ -110,7 +110,7 @@ class Run(Generic[T]):
         self._triad.wait_until_serving(WAIT_S)
         self._members = [self._start_member(kind) for kind in self._kinds]
         for member in self._members:
-            member.wait_resting(time.monotonic() + REST_S)
+            self._admit(member)
         return self
 
     def __exit__(
@@ -135,6 +135,12 @@ class Run(Generic[T]):
             str(self._clients_each),
             through=self._through,
         )
+
+    def _admit(self, member: Member) -> None:
+        """Wait until a new process is ready. Each client may keep two threads: renewals, events."""
+        member.wait_resting(time.monotonic() + REST_S)
+        pid, more = member.process.pid, 2 * self._clients_each
+        self.gauges.expect_at_rest(member.name, pid, more_threads=more)
 
     def play(self, number: int, kind: str) -> Outcome:
         """Run one episode.
@@ -253,7 +259,7 @@ class Run(Generic[T]):
             if member.ended_at is not None:
                 member.close()
                 self._members[position] = self._start_member(member.kind)
-                self._members[position].wait_resting(time.monotonic() + REST_S)
+                self._admit(self._members[position])
 
 
 def _measure(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import statistics
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import astuple, dataclass, field
 from pathlib import Path
@@ -13,6 +14,8 @@ DESCRIPTORS_MORE, THREADS_MORE, MEMORY_MORE_KIB = 24, 4, 24 * 1024
 It is what a process typically uses in the second half of a run, beyond its maximum in the first. A
 leak of one per request amounts to hundreds.
 """
+# How long the idle workers of a client may take to end, on a busy machine.
+DRAIN_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +46,17 @@ class Gauges:
     """The readings of each process in order, by name and pid."""
 
     readings: dict[tuple[str, int], list[Reading]] = field(default_factory=dict)
+    _threads_at_rest: dict[tuple[str, int], int] = field(default_factory=dict)
+
+    def expect_at_rest(self, name: str, pid: int, *, more_threads: int) -> None:
+        """Require that a process at rest comes back to its present threads, and so many more.
+
+        This replaces the comparison of its readings: they count idle workers, whose number tells
+        only how many nodes were asked at once in the last seconds.
+        """
+        now = reading(pid)
+        if now is not None:
+            self._threads_at_rest[name, pid] = now.threads + more_threads
 
     def take(self, pids: Mapping[str, int | None]) -> None:
         """Read all processes; the clients must be idle."""
@@ -51,14 +65,21 @@ class Gauges:
             if pid is not None and now is not None:
                 self.readings.setdefault((name, pid), []).append(now)
 
-    def grown(self) -> Iterator[str]:
-        """Return the processes that use more than they should."""
+    def grown(self, drain_s: float = DRAIN_S) -> Iterator[str]:
+        """Return the processes that use more than they should. Waits for idle workers to end."""
+        until = time.monotonic() + drain_s
+        for (name, pid), most in self._threads_at_rest.items():
+            while (now := reading(pid)) and now.threads > most:
+                if time.monotonic() >= until:
+                    yield f"{name} (process {pid}): {now.threads} threads at rest, not {most}"
+                    break
+                time.sleep(0.1)
         for (name, pid), taken in self.readings.items():
             before, after = _halves(taken)
             more = _more(before, after)
             if (
                 more.descriptors > DESCRIPTORS_MORE
-                or more.threads > THREADS_MORE
+                or (more.threads > THREADS_MORE and (name, pid) not in self._threads_at_rest)
                 or more.memory_kib > MEMORY_MORE_KIB
             ):
                 yield f"{name} (process {pid}): at most {before}, then usually {after}"

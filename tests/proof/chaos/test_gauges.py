@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 
 import pytest
 
+from tests.children import LIMIT_S
 from tests.proof.chaos.gauges import DESCRIPTORS_MORE, Gauges, Reading, reading
 
 
@@ -42,3 +44,30 @@ def test_a_running_process_can_be_measured_and_an_ended_one_cannot() -> None:
     assert now.descriptors > 2
     assert now.memory_kib > 1000
     assert reading(2**22 + 1) is None
+
+
+THREE_THREADS = """
+import sys, threading
+ended = threading.Event()
+print(flush=True), input()
+for _ in range(3):
+    threading.Thread(target=ended.wait, daemon=True).start()
+print(flush=True), input()
+ended.set(), sys.stdin.read()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the kernel's own count")
+def test_threads_that_stay_at_rest_are_a_leak_and_those_that_end_are_not() -> None:
+    """One too many is enough."""
+    command, pipe = [sys.executable, "-c", THREE_THREADS], subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
+        watched = Gauges()
+        process.stdout.readline()
+        watched.expect_at_rest("client", process.pid, more_threads=2)
+        print(file=process.stdin, flush=True)
+        process.stdout.readline()
+        (grown,) = watched.grown(drain_s=0.0)
+        assert grown.endswith("4 threads at rest, not 3")
+        print(file=process.stdin, flush=True)
+        assert not list(watched.grown(LIMIT_S))
