@@ -301,6 +301,8 @@ class MasterSearch:
         else:
             outcome, detail, sent = event.outcome, event.detail, event.sent
         self.may_have_acted |= sent
+        if outcome is Outcome.TIMED_OUT and not sent and self._is_hurried_repetition(attempt):
+            return None
         if attempt.parking and self.nodes[attempt.call.node].has_answered:
             detail = f"held the request: {detail}" if outcome is Outcome.TIMED_OUT else detail
         self._note(attempt, event.now, outcome.value, detail, answered=False)
@@ -316,6 +318,11 @@ class MasterSearch:
                 # The connection may have been dead, not the node: the next one is new.
                 self.schedule.ask_again(attempt.call.node, event.now)
         return None
+
+    def _is_hurried_repetition(self, attempt: Attempt) -> bool:
+        """Return whether a failed node was asked again too near the deadline to learn anything."""
+        has_failed = self.nodes[attempt.call.node].failures > 0
+        return has_failed and not self._is_late(attempt, self.deadline)
 
     def _handle_failure(self, attempt: Attempt, now: float, least_s: float, *, ids: int) -> None:
         node = self.nodes[attempt.call.node]

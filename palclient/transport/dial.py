@@ -48,7 +48,7 @@ class Dial:
         self._tried: dict[Address, float] = {}
         self._errors: dict[Address, TransportError] = {}
         self._stream: httpcore.NetworkStream | None = None
-        self._is_over = False
+        self._is_over = self._has_waited = False
 
     def connect(self) -> httpcore.NetworkStream:
         """Block until an address connects. Raises TransportError if none does in time."""
@@ -80,6 +80,8 @@ class Dial:
         if not errors:
             if self._search.is_over and self._search.error:
                 return TransportError(Outcome.NAME_UNKNOWN, f"{self._host}: {self._search.error}")
+            if not self._has_waited:
+                return TransportError(Outcome.TIMED_OUT, "no time was left to connect")
             waited = f"the name {self._host} was not resolved within {waited_s:.3g} s"
             return TransportError(Outcome.TIMED_OUT, waited)
         silent = [each for each, error in errors.items() if error.outcome is Outcome.TIMED_OUT]
@@ -105,6 +107,7 @@ class Dial:
         elif untried:
             self._wakeup.wait(self._next_at - now)
         else:
+            self._has_waited = True
             self._wakeup.wait(min(self._by, search.late_at if now < search.late_at else inf) - now)
 
     def _begin(self, untried: list[Address], now: float, *, is_alone: bool) -> None:

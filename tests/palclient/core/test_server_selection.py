@@ -919,3 +919,16 @@ def test_a_failure_says_whether_a_node_may_have_processed_the_request() -> None:
         False,
         2.0,
     )
+
+
+@pytest.mark.parametrize("left_s, outcomes", [(0.001, []), (0.2, ["timed out"])])
+def test_a_repetition_that_the_deadline_left_no_time_to_connect_is_not_listed(
+    left_s: float, outcomes: list[str]
+) -> None:
+    """It says nothing about a node that has refused before."""
+    one = triad(down(), servers="27000@lic1")
+    late = fails(Outcome.TIMED_OUT, sent=False, after_s=left_s / 2)
+    one.net.after(0.1, lambda: one.says("primary", late))
+    error = failed(one, timeout_s=0.5 + left_s)
+    assert len(one.asked) == 2
+    assert [probe.outcome for probe in error.probes] == ["refused", *outcomes]
