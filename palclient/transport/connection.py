@@ -75,7 +75,8 @@ class Connection(httpcore.NetworkStream):
             self._duplicate()
         self.received_bytes, self._start = 0, b""
         url = httpcore.URL(scheme=b"http", host=self._origin.host, port=self.key[1], target=target)
-        request = httpcore.Request(method, url, headers=list(headers), content=body)
+        parts = [body] if body else []
+        request = httpcore.Request(method, url, headers=list(headers), content=parts)
         response = self._http.handle_request(request)
         if not self.received_bytes:
             raise TransportError(Outcome.NOT_HTTP, "answered an earlier request twice")

@@ -33,11 +33,12 @@ class Transport(HttpxTransport):
         trust: Trust | None = None,
         proxies: Proxies | None = None,
     ) -> None:
-        from palclient.transport.network import NetworkTransport
+        from palclient.transport.network import NetworkTransport, build_request
 
         self.connections = ConnectionPool()
         self.names = Resolver(resolve)
         super().__init__(NetworkTransport(self.connections, self.names, trust, proxies), trust)
+        self._request = build_request
 
     @property
     def last_sent(self) -> object:

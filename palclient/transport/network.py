@@ -7,7 +7,9 @@ replace it, so an application that mocks its own API would get no seat.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, cast
+from urllib.parse import quote
 
 from palclient.core.flow import Outcome
 from palclient.core.gateways import PROXY_MEANINGS
@@ -25,6 +27,25 @@ if TYPE_CHECKING:
     from palclient.transport.proxies import Proxies
     from palclient.transport.resolver import Resolver
     from palclient.transport.tls import Handshake, Trust
+
+_parse_origin = lru_cache(maxsize=64)(httpx.URL)
+
+
+def build_request(
+    method: str, url: str, headers: dict[str, str], content: bytes, extensions: dict[str, Any]
+) -> httpx.Request:
+    """Return a request for ``NetworkTransport``, with its path in httpx's extension ``target``.
+
+    Each seat has a URL of its own, and parsing these would take a sixth of the time of a checkout.
+    """
+    scheme, _, authority, path = url.split("/", 3)
+    if not path.isprintable():
+        raise httpx.InvalidURL(f"a path must be printable, got {path!r}")
+    extensions["target"] = quote(f"/{path}", safe="/?&=%").encode()
+    if content or "Content-Type" in headers:
+        headers["Content-Length"] = str(len(content))
+    origin, stream = _parse_origin(f"{scheme}//{authority}"), httpx.ByteStream(content)
+    return httpx.Request(method, origin, headers=headers, stream=stream, extensions=extensions)
 
 
 class NetworkTransport(httpx.BaseTransport):
@@ -126,7 +147,8 @@ class NetworkTransport(httpx.BaseTransport):
         connection: Connection,
         proxy: Proxy | None,
     ) -> httpx.Response:
-        target, headers = request.url.raw_path, request.headers.raw
+        target, headers = request.extensions["target"], request.headers.raw
+        content = b"".join(cast("httpx.ByteStream", request.stream))
         if proxy is not None and self._trust is None:
             target = b"http://" + format_authority(exchange.call).encode() + target
             headers = [*headers, *proxy.headers, (b"Cache-Control", b"no-cache, no-store")]
@@ -137,7 +159,7 @@ class NetworkTransport(httpx.BaseTransport):
         # sees these.
         exchange.sent, self._pool.last_sent = True, object()
         with Using(exchange, connection, self._pool) as using:
-            response = connection.send(request.method, target, headers, request.content)
+            response = connection.send(request.method, target, headers, content)
             # Under a proxy with TLS, the socket has the session with that proxy.
             is_nested = proxy is not None and proxy.scheme == "https"
             if self._trust is not None and not connection.reused and not is_nested:
