@@ -29,17 +29,19 @@ PRAGMA journal_mode = WAL;
 PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS days (
     day TEXT, feature TEXT, user TEXT, peak INTEGER, licensed INTEGER, seat_s REAL,
-    checkouts INTEGER, denials INTEGER, queued INTEGER,
+    checkouts INTEGER, denials INTEGER, no_seat INTEGER, queued INTEGER,
     PRIMARY KEY (day, feature, user)
 ) WITHOUT ROWID;
 PRAGMA user_version = {SCHEMA_VERSION};
 """
 
 _ADD = """
-INSERT INTO days VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (day, feature, user) DO UPDATE SET
+INSERT INTO days VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+ON CONFLICT (day, feature, user) DO UPDATE SET
     peak = max(peak, excluded.peak), licensed = max(licensed, excluded.licensed),
     seat_s = seat_s + excluded.seat_s, checkouts = checkouts + excluded.checkouts,
-    denials = denials + excluded.denials, queued = queued + excluded.queued
+    denials = denials + excluded.denials, no_seat = no_seat + excluded.no_seat,
+    queued = queued + excluded.queued
 """
 
 log = logging.getLogger("palserver")

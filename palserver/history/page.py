@@ -39,7 +39,7 @@ svg { min-width: 36rem; font-size: 13px; fill: currentColor }
 
 _LEGEND = (
     '<p><span class="peak">&#9632;</span> Peak of the day &emsp;<span class="short">&#9632;</span>'
-    " Peak of a day with denied or queued checkouts &emsp;<b>- - -</b> Licensed seats</p>"
+    " Peak of a day on which someone found no seat &emsp;<b>- - -</b> Licensed seats</p>"
 )
 
 
@@ -101,8 +101,8 @@ def _chart(days: Sequence[Line]) -> Iterator[str]:
     limit, width = [], min(0.8 * day_width, BAR_LIMIT)
     for number, day in zip(numbers, days, strict=True):
         x, height = (number - numbers[0]) * day_width, day["peak"] * seat_height
-        kind = "short" if day["denials"] or day["queued"] else "peak"
-        title = "{day}: {peak} of {limit} seats, {denials} denied, {queued} queued".format_map(day)
+        kind = "short" if day["no_seat"] or day["queued"] else "peak"
+        title = "{day}: {peak} of {limit} seats, {no_seat} denied, {queued} queued".format_map(day)
         yield (
             f'<rect class="{kind}" x="{x + (day_width - width) / 2:.2f}" y="{HEIGHT - height:.1f}"'
             f' width="{width:.2f}" height="{height:.1f}"><title>{title}</title></rect>'

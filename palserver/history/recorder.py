@@ -17,6 +17,8 @@ from palserver.model.seats import Record, SeatRecord
 STEPS_AT_ONCE = 500
 """A few milliseconds of the event loop."""
 
+SHORTAGES = frozenset({"seats-taken", "reserved", "too-many-asked"})
+
 Change = tuple[Record | None, int]
 """A record that left the table (-1), or entered it (1)."""
 
@@ -44,8 +46,7 @@ class Recorder:
 
     def settle(self, limits: Mapping[str, int], *, is_last: bool = False) -> None:
         """Count the time of held seats until now; ``is_last`` at the end of a term."""
-        self._tally.set_limits(limits, time.time())
-        self._jobs.append(self._settle(time.time(), is_last=is_last))
+        self._jobs.append(self._settle(limits, time.time(), is_last=is_last))
 
     async def flush(self) -> None:
         """Count and write all that was noted before this call."""
@@ -73,13 +74,20 @@ class Recorder:
                 yield
         for event in events:
             if event.word != "IN":
-                self._tally.count(event.feature, str(event.holder["user"]), event.word, at_s)
-                self._tally.count(event.feature, ALL_USERS, event.word, at_s)
+                no_seat = event.word == "DENIED" and problem_of(event) in SHORTAGES
+                for user in (str(event.holder["user"]), ALL_USERS):
+                    self._tally.count(event.feature, user, event.word, at_s, no_seat=no_seat)
                 yield
 
-    def _settle(self, at_s: float, *, is_last: bool) -> Iterator[None]:
+    def _settle(self, limits: Mapping[str, int], at_s: float, *, is_last: bool) -> Iterator[None]:
         for feature, user in list(self._tally.held):
             self._tally.change(feature, user, 0, at_s)
             yield
+        self._tally.set_limits(limits, at_s)
         if is_last:
             self._tally.held.clear()
+
+
+def problem_of(denial: UsageEvent) -> str:
+    """Return why a checkout was denied, such as ``seats-taken``."""
+    return str(denial.details["type"]).rpartition(":")[2]

@@ -19,7 +19,9 @@ Line = dict[str, Any]
 
 NO_USE = "No use is recorded for this period."
 
-CSV_COLUMNS = "by feature user day limit peak hours checkouts denials queued days_at_limit".split()
+CSV_COLUMNS = (
+    "by feature user day limit peak hours checkouts denials no_seat queued days_at_limit".split()
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,6 +73,7 @@ def _group(rows: Iterable[Row], *names: str) -> list[Line]:
             "hours": round(sum(row.seat_s for row in group) / HOUR_S, 6),
             "checkouts": sum(row.checkouts for row in group),
             "denials": sum(row.denials for row in group),
+            "no_seat": sum(row.no_seat for row in group),
             "queued": sum(row.queued for row in group),
         }
         for _, group in sorted(groups.items())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import UTC, date, datetime, time, timedelta
+from operator import attrgetter
 from typing import NamedTuple
 
 ALL_USERS = ""
@@ -14,7 +15,8 @@ class Row(NamedTuple):
     """The use of a feature by one user, or by all, on one day.
 
     Rows with the same first three members combine: ``peak`` and ``limit`` by their maximum, the
-    others by their sum. ``limit`` counts the licensed seats.
+    others by their sum. ``limit`` counts the licensed seats, ``no_seat`` those of the ``denials``
+    that more seats would have prevented.
     """
 
     day: str
@@ -25,15 +27,19 @@ class Row(NamedTuple):
     seat_s: float
     checkouts: int
     denials: int
+    no_seat: int
     queued: int
 
 
 class _Sums:
-    __slots__ = ("checkouts", "denials", "limit", "peak", "queued", "seat_s")
+    __slots__ = ("checkouts", "denials", "limit", "no_seat", "peak", "queued", "seat_s")
 
-    def __init__(self) -> None:
-        self.peak = self.limit = self.checkouts = self.denials = self.queued = 0
-        self.seat_s = 0.0
+    def __init__(self, limit: int) -> None:
+        self.peak = self.checkouts = self.denials = self.no_seat = self.queued = 0
+        self.limit, self.seat_s = limit, 0.0
+
+
+_values = attrgetter(*Row._fields[3:])
 
 
 class Tally:
@@ -48,6 +54,7 @@ class Tally:
     def __init__(self) -> None:
         self.held: dict[tuple[str, str], tuple[int, float]] = {}
         self._sums: dict[tuple[str, str, str], _Sums] = {}
+        self._limits: Mapping[str, int] = {}
         self._day, self._day_from_s, self._day_until_s = "", 0.0, 0.0
 
     def change(self, feature: str, user: str, seats: int, at_s: float) -> None:
@@ -65,15 +72,17 @@ class Tally:
             sums = self._sums_at(feature, user, at_s)
             sums.peak = max(sums.peak, held)
 
-    def count(self, feature: str, user: str, word: str, at_s: float) -> None:
+    def count(self, feature: str, user: str, word: str, at_s: float, *, no_seat: bool) -> None:
         """Count an event, given by its word in the debug log."""
         sums = self._sums_at(feature, user, at_s)
         sums.checkouts += word == "OUT"
         sums.denials += word == "DENIED"
+        sums.no_seat += no_seat
         sums.queued += word == "QUEUED"
 
     def set_limits(self, limits: Mapping[str, int], at_s: float) -> None:
-        """Note the licensed seats of each feature."""
+        """Note the licensed seats of each feature, also for the days that follow."""
+        self._limits = limits
         for feature, limit in limits.items():
             sums = self._sums_at(feature, ALL_USERS, at_s)
             sums.limit = max(sums.limit, limit)
@@ -81,10 +90,7 @@ class Tally:
     def take_rows(self) -> list[Row]:
         """Return what was counted since the last call."""
         taken, self._sums = self._sums, {}
-        return [
-            Row(*key, sums.peak, sums.limit, sums.seat_s, sums.checkouts, sums.denials, sums.queued)
-            for key, sums in taken.items()
-        ]
+        return [Row._make(key + _values(sums)) for key, sums in taken.items()]
 
     def _sums_at(self, feature: str, user: str, at_s: float) -> _Sums:
         if not self._day_from_s <= at_s < self._day_until_s:
@@ -93,7 +99,9 @@ class Tally:
             self._day, self._day_from_s = day.isoformat(), midnight.timestamp()
             self._day_until_s = (midnight + timedelta(days=1)).timestamp()
         key = self._day, feature, user
-        return self._sums.get(key) or self._sums.setdefault(key, _Sums())
+        if key not in self._sums:
+            self._sums[key] = _Sums(self._limits.get(feature, 0) if user == ALL_USERS else 0)
+        return self._sums[key]
 
 
 def local_day(at_s: float) -> date:

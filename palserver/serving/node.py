@@ -11,7 +11,7 @@ from dataclasses import asdict, replace
 from itertools import count
 from typing import Any
 
-from palserver.history.recorder import Change, Recorder
+from palserver.history.recorder import Change, Recorder, problem_of
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.addresses import named
 from palserver.model.alerts import Alert, certificate_alerts, license_alerts
@@ -82,12 +82,12 @@ class Node:
         self.name = named((host_of(files.server), self._port))
         if self._master:
             self._master.reconfigure(self.config)
-        self._settled_at = LONG_AGO
+            self.settle_history()
         self._warned_at.clear()
         for remark in files.remarks():
             log.warning("%s", remark)
         for feature, seats in files.features.items():
-            log.info("%s: %d seats", feature, seats)
+            log.info("%s: %d seat%s", feature, seats, "s" * (seats != 1))
         log.info("Options file: %s", files.options.path if files.options else "none")
         self._warn()
 
@@ -112,9 +112,9 @@ class Node:
             self._answer_parked(parked.call.token, self._hint().refuse_without_master())
 
     async def _serve_term(self, term: Term) -> None:
-        self.history.begin_term(term.table.records())
         self._master = Master(self.store, term, self.config, self._publish)
-        self._settled_at = LONG_AGO
+        self.settle_history()
+        self.history.begin_term(term.table.records())
         self.has_served.set()
         log.info("CONNECTED, master is %s", host_of(self.files.server))
         self._follow_store()
@@ -232,7 +232,7 @@ class Node:
         for event in events:
             if event.word == "DENIED":
                 feature = event.feature if event.feature in self.config.features else ""
-                self.denials[feature, str(event.details["type"]).rpartition(":")[2]] += 1
+                self.denials[feature, problem_of(event)] += 1
 
     # --- housekeeping -----------------------------------------------------------------------------
 

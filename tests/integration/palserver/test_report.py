@@ -1,0 +1,95 @@
+"""How many seats should we buy? The history of a server, and its report in each form."""
+
+import csv
+import json
+from html.parser import HTMLParser
+
+import pytest
+
+from tests.servers import DAY_S
+
+pytestmark = pytest.mark.real
+
+
+def test_the_report_counts_across_a_kill_and_without_the_server(server):
+    """Seats that are still held count too; two windows that share a seat count once."""
+    server.write_license(F="permanent 3 DUP_GROUP=U")
+    server.start(ahead_s=0)
+    ann = server.take(count=2).body["id"]
+    assert [server.take(user=user).status for user in ("bob", "bob", "eve")] == [201, 201, 409]
+    server.execute("ahead_s = 36_000")
+    server.give_back(ann)
+    assert "eve" in server.command("report").stdout
+    server.kill()
+    server.start(ahead_s=36_000).execute("ahead_s += 72_000")
+    report = json.loads(server.command("report", "--json").stdout)
+    users = [(u["user"], u["peak"], round(u["hours"]), u["denials"]) for u in report["users"]]
+    assert users == [("bob", 1, 30, 0), ("ann", 2, 20, 0), ("eve", 0, 0, 1)]
+    (feature,) = report["features"]
+    assert [round(feature[name]) for name in ("limit", "peak", "hours")] == [3, 3, 50]
+    assert {day["limit"] for day in report["days"]} == {3}
+    server.kill()
+    last = json.loads(server.command("report", "--json", "--since", report["until"]).stdout)
+    assert last["days"] == report["days"][-1:]
+
+
+def test_a_damaged_history_stops_no_checkout(server):
+    """It is named, with its remedy."""
+    server.state.mkdir()
+    (server.state / "history.db").write_bytes(b"x" * 5000)
+    assert server.start().take().status == 201
+    server.wait_for_log("move it away")
+    server.kill()
+    assert "history.db" in server.command("report").stderr
+    (server.state / "history.db").unlink()
+    assert "ann" in server.start().command("report").stdout
+
+
+def test_each_day_has_its_limit_and_only_a_shortage_asks_for_seats(server):
+    """Also the days that pass while the machine sleeps."""
+    server.options.write_text("EXCLUDE F USER eve\n")
+    server.start(ahead_s=0).take(count=3, for_s=10 * DAY_S)
+    server.execute(f"ahead_s += {3 * DAY_S}")
+    assert [server.take(user=user).status for user in ("bob", "eve")] == [409, 403]
+    report = json.loads(server.command("report", "--json").stdout)
+    assert {(day["limit"], day["peak"]) for day in report["days"]} == {(3, 3)}
+    (feature,) = report["features"]
+    assert (feature["denials"], feature["no_seat"]) == (2, 1)
+    assert feature["days_at_limit"] == len(report["days"]) >= 3
+
+
+class Page(HTMLParser):
+    """The tags and texts of a page."""
+
+    def __init__(self, text):
+        super().__init__()
+        self.tags, self.texts = set(), set()
+        self.feed(text)
+
+    def handle_starttag(self, tag, _):
+        """Note a tag."""
+        self.tags.add(tag)
+
+    def handle_data(self, data):
+        """Note a text."""
+        self.texts.add(data.strip())
+
+
+def test_names_stay_text(server, tmp_path):
+    """Clients choose the names of users, and those of features that are denied."""
+    users, feature = ["<img src=x>&amp;", '=SUM(1;2),"x"', "Zoë 山田"], "@<script>"
+    server.start()
+    assert [server.take(user=user).status for user in users] == [201] * 3
+    assert server.take(feature=feature, user=users[0]).status == 404
+    report = json.loads(server.command("report", "--json").stdout)
+    assert {line["user"] for line in report["users"]} == set(users)
+    table = server.command("report").stdout
+    assert all(name in table for name in [*users, feature])
+    for form in ("csv", "html"):
+        assert server.command("report", f"--{form}", tmp_path / form).returncode == 0
+    with open(tmp_path / "csv", encoding="utf-8-sig", newline="") as file:
+        cells = {cell for row in csv.reader(file) for cell in row}
+    assert cells >= {users[0], f"'{users[1]}", users[2], f"'{feature}"}
+    page = Page((tmp_path / "html").read_text("utf-8"))
+    assert page.texts >= {*users, feature}
+    assert page.tags & {"img", "script", "svg", "rect"} == {"svg", "rect"}
