@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from email.utils import formatdate
 
+from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from uvicorn import Config
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 from uvicorn.server import ServerState
@@ -140,6 +141,7 @@ class Connection(HttpToolsProtocol):
         super().__init__(web.config, web.state, {})
         self._web = web
         self._head_bytes = 0
+        self._plain_head = b""
         self._is_receiving = False
         self.is_waiting = False
         self.closes_at = 0.0
@@ -177,12 +179,36 @@ class Connection(HttpToolsProtocol):
             else:
                 piece, data = data[:room], data[room:]
                 self._head_bytes += len(piece)
-                super().data_received(piece)
+                data = self._parse(piece) + data
+
+    def _parse(self, data: bytes) -> bytes:
+        """Parse data, and return what must be parsed again."""
+        self._unset_keepalive_if_required()
+        try:
+            self.parser.feed_data(data)
+        except HttpParserError:
+            self.send_400_response("Invalid HTTP request received.")
+        except HttpParserUpgrade as upgrade:
+            head, self._plain_head = self._plain_head, b""
+            if head:
+                self.parser, self._head_bytes = HttpRequestParser(self), 0
+                return head + data[upgrade.args[0] :]
+        return b""
 
     def on_message_begin(self) -> None:
         """Start the time for a request."""
         self.closes_at, self._is_receiving = time.monotonic() + REQUEST_S, True
         super().on_message_begin()
+
+    def on_headers_complete(self) -> None:
+        """Start a request. Java's client offers HTTP/2, at which httptools would skip the body."""
+        if self.parser.should_upgrade() and b"upgrade" in dict(self.headers):
+            version = self.parser.get_http_version().encode()
+            lines = [b"%b %b HTTP/%b" % (self.parser.get_method(), self.url, version)]
+            lines += [b"%b:%b" % field for field in self.headers if field[0] != b"upgrade"]
+            self._plain_head = b"\r\n".join([*lines, b"", b""])
+        else:
+            super().on_headers_complete()
 
     def on_body(self, body: bytes) -> None:
         """Take a part of the body, which the application limits."""
@@ -191,6 +217,8 @@ class Connection(HttpToolsProtocol):
 
     def on_message_complete(self) -> None:
         """Start the time for the reply."""
+        if self._plain_head:
+            return
         self.closes_at, self._is_receiving = time.monotonic() + REPLY_S, False
         self._head_bytes, self.is_waiting = 0, not self.cycle.response_complete
         super().on_message_complete()

@@ -148,11 +148,12 @@ def test_wrong_requests_get_a_problem(master, call, body, headers, status):
 
 
 def test_one_connection_carries_many_requests(master):
-    """Also a body in chunks. What is not HTTP gets a problem."""
+    """Also a body in chunks, and one with an offer of HTTP/2. What is not HTTP gets a problem."""
     post = b"POST /v1/renewals HTTP/1.1\r\nhost: localhost\r\n"
     requests = {
         post + b'content-length: 10\r\n\r\n{"ids":[]}': 200,
         post + b'transfer-encoding: chunked\r\n\r\n3\r\n{"i\r\n7\r\nds":[]}\r\n0\r\n\r\n': 200,
+        post + b'connection: upgrade\r\nupgrade: h2c\r\ncontent-length: 10\r\n\r\n{"ids":[]}': 200,
         b"hello\r\n\r\n": 400,
     }
     with master.connect() as connection:
