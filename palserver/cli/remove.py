@@ -7,11 +7,13 @@ import json
 import sys
 
 from palclient.errors import PalError
-from palclient.formats.excerpt import as_word
+from palclient.formats.excerpt import as_word, printable
 from palserver.cli.arguments import add_state_dir, state_dir
 from palserver.site.admin_channel import send_command
 
 SUMMARY = "free the seats of a user"
+
+SIMILAR_SHOWN = 3
 
 _FORCE = "Add --force to free it here. The borrower can still use it until its time ends."
 
@@ -35,12 +37,13 @@ def execute(arguments: argparse.Namespace) -> None:
     who = f"{user}@{host}" if host else user
     borrowed = PalError(f"{who} has borrowed a seat of {feature}.", advice=_FORCE)
     if not result["removed"]:
-        advice = "`palclient status` lists the holders."
-        raise (
-            borrowed
-            if result["borrowed"]
-            else PalError(f"{who} holds no seat of {feature}.", advice=advice)
-        )
+        if result["borrowed"]:
+            raise borrowed
+        advice = "`palclient status --usage` lists the holders."
+        if similar := result["similar"][:SIMILAR_SHOWN]:
+            names = " or ".join(f'"{one}" on "{on}"' for one, on in similar)
+            advice = f"Did you mean {printable(names)}?"
+        raise PalError(f"{who} holds no seat of {feature}.", advice=advice)
     if result["borrowed"]:
         print(borrowed, file=sys.stderr)
     if arguments.json:

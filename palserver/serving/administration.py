@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from palclient.errors import ConfigError, PalError
+from palclient.formats.excerpt import as_word
 from palserver.serving.master import Pending
 from palserver.serving.node import Node
 from palserver.site.files import Files, read_files
@@ -66,7 +67,10 @@ class Administration:
     async def remove(
         self, *, feature: str, user: str, host: str | None, force: bool
     ) -> Mapping[str, object]:
-        """Free the seats of a user. Returns those ``removed``, and the ``borrowed`` ones left."""
+        """Free the seats of a user. Returns those ``removed``, and the ``borrowed`` ones left.
+
+        If there are none, ``similar`` has the user and host of holders who may be meant.
+        """
         master = self._node.master
         advice = "`palclient doctor` says why. Then repeat this command."
         if master is None or master.is_read_only:
@@ -77,7 +81,9 @@ class Administration:
         reply = await answer
         if reply.status != 200:
             raise PalError("The removal may not have been stored.", advice=advice)
-        return reply.body
+        if any(reply.body.values()):
+            return reply.body
+        return {**reply.body, "similar": _similar(master.holders(feature), user, host)}
 
     async def history(self) -> Mapping[str, object]:
         """Bring the history file up to date.
@@ -89,6 +95,16 @@ class Administration:
         is_behind = self._node.history.file.is_failing
         missing = ["The latest use is missing: the history cannot be written."] if is_behind else []
         return {"rows": [], "missing": missing}
+
+
+def _similar(holders: Iterable[Mapping[str, Any]], user: str, host: str | None) -> list[list[str]]:
+    """Logs show a blank as ``_``, and Windows ignores the case of names."""
+
+    def is_like(name: str, given: str | None) -> bool:
+        return given is None or as_word(name).casefold() == as_word(given).casefold()
+
+    names = {(each["user"], each.get("host") or "") for each in holders}
+    return sorted([one, on] for one, on in names if is_like(one, user) and is_like(on, host))
 
 
 def _check_place(old: Files, new: Files) -> None:

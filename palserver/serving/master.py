@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
 from palserver.history.recorder import Change
 from palserver.licensing.option_rules import rules_of
 from palserver.licensing.service import Decision, LicenseService
+from palserver.licensing.sharing import feature_of
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model import timing
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import ProblemReply, problem
 from palserver.model.requests import Checkout, Request, Return
-from palserver.model.seats import Record, Version, first_number
+from palserver.model.seats import Record, Version, first_number, grant_of
 from palserver.store.base import Store, Term
 
 GRACE_S = 24 * timing.HOUR_S
@@ -95,6 +97,10 @@ class Master:
             answer.set_result(decision.reply)
         else:
             self._waiting.append((answer, decision))
+
+    def holders(self, feature: str) -> Iterator[dict[str, Any]]:
+        """Yield who holds seats of a feature. Scans the table."""
+        return (grant_of(seat).holder for seat in self._table.held() if feature_of(seat) == feature)
 
     def reconfigure(self, config: NodeConfig) -> None:
         """Serve another license and other options from now on."""

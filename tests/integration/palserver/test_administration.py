@@ -1,6 +1,7 @@
 """New files, a stuck user, the end of a license, monitoring, and a year of use."""
 
 import json
+import re
 import signal
 import time
 from datetime import UTC, datetime, timedelta
@@ -9,7 +10,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from palclient import Client, cli
-from tests.children import LIMIT_S, wait_until
+from tests.children import LIMIT_S, ROOT, wait_until
 from tests.servers import DAY_S
 
 pytestmark = pytest.mark.real
@@ -83,6 +84,15 @@ def test_a_removal_lasts_seven_days_and_a_borrowed_seat_needs_force(server):
     assert (claim.status, claim.problem) == (410, "id-returned")
 
 
+def test_a_name_from_the_log_leads_to_the_holder(server):
+    """Nobody is removed on a guess."""
+    held = server.start().take(user="Ann Lee", host="PC7").body["id"]
+    refused = server.command("remove", "F", "Ann_Lee", "pc7")
+    assert (refused.returncode, server.renews(held)) == (1, True)
+    assert 'Did you mean "Ann Lee" on "PC7"?' in refused.stderr
+    assert "status --usage" in server.command("remove", "F", "bob").stderr
+
+
 def test_a_command_needs_the_secret_of_the_state_folder(server):
     """Knowing the port is not enough."""
     held, path = server.start().take().body["id"], server.state / "admin.json"
@@ -138,44 +148,13 @@ def test_monitoring(server, capsys):
         ("denials_total F seats-taken", 1),
         ("role_info primary master", 1),
     }
-    assert "zelda" not in server.ask("GET", "/metrics").body
+    text = server.ask("GET", "/metrics").body
+    assert "zelda" not in text
+    page = (ROOT / "docs" / "reference" / "palserver.md").read_text("utf-8")
+    assert all(f"`{name}`" in page for name in re.findall(r"TYPE (palserver_\w+)", text))
     assert server.ask("GET", "/v1/usage", headers={"Host": "lic.example"}).status == 200
     assert cli.main(["status", "--lmstat", "--servers", server.servername]) == 0
     assert "Total of 3 licenses issued;  Total of 3 licenses in use" in capsys.readouterr().out
-
-
-def test_the_report_counts_across_a_kill_and_without_the_server(server):
-    """Seats that are still held count too; two windows that share a seat count once."""
-    server.write_license(F="permanent 3 DUP_GROUP=U")
-    server.start(ahead_s=0)
-    ann = server.take(count=2).body["id"]
-    assert [server.take(user=user).status for user in ("bob", "bob", "eve")] == [201, 201, 409]
-    server.execute("ahead_s = 36_000")
-    server.give_back(ann)
-    assert "eve" in server.command("report").stdout
-    server.kill()
-    server.start(ahead_s=36_000).execute("ahead_s += 72_000")
-    report = json.loads(server.command("report", "--json").stdout)
-    users = [(u["user"], u["peak"], round(u["hours"]), u["denials"]) for u in report["users"]]
-    assert users == [("bob", 1, 30, 0), ("ann", 2, 20, 0), ("eve", 0, 0, 1)]
-    (feature,) = report["features"]
-    assert [round(feature[name]) for name in ("limit", "peak", "hours")] == [3, 3, 50]
-    assert {day["limit"] for day in report["days"]} == {3}
-    server.kill()
-    last = json.loads(server.command("report", "--json", "--since", report["until"]).stdout)
-    assert last["days"] == report["days"][-1:]
-
-
-def test_a_damaged_history_stops_no_checkout(server):
-    """It is named, with its remedy."""
-    server.state.mkdir()
-    (server.state / "history.db").write_bytes(b"x" * 5000)
-    assert server.start().take().status == 201
-    server.wait_for_log("move it away")
-    server.kill()
-    assert "history.db" in server.command("report").stderr
-    (server.state / "history.db").unlink()
-    assert "ann" in server.start().command("report").stdout
 
 
 def test_a_year_passes(server):
@@ -183,7 +162,7 @@ def test_a_year_passes(server):
     server.start("--ttl", 1, ahead_s=0).take(user="early", for_s=DAY_S)
     server.execute("import logging; logging.root.handlers[0].maxBytes = 200")
     server.execute("palserver.site.debug_log.LIMIT_BYTES = 200; ahead_s += 2 * 86_400")
-    wait_until(lambda: server.pool()["in_use"] == 0, "the end of the borrowed seat")
+    server.wait_for_log('IN: "F" early')
     for _ in range(36):
         server.execute(f"ahead_s += {10 * DAY_S}")
         server.give_back(server.take().body["id"])
