@@ -11,6 +11,7 @@ import logging
 import os
 import secrets
 import sqlite3
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -26,7 +27,7 @@ NAME = "seats.db"
 SCHEMA_VERSION = 1
 
 SCHEMA = f"""
-CREATE TABLE cluster (id TEXT NOT NULL, term INTEGER NOT NULL, spare BLOB);
+CREATE TABLE cluster (id TEXT NOT NULL, term INTEGER NOT NULL, created_s REAL NOT NULL, spare BLOB);
 CREATE TABLE seats (
     feature TEXT, number INTEGER, record BLOB NOT NULL, crc INTEGER NOT NULL,
     PRIMARY KEY (feature, number)
@@ -40,6 +41,12 @@ SPARE_BYTES = 64 * 1024
 
 RESTORED_TERMS = 1_000
 """Skipped after a restore from a backup: clients ignore a term below one that they have seen."""
+
+TERM_S, CLOCK_TERMS_LIMIT = 120, 8_000_000
+"""A new term is at least the file's age in these units, within the range that ``seq`` has room for.
+
+A machine that is reset to a snapshot has an old mark too, so only the clock can tell.
+"""
 
 PRUNED_AT_ONCE = 100
 LOCKED_S = 1.0
@@ -74,10 +81,11 @@ class SeatFile:
         # On a full disk this can make room: the log is then written from its start again.
         with suppress(sqlite3.OperationalError):
             self._db.execute("PRAGMA wal_checkpoint")
+        term = max(self.term + 1, self._term_of_clock())
         with self._db:
             update = "UPDATE cluster SET term = ?, spare = randomblob(?)"
-            self._db.execute(update, (self.term + 1, SPARE_BYTES))
-        self.term += 1
+            self._db.execute(update, (term, SPARE_BYTES))
+        self.term = term
 
     def adopt(self, cluster: str, term: int) -> None:
         """Continue another cluster after this term. Raises sqlite3.Error."""
@@ -155,14 +163,21 @@ class SeatFile:
             cluster = secrets.token_hex(16)
             with self._db:
                 self._db.executescript(f"BEGIN; {SCHEMA}")
-                self._db.execute("INSERT INTO cluster VALUES (?, 0, NULL)", (cluster,))
-            log.info("Created %s: no seat is held or borrowed.", self.path)
+                insert = "INSERT INTO cluster VALUES (?, 0, ?, NULL)"
+                self._db.execute(insert, (cluster, time.time()))
+            was_used = self.path.with_name("history.db").exists()
+            level = logging.WARNING if was_used else logging.INFO
+            log.log(level, "Created %s: no seat is held or borrowed.", self.path)
             return cluster, 0
         ((cluster, term),) = self._db.execute("SELECT id, term FROM cluster")
         if self._marked is None:
             log.warning("%s is taken as a backup: any later grants are forgotten.", self.path)
-            term += RESTORED_TERMS
+            term = max(term, self._term_of_clock()) + RESTORED_TERMS
         return cluster, term
+
+    def _term_of_clock(self) -> int:
+        (created_s,) = self._db.execute("SELECT created_s FROM cluster").fetchone()
+        return min(int(time.time() - created_s) // TERM_S, CLOCK_TERMS_LIMIT)
 
     @contextmanager
     def _explained(self) -> Iterator[None]:

@@ -1,5 +1,6 @@
 """No acknowledged grant is lost: kills, a full disk, and damaged files."""
 
+import re
 import shutil
 import sqlite3
 import sys
@@ -7,6 +8,7 @@ from contextlib import closing
 
 import pytest
 
+from palclient import Client
 from tests.children import wait_until
 from tests.proof.kills import kill_under_load
 from tests.servers import new_id
@@ -41,6 +43,28 @@ def test_kills_under_load(server, kills):
     found = kill_under_load(server, kills)
     assert (found["over-issued"], found["lost"]) == (0, 0)
     assert min(found["granted"], found["checked"]) >= kills
+
+
+@pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+def test_a_grant_is_flushed_before_its_answer(server, tmp_path):
+    """A kill cannot show this, and a power cut would."""
+    trace, calls = tmp_path / "trace", "trace=pwrite64,fsync,fdatasync,write,writev,sendto"
+    server.start(through=["strace", "-D", "-y", "-s", "99", "-o", str(trace), "-e", calls])
+    assert server.take().status == 201
+    wait_until(lambda: "HTTP/1.1 201" in trace.read_text(), "the trace")
+    before = trace.read_text().partition("listens on")[2].partition("HTTP/1.1 201")[0]
+    used = re.findall(r"^(\w+)\(\d+<.*/seats.db-wal>", before, re.MULTILINE)
+    assert (used[0], used[-1].endswith("sync")) == ("pwrite64", True)
+
+
+def test_a_running_program_outlasts_a_restart(server):
+    """It keeps its seat and its seq."""
+    with Client(server.start("--ttl", 15).servername) as client, client.checkout("F") as lease:
+        first = lease.grant
+        server.kill()
+        server.start("--ttl", 15)
+        wait_until(lambda: lease.term > first.term, "a renewal")
+        assert (lease.valid, lease.grant.seq) == (True, first.seq)
 
 
 def test_renewals_write_nothing(server):
@@ -100,6 +124,7 @@ DAMAGES = {
 def test_a_damaged_database_is_refused(server, damage):
     """Also at the next start, which a service manager makes by itself."""
     server.start().take(for_s=3600)
+    server.command("report")
     server.kill()
     DAMAGES[damage](server.state / "seats.db")
     for _ in range(2):
@@ -107,14 +132,15 @@ def test_a_damaged_database_is_refused(server, damage):
     assert "seats.db is damaged" in (server.state / "debug.log").read_text()
     for path in server.state.glob("seats.*"):
         path.unlink()
-    assert "no seat is held or borrowed" in server.start().log
+    assert re.search("WARNING: .* no seat is held or borrowed", server.start().log)
 
 
 def test_a_backup_is_served_in_a_higher_term(server, tmp_path):
     """Clients would ignore a lower one. A file of a later format is refused."""
     db, backup = server.state / "seats.db", tmp_path / "backup.db"
     server.start().take(for_s=3600)
-    run_sql(db, f"VACUUM INTO '{backup}'")
+    with closing(sqlite3.connect(db)) as live, closing(sqlite3.connect(backup)) as copy:
+        live.backup(copy)
     server.kill()
     last = server.start().take().body
     server.kill()
@@ -126,3 +152,19 @@ def test_a_backup_is_served_in_a_higher_term(server, tmp_path):
     shutil.copy(backup, db)
     assert server.start().pool()["in_use"] == 1
     assert server.take().body["seq"] > last["seq"]
+
+
+def test_a_machine_that_is_reset_to_a_snapshot_serves_in_a_higher_term(server, tmp_path):
+    """Nothing on its disk shows that there were later terms."""
+    server.start().kill()
+    shutil.copytree(server.state, tmp_path / "snapshot")
+    server.start().kill()
+    with Client(server.start().servername) as client:
+        with client.checkout("F") as lease:
+            last = lease.grant
+        server.kill()
+        shutil.rmtree(server.state)
+        (tmp_path / "snapshot").rename(server.state)
+        server.start(ahead_s=1200)
+        with client.checkout("F") as lease:
+            assert lease.grant.seq > last.seq
