@@ -13,7 +13,7 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.platforms.files import open_private
-from palserver.history.tally import Row, local_day
+from palserver.history.tally import ALL_USERS, Row, local_day
 
 NAME = "history.db"
 SCHEMA_VERSION = 1
@@ -42,6 +42,14 @@ ON CONFLICT (day, feature, user) DO UPDATE SET
     seat_s = seat_s + excluded.seat_s, checkouts = checkouts + excluded.checkouts,
     denials = denials + excluded.denials, no_seat = no_seat + excluded.no_seat,
     queued = queued + excluded.queued
+"""
+
+_READ = """
+SELECT * FROM days WHERE day >= :since AND user = :all
+UNION ALL
+SELECT max(day), feature, user, max(peak), 0, sum(seat_s), sum(checkouts), sum(denials),
+    sum(no_seat), sum(queued)
+FROM days WHERE day >= :since AND user != :all GROUP BY feature, user
 """
 
 log = logging.getLogger("palserver")
@@ -99,13 +107,16 @@ class HistoryFile:
 
 
 def read_rows(folder: Path, since: str = "") -> list[Row]:
-    """Return the rows from a day on, such as ``2026-01-31``. Raises ConfigError."""
+    """Return the rows from a day on, such as ``2026-01-31``. Raises ConfigError.
+
+    The days of a user are combined: a year of a large site has a million of them.
+    """
     path = folder / NAME
     try:
         path.stat()
         with closing(sqlite3.connect(path)) as db:
             _check_version(db)
-            return list(map(Row._make, db.execute("SELECT * FROM days WHERE day >= ?", (since,))))
+            return list(map(Row._make, db.execute(_READ, {"since": since, "all": ALL_USERS})))
     except (OSError, sqlite3.Error) as error:
         raise ConfigError(
             f"Cannot read {path}: {getattr(error, 'strerror', error)}.",
