@@ -47,7 +47,7 @@ def require_packages() -> None:
     """Raise FakeTriadError if a package that every node needs is not installed."""
     if find_spec("h11") is None:
         message = f"The fake triad needs h11, not installed for {sys.executable}."
-        raise FakeTriadError(message, advice="pip install palclient")
+        raise FakeTriadError(message, advice="pip install h11")
 
 
 def node_environment() -> Mapping[str, str]:

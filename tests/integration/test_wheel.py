@@ -84,7 +84,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def plain(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Installed:
-    """``pip install palclient``."""
+    """Without any extra."""
     return install(wheel, frozenset({""}), tmp_path_factory.mktemp("plain"))
 
 

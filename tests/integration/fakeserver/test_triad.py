@@ -456,7 +456,7 @@ def test_missing_packages_are_reported_with_the_extra_that_installs_them() -> No
         check=False,
     )
     assert "The fake triad needs h11" in done.stderr
-    assert done.stderr.endswith("pip install palclient\n")
+    assert done.stderr.endswith("pip install h11\n")
 
 
 # --- no process is left behind --------------------------------------------------------------------
