@@ -1,4 +1,4 @@
-# The calls of protocol.md. Written by hand; tests/docs/test_openapi.py checks client and server
+# The calls of protocol.md. Not generated; tests/docs/test_openapi.py checks client and server
 # against it.
 openapi: 3.1.0
 info:

@@ -180,7 +180,7 @@ def test_a_port_in_use_is_reported_and_no_thread_is_left(triad: FakeTriad) -> No
     assert not any(thread.name == "fakeserver control" for thread in threading.enumerate())
 
 
-# --- by hand --------------------------------------------------------------------------------------
+# --- typed commands -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -402,7 +402,7 @@ class History:
         return lambda: None
 
     def _copy_seats(self, rolls: tuple[float, ...]) -> Callable[[], None]:
-        """Copy the borrowed seats of a client to another one, which prolongs them by hand."""
+        """Copy the borrowed seats of a client to another one, which edits their end."""
         client = self._client(rolls[0])
         others = [other for other in self.clients if other is not client]
         thief = others[int(rolls[1] * len(others))]
