@@ -128,8 +128,11 @@ fmt: $(READY)
 	$(BIN)/ruff format
 
 # Options: PARTS='cold scale' ROUNDS=20. BASELINE=87c3004 also measures against that commit.
+# The client is measured in $(VENV)-plain, which has none of the optional packages.
 bench: $(READY) $(BASELINE:%=build/baseline-%/.venv/.ready)
-	@BASELINE_PYTHON='$(BASELINE:%=$(CURDIR)/build/baseline-%/.venv/bin/python)' \
+	@$(MAKE) -s --no-print-directory VENV=$(VENV)-plain REQUIREMENTS=requirements/demo.txt venv
+	@PLAIN_PYTHON='$(abspath $(VENV)-plain)/bin/python' \
+	    BASELINE_PYTHON='$(BASELINE:%=$(CURDIR)/build/baseline-%/.venv/bin/python)' \
 	    $(BIN)/python -m tests.bench $(ROUNDS:%=--rounds %) $(PARTS)
 
 build/baseline-%/.venv/.ready:

@@ -11,37 +11,28 @@ import sys
 from collections.abc import Callable, Sequence
 
 from tests.bench import (
-    async_,
     baseline,
-    cold,
     failover,
     hosts,
     inputs,
     many,
+    plain,
     redirect,
     renewals,
     scale,
     server,
     triad,
     trust,
-    warm,
 )
 from tests.bench.pairs import HEADING, Figure, Row
 from tests.proof.simulation.prove import at_least
 
 PARTS: dict[str, Callable[[int], Sequence[Row | Figure]]] = {
-    "import": cold.imports,
-    "warm": warm.checkouts,
     "tls": trust.encrypted,
     "signed": trust.verified,
-    "cold": cold.processes,
-    "async": async_.checkouts,
-    "threads": async_.threads,
-    "failover": failover.losses,
     "failover-tls": failover.encrypted_losses,
     "hosts": hosts.failovers,
     "blackhole": failover.black_holes,
-    "leases": many.leases,
     "crowd": many.crowds,
     "readers": redirect.readers,
     "inputs": inputs.growth,
@@ -62,18 +53,22 @@ PARTS: dict[str, Callable[[int], Sequence[Row | Figure]]] = {
 
 def main(argv: list[str] | None = None) -> int:
     """Run the benchmarks and print one table."""
+    names = [*plain.PARTS, *PARTS]
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
     parser.add_argument(
-        "parts", nargs="*", choices=[[], *PARTS], help="what to measure (default: all)"
+        "parts", nargs="*", choices=[[], *names], help="what to measure (default: all)"
     )
     parser.add_argument(
         "--rounds", type=at_least(1), default=20, help="pairs or episodes per figure (default 20)"
     )
     options = parser.parse_args(argv)
-    print(HEADING)
-    for name in options.parts or PARTS:
+    print(HEADING, flush=True)
+    for name in options.parts or names:
         if sys.stderr.isatty():
             print(f"measuring {name} ...", end="\r", file=sys.stderr, flush=True)
+        if name in plain.PARTS:
+            plain.run(name, options.rounds)
+            continue
         for row in PARTS[name](options.rounds):
             print(row.line(), flush=True)
     return 0

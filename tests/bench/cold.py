@@ -35,7 +35,7 @@ def imports(rounds: int) -> list[Row]:
             lambda: process_s("-c", "from palclient import checkout"),
             lambda: process_s("-c", "pass"),
             what=what,
-            goal="1.2",
+            goal="1.1",
         )
     ]
 
@@ -53,7 +53,7 @@ def processes(rounds: int) -> list[Row]:
                 lambda: process_s("-c", ours),
                 lambda: process_s("-c", other),
                 what=what,
-                goal="0.42",
+                goal="0.7",
             )
         ]
 

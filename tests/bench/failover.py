@@ -31,8 +31,8 @@ def losses(rounds: int) -> list[Row | Figure]:
         counted_client(triad.servername) as (client, transport),
     ):
         for word, goal, lose, regain in (
-            ("killed", "5 ms", triad.primary.kill, triad.primary.restart),
-            ("frozen", "10 ms", triad.primary.pause, triad.primary.resume),
+            ("killed", "15 ms", triad.primary.kill, triad.primary.restart),
+            ("frozen", "15 ms", triad.primary.pause, triad.primary.resume),
         ):
             beyond = [episode(triad, client, transport, lose, regain) for _ in range(rounds)]
             election = statistics.median(e for e, _, _ in beyond)

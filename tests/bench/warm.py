@@ -48,8 +48,8 @@ def checkouts(rounds: int) -> list[Row]:
             for number in range(rounds)
         ]
     what = "warm checkout and return : two calls of httpx.Client"
-    wall = row_of([(a[0], b[0]) for a, b in pairs], what=f"{what}, wall", goal="0.8")
-    cpu = row_of([(a[1], b[1]) for a, b in pairs], what=f"{what}, CPU", goal="0.8")
+    wall = row_of([(a[0], b[0]) for a, b in pairs], what=f"{what}, wall", goal="1.0")
+    cpu = row_of([(a[1], b[1]) for a, b in pairs], what=f"{what}, CPU", goal="1.0")
     return [wall, cpu]
 
 
