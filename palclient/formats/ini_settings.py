@@ -11,27 +11,19 @@ from itertools import islice
 
 from palclient.formats.excerpt import clip
 from palclient.formats.ini import IniDocument, IniWarning
+from palclient.formats.ini_guesses import fold_name, match_similar_name, match_usual_name
 from palclient.formats.lexical import BLANKS, LINE_END
 
 KEYS = ("TLS", "CAFILE", "PROXY")
 _OFF = frozenset({"no", "false", "off", "0", "none"})
 _WARNINGS_LIMIT = 20
 
-# The letters of names that people guess.
-_GUESSES = {
-    "TLS": "(?:PALCLIENT|USE|ENABLE|REQUIRE|SET)?(?:TLS|TSL|SSL)(?:ENABLED?|REQUIRED)?",
-    "CAFILE": "(?:PALCLIENT|TLS|SSL|SET)?CA(?:FILES?|CERTS?|CERTFILE|BUNDLE|PATH)",
-    "PROXY": "(?:PALCLIENT|HTTPS?|SET)?PROXY(?:URL|SERVER)?",
-}
 _TRACES = ("TLS", "TSL", "SSL", "CA", "PROXY")
 _KEY = "(?ai)(TLS|CAFILE|PROXY)"
 
 
 def find_ignored(document: IniDocument) -> tuple[IniWarning, ...]:
     """Return a warning for each of the first lines that fail to set TLS, CAFILE or PROXY."""
-    upper = document.text.upper()
-    if upper.isascii() and not any(trace in upper for trace in _TRACES):
-        return ()
     return tuple(
         IniWarning(line=line, column=1, message=f"This {key} is ignored: {why}.")
         for line, key, why in sorted(islice(_scan(document), _WARNINGS_LIMIT))
@@ -51,17 +43,27 @@ def list_unused(document: IniDocument, why: str, environ: Mapping[str, str]) -> 
 
 def _scan(document: IniDocument) -> Iterator[tuple[int, str, str]]:
     yield from _scan_entries(document)
+    upper = document.text.upper()
+    has_trace = not upper.isascii() or any(trace in upper for trace in _TRACES)
     read = {entry.line for key in KEYS for entry in document.entries(key)}
+    unset = {key for key in KEYS if document.find(key) is None}
     lines = LINE_END.split(document.text)
-    own = _find_own_section(document, lines)
+    own = _find_own_lines(document, lines)
     for number, line in enumerate(lines, start=1):
-        if number in read or not line:
+        if not line or number in read or not (has_trace or number in own):
             continue
-        miss = _explain(document.readable(line), may_guess=number in own) or _find_appended(
-            document, line
-        )
+        text, miss = document.readable(line).strip(BLANKS), None
+        if has_trace:
+            miss = _explain(text, may_guess=number in own) or _find_appended(document, line)
+        if miss is None and (guess := _guess(text, is_own=number in own)) and guess[0] in unset:
+            miss = guess
         if miss is not None:
             yield number, *miss
+    for key in ("CAFILE", "PROXY"):
+        if (entry := document.find(key)) and not entry.value and entry.line < len(lines):
+            below = lines[entry.line].strip(BLANKS)
+            if below and "=" not in below and not below.startswith(("[", ";", "#")):
+                yield entry.line, key, "its value is on the next line"
 
 
 def _scan_entries(document: IniDocument) -> Iterator[tuple[int, str, str]]:
@@ -79,40 +81,52 @@ def _scan_entries(document: IniDocument) -> Iterator[tuple[int, str, str]]:
         yield ca_file.line, "CAFILE", f"line {tls.line} turns TLS off, unless PALCLIENT_TLS is yes"
 
 
-def _find_own_section(document: IniDocument, lines: list[str]) -> range:
-    """Return the lines of the section of SERVERNAME. Elsewhere, SSL= is another program's."""
+def _find_own_lines(document: IniDocument, lines: list[str]) -> set[int]:
+    """Return the lines of the section of SERVERNAME, and those above the first section.
+
+    Elsewhere, SSL= is another program's.
+    """
     entry = document.find()
     if entry is None:
-        return range(0)
+        return set()
     heads = [at for at, line in enumerate(lines, start=1) if line.lstrip(BLANKS).startswith("[")]
+    start = max((at for at in heads if at < entry.line), default=1)
     end = min((at for at in heads if at > entry.line), default=len(lines) + 1)
-    return range(max(at for at in heads if at < entry.line), end)
+    return {*range(1, min(heads, default=1)), *range(start, end)} - {entry.line}
 
 
 def _explain(line: str, *, may_guess: bool) -> tuple[str, str] | None:
     """Return the key that ``line`` was meant to set, and why it does not."""
-    line = line.strip(BLANKS)
     if re.match(r"(?i)[\s\ufeff]*(?:[;#]|//|rem\s)", line):
         return None
     if re.match(r"[\s\ufeff]*\[", line):
         found = re.search(rf"{_KEY}\s*=", line.partition(";")[0])
         return (found[1].upper(), "it is on the line of a section's name") if found else None
     name, sign, value = line.partition("=")
-    if not sign or ":" in name:
+    if not sign or ":" in name.lower().removeprefix("$env:"):
         word = re.match(r"(?a)\W*[\w-]*\W*", name)
         name, sign = word[0] if word else "", ""
-    letters = re.sub("[^A-Z0-9]", "", _to_narrow(name).upper())
-    for key, guess in _GUESSES.items():
-        if letters == key or (may_guess and re.fullmatch(guess, letters)):
-            return key, _describe(name, key, has_sign=bool(sign))
+    letters = fold_name(name)
+    is_ours = may_guess or letters in KEYS or "PALCLIENT" in letters
+    if is_ours and (key := match_usual_name(letters)):
+        return key, _describe(name, key, has_sign=bool(sign))
     # `echo TLS=yes >> file`, where the last line had no end.
-    found = re.search(r"(TLS(?==(?i:yes|true|on|1)$)|CAFILE(?==)|PROXY(?==))", value.split(";")[0])
-    return (found[1], "it is not at the start of its line") if found else None
+    value = value.split(";")[0]
+    found = re.search(r"(TLS(?==(?i:yes|true|on|1)$)|CAFILE(?==)|PROXY(?==))", value)
+    if found is None and may_guess:
+        found = re.search(r"(?ai)[ ,\t](TLS|CAFILE|PROXY) *=", value)
+    return (found[1].upper(), "it is not at the start of its line") if found else None
 
 
-def _to_narrow(text: str) -> str:
-    """Replace the full-width letters of East Asian keyboards."""
-    return re.sub("[\uff21-\uff5a]", lambda letter: chr(ord(letter[0]) - 0xFEE0), text)
+def _guess(line: str, *, is_own: bool) -> tuple[str, str] | None:
+    """As `_explain`, for a line that may well be the application's."""
+    if line.upper() == "[TLS]":
+        return "TLS", "it is a section; write TLS=yes or TLS=no"
+    name, _, value = line.partition("=")
+    if not is_own or line.startswith((";", "#", "//")):
+        return None
+    key = match_similar_name(fold_name(name), value)
+    return (key, _describe(name, key, has_sign=True)) if key else None
 
 
 def _describe(name: str, key: str, *, has_sign: bool) -> str:

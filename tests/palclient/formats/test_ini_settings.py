@@ -40,6 +40,19 @@ def ini(tmp_path):
         (f"{HEAD}TLS=no\nCAFILE=a.pem", 4, "turns TLS off"),
         (f"{HEAD}[net]\nPROXY=http://ann:secret@gate", 4, "same name"),
         (f"{HEAD}[More] TLS=yes", 3, "section's name"),
+        (f"{HEAD}LTS=yes", 3, "write TLS"),
+        (f"{HEAD}TLSS=on", 3, "write TLS"),
+        (f"{HEAD}Secure=true", 3, "write TLS"),
+        (f"{HEAD}sslmode=require", 3, "write TLS"),
+        (f"USE_TLS=yes\n{HEAD}", 1, "write TLS"),
+        (f"{HEAD}[More]\nexport PALCLIENT_TLS=yes", 4, "write TLS"),
+        (f"{HEAD}$env:PALCLIENT_CAFILE='a.pem'", 3, "write CAFILE"),
+        (f"{HEAD}[TLS]\nenabled=yes", 3, "a section"),
+        (f"{HEAD}CAFLIE=a.pem", 3, "write CAFILE"),
+        (f"{HEAD}Certificate=root.cer", 3, "write CAFILE"),
+        (f"{HEAD}CAFILE=\n  a.pem", 3, "next line"),
+        (f"{HEAD}PORXY=http://ann:secret@gate", 3, "write PROXY"),
+        (f"{HEAD}Color=red, tls = yes", 3, "start of its line"),
         (f"{HEAD}Color=redTLS=yes ", 3, "start of its line"),
     ],
 )
@@ -62,6 +75,22 @@ def test_comments_and_keys_of_other_programs_give_no_warning(ini):
     """The file belongs to the application."""
     ini.write_text(f"{HEAD}TLS=yes\n; TLS=no\n#PROXY=x\nTLSVersion=3\n[Mail]\nSSL=1\nTLS=yes\n")
     assert find_servername(ini=ini).ignored == ()
+
+
+@pytest.mark.parametrize(
+    "lines",
+    ["XLS=yes\nTTL=1\nCADFILE=a.dwg\nCAFILE=\nPROXY=\n;LTS=yes", "TLS=no\nSecure=1\n[TLS]"],
+)
+def test_a_similar_name_is_the_applications_if_its_value_or_the_real_key_says_so(ini, lines):
+    """Setting the real key ends a wrong guess."""
+    ini.write_text(HEAD + lines)
+    assert find_servername(ini=ini).ignored == ()
+
+
+def test_a_cyrillic_letter_is_named(ini):
+    """It looks the same."""
+    ini.write_text(f"{HEAD}[More]\n\u0422LS=yes", "utf-8")
+    assert "line 4: This TLS is ignored: it has U+0422" in find_servername(ini=ini).ignored[0]
 
 
 def test_an_invalid_value_has_its_line(ini):
