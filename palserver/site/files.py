@@ -7,8 +7,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from cryptography import x509
-
 from palclient.errors import ConfigError, LicenseFileError
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.reader import read_license_file
@@ -20,6 +18,7 @@ from palserver.licensing.served_lines import licensed_lines, not_enforced, not_s
 from palserver.model.license_lines import LicensedLine
 from palserver.model.roles import Role
 from palserver.model.timing import NEVER
+from palserver.site.identity import load_identity
 from palserver.site.machine import own_hostids, own_line
 from palserver.site.settings import Settings
 from palserver.wire.guard import Signer
@@ -162,13 +161,5 @@ def _read_certificate(path: Path | None, key: Path | None) -> tuple[ssl.SSLConte
             raise ConfigError("--tls-key needs a certificate.", advice="Add --tls-cert FILE.")
         return None, NEVER
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    try:
-        # Without a password OpenSSL would ask for one on the terminal.
-        context.load_cert_chain(path, key, password="")
-        chain = x509.load_pem_x509_certificates(path.read_bytes())
-    except (OSError, ValueError) as error:
-        raise ConfigError(
-            f"TLS cannot use {path} and {key or 'the private key in it'}: {error}.",
-            advice="They must be PEM, and the key that of the certificate, without a password.",
-        ) from error
+    chain = load_identity(context, path, key)
     return context, min(each.not_valid_after_utc.timestamp() for each in chain)

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
         Ed25519PrivateKey,
         Ed25519PublicKey,
     )
+    from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
 _KEY_ADVICE = (
     "Create a key with palclient license keygen FILE, or with openssl genpkey -algorithm ed25519"
@@ -100,6 +101,30 @@ def write_key(path: str, key: SigningKey) -> None:
         ) from error
 
 
+def read_private_key(path: str, advice: str) -> PrivateKeyTypes:
+    """Read a private key without a password. Blocks; needs the package ``cryptography``.
+
+    Raises:
+        ConfigError: The file cannot be read, or has something else, which the message names.
+    """
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import (
+        load_der_private_key,
+        load_pem_private_key,
+    )
+
+    from palclient.formats.pem import explain_no_key, is_der, read_pem
+
+    content = read_pem(path, "key")
+    try:
+        return (load_der_private_key if is_der(content) else load_pem_private_key)(content, None)
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        what = f"not a private key: {explain_no_key(content)}"
+        if isinstance(error, TypeError) or b",ENCRYPTED" in content:
+            what, advice = "the key has a password", "Remove it: openssl pkey -in FILE -out NEW"
+        raise ConfigError(f"{path}: {what}.", path=path, advice=advice) from error
+
+
 def read_key(path: str) -> SigningKey:
     """Read a key pair that `write_key` or OpenSSL wrote.
 
@@ -108,22 +133,9 @@ def read_key(path: str) -> SigningKey:
             ``signing`` is not installed.
     """
     require_cryptography()
-    from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-    from cryptography.hazmat.primitives.serialization import (
-        load_der_private_key,
-        load_pem_private_key,
-    )
 
-    from palclient.formats.pem import is_der, read_pem
-
-    content = read_pem(path, "key")
-    try:
-        private = (load_der_private_key if is_der(content) else load_pem_private_key)(content, None)
-    except (ValueError, TypeError, UnsupportedAlgorithm) as error:  # TypeError: it has a password
-        raise ConfigError(
-            f"{path}: not a private key, or it has a password.", path=path, advice=_KEY_ADVICE
-        ) from error
+    private = read_private_key(path, _KEY_ADVICE)
     if not isinstance(private, Ed25519PrivateKey):
         raise ConfigError(f"{path}: not an Ed25519 key.", path=path, advice=_KEY_ADVICE)
     return _with_public(private)
