@@ -36,6 +36,7 @@ _LMSTAT = FileKind(
 # Word processors add the other characters.
 _PLAIN = {0xDC00 + byte: chr(byte) for byte in range(128, 256)} | {0x200B: ""}
 _CURLY_NAME = re.compile("^(\\s*)[\u201c\u201e](\\S+)[\u201c\u201d](?= v\\S*, vendor)")
+_COLOR = re.compile(r"\x1b\[[0-9;]*[mK]")
 _MAIL_QUOTE = re.compile("^[> ]*> ?")
 _is_like_heading = re.compile(r"(?i)users of|feature|issued|in use|vendor:|: \(").search
 _is_like_user = re.compile(r"\(v\d|, start |RESERVATION|users queued").search
@@ -114,6 +115,8 @@ def _read_rows(raw: bytes, name: str) -> list[str]:
 
 
 def _clean(row: str) -> str:
+    if "\x1b" in row:  # as from `grep --color`
+        row = _COLOR.sub("", row)
     if not row.isascii():
         row = _CURLY_NAME.sub(r'\1"\2"', row.translate(_PLAIN))
     return (_MAIL_QUOTE.sub("", row) if row.startswith(">") else row).rstrip("\r\n")
@@ -161,6 +164,10 @@ class _Reader:
             self._add_status(line, line.found)
             if self._server_count + len(self._block.servers.nodes) > SERVERS_LIMIT:
                 raise error_at(self._name, line.number, f"more than {SERVERS_LIMIT:,} servers")
+
+        # Where a line end was lost, the heading of the next feature may be in the rest.
+        if not line.is_whole and " Users of " in line.text:
+            self._is_certain = False
 
     def finish(self) -> LmstatReport:
         self._begin_block(0, self._block.at)

@@ -5,10 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
+from itertools import islice, pairwise
 from typing import NamedTuple
 
 LINE_LIMIT = 2000  # characters
 _NARROWEST = 20  # characters of a line that may have been wrapped
+_SAMPLE = 100  # rows that show how a file was wrapped
+_CONSOLES = (79, 80, 119, 120, 132)  # usual widths; PowerShell leaves the last column empty
 _PIECES = 4  # of one wrapped line
 
 _N = "[0-9]{1,18}"
@@ -16,6 +19,7 @@ _CODE = r"\(-\d+,[^()]*+(?:\([^()]*+\)[^()]*+)?\)"
 _USER = (
     r"(?=.*\)(?:, start | queued for))"
     # A name never runs on over the version or the start of another user.
+    r'(?!(?:floating|node-?locked) license |Users of \S+:|"[^"]+" v\S*, vendor:)'
     r"(?P<who>(?:(?! \(v[\d.]+\) \(|\), start ).)+?) "
     rf"(?:\(v(?P<version>[^ ()]*)\) )?\([^ /]+/\S+ (?P<handle>{_N})\)"
     r"(?:, start (?:(?P<weekday>\w+) )?(?P<month>\d\d?)/(?P<day>\d\d?)(?:/(?P<year>\d{4}))?"
@@ -31,7 +35,7 @@ _TOTAL = (
     rf"\(Total of (?P<total>{_N}) \w+ (?:available|issued; Total of (?P<used>{_N})"
     r" (?:floating non-reserved )?\w+ in use)(?:[;,][^()]*)?\)"
 )
-_USERS = r"Users of (?P<name>.{1,256}?) ?:"
+_USERS = r"Users of (?P<name>(?:(?! Users of ).){1,256}?) ?:"
 _FAILURE = r"(?:Error getting status[^:]*|lmgrd is not running): "
 _NAME = r"(?P<name>[^ /\\]+): "
 
@@ -73,6 +77,10 @@ _PATTERNS = [
     for table in (_WHOLE, _OPEN)
     for kind, pattern in table
 ]
+# Where line ends were lost, the free text of one line has the next one in it.
+_has_another = re.compile(
+    r" (?:Users of \S+ ?:|\S+: license server (?:UP|DOWN)|\d+ RESERVATIONs? for )|\), start "
+).search
 _is_start = re.compile(r'Users\b|Feature\b|"[^"]+" v|License server status').match
 
 
@@ -90,13 +98,25 @@ class Line(NamedTuple):
 def read_lines(rows: Sequence[str]) -> Iterator[Line]:
     """Yield the lines that are not empty. Rows are joined only if that gives a whole line."""
     width = max(map(len, rows), default=0)
+    is_console = _is_from_console(rows, width)
     at = 0
     while at < len(rows):
         line, taken = _classify(at + 1, rows[at]), 1
         if line.text:
-            line, taken = _unwrap(line, rows[at : at + _PIECES], width)
+            line, taken = _unwrap(line, rows[at : at + _PIECES], width, is_console=is_console)
             yield line
         at += taken
+
+
+def _is_from_console(rows: Sequence[str], width: int) -> bool:
+    """Whether the longest rows were cut at the last column, rather than at a blank."""
+    full = (pair for pair in pairwise(rows) if len(pair[0]) == width and pair[1][:3].strip())
+    cut = [pair for pair in islice(full, _SAMPLE) if not _classify(0, pair[0]).is_whole]
+    votes = sum(
+        _classify(0, "".join(pair)).is_whole - _classify(0, " ".join(pair)).is_whole for pair in cut
+    )
+    # A mail seldom fills its width twice.
+    return votes > 0 if votes else len(cut) > 1 or width in _CONSOLES
 
 
 def _classify(number: int, row: str) -> Line:
@@ -110,11 +130,13 @@ def _classify(number: int, row: str) -> Line:
 def _match(text: str) -> tuple[str, re.Match[str] | None, bool]:
     for kind, match, is_whole in _PATTERNS:
         if found := match(text):
+            if kind in {"filler", "state"} and _has_another(text):
+                break
             return kind, found, is_whole
     return "", None, False
 
 
-def _unwrap(first: Line, rows: Sequence[str], width: int) -> tuple[Line, int]:
+def _unwrap(first: Line, rows: Sequence[str], width: int, *, is_console: bool) -> tuple[Line, int]:
     """Return the longest whole line that begins with ``first``, and the number of its rows."""
     best = first, 1
     for count in range(2, len(rows) + 1):
@@ -122,7 +144,8 @@ def _unwrap(first: Line, rows: Sequence[str], width: int) -> tuple[Line, int]:
             break
         # A mail breaks at a blank, a console at its last column.
         is_full = all(len(row) == width for row in rows[: count - 1])
-        for glue in (" ", "") if is_full else (" ",):
+        glues = ("", " ") if is_console else (" ", "")
+        for glue in glues if is_full else (" ",):
             line = _classify(first.number, glue.join(rows[:count]))
             if line.is_whole and _fits(best[0], line):
                 best = line, count

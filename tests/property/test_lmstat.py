@@ -181,3 +181,32 @@ def test_a_user_is_under_the_right_feature_or_in_a_warning(damages):
     warned = {warning.line for warning in report.warnings}
     for line, row in enumerate(ROWS, start=2):
         assert "start" not in row or row.split()[0] in users or line in warned
+
+
+@settings(derandomize=True, max_examples=200)
+@given(st.lists(st.sampled_from("\n\n "), min_size=12, max_size=12), st.booleans())
+def test_lost_line_ends_hide_no_user_and_move_none(ends, is_old):
+    """A web form or a mail has joined lines. Old releases do not repeat the feature's name."""
+    rows = ["  floating license" if is_old and "vendor" in row else row for row in ROWS]
+    text = "".join(row + end for row, end in zip(rows, ends, strict=True))
+    report = read_lmstat(f"{SERVER}\n{text}".encode())
+    users = {seat.holder.user: pool.feature for pool in report.usage for seat in pool.holders}
+    assert all(user[:-1] == feature for user, feature in users.items())
+    warned = {warning.line for warning in report.warnings}
+    for line, row in enumerate(text.splitlines(), start=2):
+        assert line in warned or row.count("start") == sum(f" {user} " in row for user in users)
+
+
+def test_a_console_that_cuts_a_name_adds_no_blank_to_it():
+    """With a blank the line would be that of a user, too."""
+    rows = [ROWS[0], ROWS[2].replace("ws1 :0", "workstation-1.lab.example.com /dev/pts/12")]
+    for width in range(30, 60):
+        pieces = (row[at : at + width] for row in rows for at in range(0, len(row), width))
+        assert read_lmstat("\n".join(pieces).encode()) == read_lmstat("\n".join(rows).encode())
+
+
+def test_the_colors_of_a_terminal_are_no_part_of_a_name():
+    """``grep --color`` writes them."""
+    plain = "\n".join(ROWS)
+    colored = plain.replace("flow", "\x1b[01;31m\x1b[Kflow\x1b[m\x1b[K")
+    assert read_lmstat(colored.encode()) == read_lmstat(plain.encode())
