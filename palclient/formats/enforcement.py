@@ -13,6 +13,7 @@ from palclient.formats.excerpt import clip
 from palclient.formats.license.feature_lines import TERMS, FeatureLine, PackageLine
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.packages import COMPONENTS_LIMIT, enabled_packages, entitlements
+from palclient.formats.option_names import GROUP_TYPES
 from palclient.formats.options_file import OptionRule, OptionsFile
 from palclient.formats.versions import version_key
 
@@ -21,6 +22,7 @@ _HARMLESS = frozenset(
     "ASSET_INFO AUTH CK DIST_INFO ISSUER KEY NOTICE SIGN SIGN2 SN SORT TS_OK USER_INFO"
     " VENDOR_INFO".split()
 )
+_EVERYBODY = frozenset({"ALL_USERS", "ALL_HOSTS", "ALL_DISPLAYS", "ALL_GROUPS"})
 _PACKAGE_TERMS = frozenset({"COMPONENTS", "ISSUED", "SUPERSEDE"})
 _FEATURE_TERMS = TERMS - {"COMPONENTS", "HOSTID", "OPTIONS"}
 _RESTRICTIONS = frozenset(
@@ -36,8 +38,8 @@ def unenforced_restrictions(line: FeatureLine | PackageLine) -> tuple[str, ...]:
         key, words = written.upper(), value.upper().split()
         is_note = written.islower() and key not in _RESTRICTIONS
         is_anywhere = key == "HOSTID" and not {"ANY", "DEMO"}.isdisjoint(words)
-        is_suite = key == "OPTIONS" and words == ["SUITE"] and isinstance(line, PackageLine)
-        if not (key in enforced or key in _HARMLESS or is_note or is_anywhere or is_suite):
+        is_known = key == "OPTIONS" and words == ["SUITE"] and isinstance(line, PackageLine)
+        if not (key in enforced or key in _HARMLESS or is_note or is_anywhere or is_known):
             found[clip(f"{key}={value}" if key == "OPTIONS" else key)] = None
     return tuple(found)
 
@@ -50,6 +52,11 @@ def check_license_enforced(license_file: LicenseFile) -> tuple[Diagnostic, ...]:
     for line in lines if license_file.servers else ():
         for what, advice in _check_line(line):
             log.warning(Token(line=line.line), what, advice)
+    suites = {line.line for line, package, _ in enabled_packages(license_file) if is_suite(package)}
+    for line in license_file.features:
+        if line.attribute("SUITE_DUP_GROUP") and line.line not in suites:
+            what = f"SUITE_DUP_GROUP of {clip(line.name)} has no effect."
+            log.warning(Token(line=line.line), what, "The line enables no suite.")
     for number, reason in unused_packages(license_file):
         log.warning(Token(line=number), f"The components are not served: {reason}.", _ASK)
     return sorted_diagnostics(log)
@@ -75,11 +82,26 @@ def _check_line(line: FeatureLine | PackageLine) -> Iterator[tuple[str, str]]:
             yield f"{key} of {name} is not enforced.", advice
     if line.attribute("OVERDRAFT") == "":
         yield f"OVERDRAFT of {name} is not enforced.", "It needs a number of seats."
-    if line.has_own_signature:
-        for key, _ in line.attributes:
-            if key.islower() and key.upper() in TERMS:
-                advice = "The signature does not cover keywords in lower case."
-                yield f"{key} of {name} is ignored.", advice
+    yield from _check_spelling(line)
+
+
+def _check_spelling(line: FeatureLine | PackageLine) -> Iterator[tuple[str, str]]:
+    name, seen = clip(line.name), set()
+    for key, _ in line.attributes:
+        if key.upper() not in TERMS:
+            continue
+        if key.islower() and line.has_own_signature:
+            advice = "The signature does not cover keywords in lower case."
+            yield f"{key} of {name} is ignored.", advice
+        elif key.upper() in seen:
+            yield f"The second {key} of {name} is ignored.", "Only the first one counts."
+        else:
+            seen.add(key.upper())
+
+
+def is_suite(package: PackageLine) -> bool:
+    """SUITE_RESERVED is a suite, too; only its reservation is not enforced."""
+    return "SUITE" in (package.attribute("OPTIONS") or "").upper()
 
 
 def unused_packages(license_file: LicenseFile) -> Iterator[tuple[int, str]]:
@@ -123,4 +145,27 @@ def check_options_enforced(
             if before and (rule.count or 0) > (before.count or 0):
                 what = f"This MAX cannot raise the limit for {before.name}."
                 log.warning(at, what, f"Move it above line {before.line}.")
+    for number, what, advice in _find_idle_rules(options):
+        log.warning(Token(line=number), what, advice)
     return sorted_diagnostics(log)
+
+
+def _find_idle_rules(options: OptionsFile) -> Iterator[tuple[int, str, str]]:
+    """Yield the lines that name everybody in a form that has no effect, or that others replace."""
+    has_groups = any(group.kind == "GROUP" for group in options.groups)
+    seen: dict[object, int] = {}
+    for rule in options.rules:
+        if rule.limits_each:
+            if rule.type == "GROUP" and not has_groups:
+                yield rule.line, "This MAX limits nobody.", "The file has no GROUP line."
+        elif rule.type not in GROUP_TYPES and (rule.name or "").upper() in _EVERYBODY:
+            advice = "Only MAX knows USER ALL_USERS and GROUP ALL_GROUPS, in capitals."
+            yield rule.line, f"{rule.name} is read as the name of one {rule.type}.", advice
+        elif rule.keyword in {"LINGER", "MAX_BORROW_HOURS"}:
+            key = rule.keyword, rule.feature, rule.qualifier
+            before = seen.setdefault(key, rule.line)
+            if before != rule.line:
+                idle, used = rule.line, before
+                if rule.keyword == "MAX_BORROW_HOURS":
+                    idle, used, seen[key] = before, rule.line, rule.line
+                yield idle, f"This {rule.keyword} has no effect.", f"Line {used} counts."

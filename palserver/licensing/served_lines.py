@@ -11,7 +11,7 @@ from dataclasses import replace
 from datetime import UTC, date, datetime
 
 from palclient.formats import enforcement
-from palclient.formats.license.feature_lines import PackageLine, is_served, parse_date
+from palclient.formats.license.feature_lines import is_served, parse_date
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.packages import Entitlement, enabled_packages, entitlements
 from palclient.formats.options_file import OptionsFile, check_options
@@ -27,7 +27,7 @@ def licensed_lines(
 ) -> dict[str, tuple[LicensedLine, ...]]:
     """The lines behind each pool, in the order of use: its own, those of packages, overdraft."""
     unserved = {line for line, _ in not_served(license_file, strict=strict)}
-    is_suite = {package.line: _is_suite(package) for package in license_file.packages}
+    is_suite = {package.line: enforcement.is_suite(package) for package in license_file.packages}
     suites = {line.line for line, one, _ in enabled_packages(license_file) if is_suite[one.line]}
     vendors = dict.fromkeys(vendor.name for vendor in license_file.vendors)
     path = license_file.path if license_file.path and not strict else "license file"
@@ -90,11 +90,6 @@ def not_enforced(license_file: LicenseFile | None, options: OptionsFile | None) 
         problems += check_options(options, license_file) if license_file else ()
         found += [f"{options.path or 'options file'}, {each}" for each in problems]
     return found
-
-
-def _is_suite(package: PackageLine) -> bool:
-    """SUITE_RESERVED is a suite, too; only its reservation is not enforced."""
-    return "SUITE" in (package.attribute("OPTIONS") or "").upper()
 
 
 def _licensed(each: Entitlement, path: str, daemon: str, *, of_suite: bool) -> LicensedLine:

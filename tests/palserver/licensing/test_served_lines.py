@@ -48,6 +48,14 @@ def test_a_line_with_a_restriction_is_served_only_by_the_fake(more, word):
         ("", "EXCLUDE A:SIGN=12 USER x", "SIGN= is not"),
         ("\nINCREMENT A acme 2 permanent 1", "EXCLUDE A:VERSION=1 USER x", "VERSION= is not"),
         ("", "MAX 1 A USER ALL_USERS\nMAX 2 A USER x", "above line 1"),
+        ("DUP_GROUP=U DUP_GROUP=NONE", "", "second DUP_GROUP of A"),
+        ("SUITE_DUP_GROUP=U", "", "enables no suite"),
+        ("", "MAX 1 A USER all_users", "name of one USER"),
+        ("", "MAX 1 A HOST ALL_HOSTS", "name of one HOST"),
+        ("", "EXCLUDE A USER ALL_USERS", "name of one USER"),
+        ("", "MAX 1 A GROUP ALL_GROUPS", "limits nobody"),
+        ("", "LINGER A 5\nLINGER A 9", "Line 1 counts"),
+        ("", "MAX_BORROW_HOURS A 5\nMAX_BORROW_HOURS A 9", "Line 2 counts"),
     ],
 )
 def test_lint_and_servers_name_the_same(more, options, words, tmp_path, capsys):
@@ -64,7 +72,7 @@ def test_lint_and_servers_name_the_same(more, options, words, tmp_path, capsys):
 def test_what_is_enforced_or_only_describes_is_not_named():
     """The line is served."""
     file = read(LINE + "HOSTID=ANY DUP_GROUP=UH OVERDRAFT=1 BORROW NOTICE=x SN=1 sort=1 SIGN=12")
-    options = read_options_file(b"MAX_OVERDRAFT A 1\nMAX 1 A GROUP ALL_GROUPS")
+    options = read_options_file(b"GROUP g x\nMAX_OVERDRAFT A 1\nMAX 1 A GROUP ALL_GROUPS")
     assert [*not_enforced(file, options), *not_served(file, strict=True), *options.problems] == []
 
 
