@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import date
-from fnmatch import fnmatchcase
 
 from palclient.formats.diagnostics import (
     Diagnostic,
@@ -23,16 +22,16 @@ from palclient.formats.diagnostics import (
     suggest,
 )
 from palclient.formats.excerpt import clip
-from palclient.formats.lexical import IPV4, is_number, list_spellings, parse_ipv6
+from palclient.formats.lexical import IPV4, is_number, parse_ipv6
 from palclient.formats.license.lexer import Record, read_records, read_text, split_lines
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.packages import entitlements
+from palclient.formats.option_names import GROUP_TYPES, NameMatcher
 from palclient.formats.source import Source
 from palclient.formats.versions import version_key
 
-_GROUPS = ("GROUP", "HOST_GROUP")
-_TYPES = ("USER", "HOST", "DISPLAY", "INTERNET", "PROJECT", *_GROUPS)
-_ENTITLEMENT_TYPES = ("USER", "HOST", *_GROUPS)
+_TYPES = ("USER", "HOST", "DISPLAY", "INTERNET", "PROJECT", *GROUP_TYPES)
+_ENTITLEMENT_TYPES = ("USER", "HOST", *GROUP_TYPES)
 _QUALIFIERS = (
     *("VERSION", "HOSTID", "EXPDATE", "KEY", "SIGN", "ISSUER", "NOTICE", "VENDOR_STRING"),
     *("DIST_INFO", "USER_INFO", "ASSET_INFO"),
@@ -170,23 +169,8 @@ class OptionsFile:
         Names are case-sensitive, in groups unless ``ignores_group_case``; ``*`` in the rule matches
         any text.
         """
-        known = {
-            "USER": (user,),
-            "HOST": (host, address),
-            "DISPLAY": (display,),
-            "INTERNET": (address,),
-            "PROJECT": (project,),
-            "GROUP": (user,),
-            "HOST_GROUP": (host, address),
-        }
-        name = rule.name or ""
-        # Letters are in IPv6 addresses only.
-        name = name.lower() if rule.type == "INTERNET" else name
-        wanted = self.members(rule.type, name) if rule.type in _GROUPS else (name,)
-        own = [one for one in known.get(rule.type or "", ()) if one]
-        if self.ignores_group_case and rule.type in _GROUPS:
-            wanted, own = tuple(map(str.lower, wanted)), list(map(str.lower, own))
-        return any(_matches(pattern, one) for pattern in wanted for one in own)
+        client = {"user": user, "host": host, "display": display, "address": address}
+        return make_matcher(self).matches(rule.type, rule.name, client | {"project": project})
 
     def explain(self, problem: Diagnostic) -> str:
         """Return a problem with its position, its line and a caret, and the advice."""
@@ -194,10 +178,10 @@ class OptionsFile:
         return format_diagnostic(problem, name=name, lines=split_lines(self.text))
 
 
-def _matches(pattern: str, name: str) -> bool:
-    # Only '*' is a wildcard here.
-    wanted = list_spellings(pattern)[0].replace("[", "[[]").replace("?", "[?]")
-    return any(fnmatchcase(spelling, wanted) for spelling in list_spellings(name))
+def make_matcher(options: OptionsFile) -> NameMatcher:
+    """Return what answers `OptionsFile.is_meant`. It gets faster when it is kept."""
+    groups = {(each.kind, each.name): each.members for each in reversed(options.groups)}
+    return NameMatcher(groups, ignores_group_case=options.ignores_group_case)
 
 
 def read_options_file(source: Source) -> OptionsFile:
@@ -222,7 +206,7 @@ def read_options_file(source: Source) -> OptionsFile:
     ignores_group_case = False
     for record in read_records(text, frozenset(_FORMS), log):
         keyword = record.keyword
-        if keyword in _GROUPS:
+        if keyword in GROUP_TYPES:
             _add_group(record, groups, log)
             continue
         fields = _read_fields(record, log)
@@ -421,9 +405,9 @@ def _check_groups(
 ) -> None:
     for fields in lines:
         kind = fields["TYPE"].upper if "TYPE" in fields else ""
-        if kind not in _GROUPS or (kind, fields["NAME"].text) in groups:
+        if kind not in GROUP_TYPES or (kind, fields["NAME"].text) in groups:
             continue
-        other, name = _GROUPS[1 - _GROUPS.index(kind)], clip(fields["NAME"].text)
+        other, name = GROUP_TYPES[1 - GROUP_TYPES.index(kind)], clip(fields["NAME"].text)
         if (other, fields["NAME"].text) in groups:
             log.error(
                 fields["TYPE"], f"{name} is a {other}, not a {kind}.", f"Write {other} {name}."

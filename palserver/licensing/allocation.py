@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from itertools import chain, islice
@@ -22,7 +23,7 @@ from palserver.model.seats import SeatRecord, Table, grant_of
 from palserver.model.values import fast_dataclass
 
 if TYPE_CHECKING:
-    from palserver.licensing.option_rules import OptionRules
+    from palserver.licensing.option_rules import HolderKind, OptionRules
     from palserver.licensing.seat_counts import SeatCounts
 
 SUITE_PREFIX = "suite:"
@@ -98,6 +99,9 @@ class Allocation:
         for span in spans if request.may_share and not request.for_s else ():
             if group := group_name(request.feature, span.line, request.holder):
                 groups.setdefault(group, []).append(span)
+        # Seats that its group holds do not lift a checkout over its own MAX.
+        if groups and (alone := self._over_max(request, {}, 0)):
+            return alone
         refused = None
         for group, shared in groups.items():
             if owner := self.groups.owner(group):
@@ -161,11 +165,16 @@ class Allocation:
         # The same for each version that only some of the lines cover.
         held = [*self.table.in_use_by_version(feature).items()]
         held += [(grant_of(s).version, -1) for at in own if (s := self.table.seat(feature, at))]
-        for older in {version_key(span.line.version) for span in licensed}:
-            if older < version_key(request.version):
-                total = count_seats(s for s in licensed if version_key(s.line.version) > older)
-                in_use = sum(seats for version, seats in held if version_key(version) > older)
-                room = min(room, total - in_use)
+        free: Counter[tuple[int, ...]] = Counter()
+        for span in licensed:
+            free[version_key(span.line.version)] += len(span.seats)
+        of_lines, asked, above = set(free), version_key(request.version), 0
+        for version, seats in held:
+            free[version_key(version)] -= seats
+        for older in sorted(free, reverse=True):
+            if older < asked and older in of_lines:
+                room = min(room, above)
+            above += free[older]
         return room
 
     def _ahead(self, request: Checkout) -> Iterator[Checkout]:
@@ -215,10 +224,8 @@ class Allocation:
         own = len(counts.lingering(feature, client))
         held = counts.held(feature, besides=client)
         of_user = counts.held_by_user(feature, client) - own
-        over = counts.rules.over_max(feature, client, request.count, held, of_user)
-        if over is not None:
-            poll_s = timing.poll_s(self.config.ttl_s)
-            return replace(over, body={**over.body, "retry_after_s": poll_s})
+        if over := self._over_max(request, held, of_user):
+            return over
         kept = counts.rules.reserved(feature, held, besides=client)
         total = count_seats(licensed_spans(feature, self.config, self.rules, self.wall_s))
         free = total - self.table.in_use(feature) + own
@@ -229,6 +236,15 @@ class Allocation:
             f" {request.count} were requested."
         )
         return self._later("reserved", detail, feature=feature, in_use=total - free, total=total)
+
+    def _over_max(
+        self, request: Checkout, held: Mapping[HolderKind, int], of_user: int
+    ) -> ProblemReply | None:
+        feature, rules = request.feature, self.rules
+        over = rules and rules.over_max(feature, request.client, request.count, held, of_user)
+        if not over:
+            return None
+        return replace(over, body={**over.body, "retry_after_s": timing.poll_s(self.config.ttl_s)})
 
     def _later(self, name: str, detail: str, **members: object) -> ProblemReply:
         return problem(name, detail, **members, retry_after_s=timing.poll_s(self.config.ttl_s))

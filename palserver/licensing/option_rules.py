@@ -7,20 +7,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
 from functools import lru_cache
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
+from palclient.formats.options_file import OptionRule, OptionsFile, make_matcher
 from palclient.formats.versions import version_key
 from palserver.model.license_lines import LicensedLine
 from palserver.model.problems import ProblemReply, problem
 from palserver.model.requests import ADDRESS_MEMBER
 from palserver.model.timing import HOUR_S
-
-if TYPE_CHECKING:
-    from palclient.formats.options_file import OptionRule, OptionsFile
 
 Holder = Mapping[str, object]
 
@@ -64,7 +60,8 @@ class OptionRules:
         packages: Mapping[str, Collection[str]] | None = None,
     ) -> None:
         self._options = options
-        self._versions = versions
+        self._matches = make_matcher(options).matches
+        self._versions = {name: set(map(version_key, each)) for name, each in versions.items()}
         self._packages = packages or {}
         self._by_feature: dict[str | None, list[OptionRule]] = {}
         for rule in filter(self._covers_version, options.enforced_rules):
@@ -82,12 +79,13 @@ class OptionRules:
     def _barred(
         self, feature: str, holder: Holder, exclude: tuple[str, ...], include: tuple[str, ...]
     ) -> ProblemReply | None:
+        client = _describe(holder)
         for rule in self._rules_for(feature, *exclude):
-            if self._is_meant(rule, holder):
+            if self._matches(rule.type, rule.name, client):
                 detail = f"Line {rule.line} of the options file excludes {rule.type} {rule.name}."
                 return problem("excluded", detail, feature=feature)
         included = self._rules_for(feature, *include)
-        if included and not any(self._is_meant(rule, holder) for rule in included):
+        if included and not any(self._matches(rule.type, rule.name, client) for rule in included):
             lines = ", ".join(str(rule.line) for rule in included[:10])
             detail = f"The options file includes only others (line {lines})."
             return problem("not-included", detail, feature=feature)
@@ -126,13 +124,13 @@ class OptionRules:
         return self._kind(feature, *map(holder.get, _MEMBERS))
 
     def _find_kind(self, feature: str, *values: object) -> HolderKind:
-        holder = dict(zip(_MEMBERS, values, strict=True))
+        client = _describe(dict(zip(_MEMBERS, values, strict=True)))
         kind: set[int | tuple[int, str]] = set()
         # A MAX for a user or a group takes the place of a later one for all of them.
         limited: set[tuple[str | None, str | None]] = set()
         for rule in self._rules_for(feature, "MAX", "RESERVE"):
             if not rule.limits_each:
-                if self._is_meant(rule, holder):
+                if self._matches(rule.type, rule.name, client):
                     kind.add(rule.line)
                     if rule.keyword == "MAX":
                         limited.add((rule.type, None if rule.type == "USER" else rule.name))
@@ -141,7 +139,7 @@ class OptionRules:
                     (rule.line, group.name)
                     for group in self._options.groups
                     if ("GROUP", group.name) not in limited
-                    and self._is_meant(replace(rule, name=group.name), holder)
+                    and self._matches("GROUP", group.name, client)
                 }
             elif ("USER", None) not in limited:
                 kind.add(rule.line)
@@ -220,15 +218,16 @@ class OptionRules:
         if rule.qualifier is None:
             return True
         key, value = rule.qualifier
-        versions = map(version_key, self._versions.get(rule.feature or "", ()))
-        return key == "VERSION" and version_key(value) in versions
+        return key == "VERSION" and version_key(value) in self._versions.get(rule.feature or "", ())
 
-    def _is_meant(self, rule: OptionRule, holder: Holder) -> bool:
-        user, host, display, address = (str(holder.get(name) or "") for name in _MEMBERS)
-        # A socket for both families shows an IPv4 client as ::ffff:10.0.0.7.
-        address = address.removeprefix("::ffff:") if "." in address else address
-        address = address.partition("%")[0] or ADDRESS
-        # The client chooses its host name, so one that looks like an address proves nothing.
-        if holder.get(ADDRESS_MEMBER) and _is_like_address(host):
-            host = ""
-        return self._options.is_meant(rule, user=user, host=host, display=display, address=address)
+
+def _describe(holder: Holder) -> dict[str, str]:
+    """Return the names by which lines of the file may mean a holder."""
+    user, host, display, address = (str(holder.get(name) or "") for name in _MEMBERS)
+    # A socket for both families shows an IPv4 client as ::ffff:10.0.0.7.
+    address = address.removeprefix("::ffff:") if "." in address else address
+    address = address.partition("%")[0] or ADDRESS
+    # The client chooses its host name, so one that looks like an address proves nothing.
+    if holder.get(ADDRESS_MEMBER) and _is_like_address(host):
+        host = ""
+    return {"user": user, "host": host, "display": display, "address": address}

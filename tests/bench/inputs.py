@@ -12,20 +12,34 @@ from pathlib import Path
 from palclient import cli
 from palclient.cli.redirect_input import read_path_list
 from tests.bench.pairs import Figure
+from tests.palserver.licensing.master import Master
 
 SMALL = 200
-SERVER = "SERVER a ANY 27000\nVENDOR v\n"
-FEATURE = "FEATURE tool_# v 1.0 permanent 5 SIGN=0\n"
+SERVER = "SERVER a ANY 27000\nVENDOR acme\n"
+FEATURE = "FEATURE tool_# acme 1.0 permanent 5 SIGN=0\n"
 USERS = "Users of f#: (Total of 9 licenses issued; Total of 1 license in use)\n"
 USER = "    u# pc# :0 (v1) (a/1 #), start Mon 3/2 8:00\n"
 DOWN = "License server status: 1@a\na: license server UP (MASTER)\nVendor daemon status:\nv: DOWN\n"
 ROW = '{"path": "pc#.ini", "status": "failed", "why": ""}'
 
-# The command, or None for the reader of lists. Each file has a head, a repeated part and an end.
+ONE = {"a": (FEATURE.replace("_#", ""), "", "")}
+
+
+def _read_list():
+    assert len(read_path_list("a", creates=True)) >= Path("a").read_bytes().count(b".ini")
+
+
+def _check_out():
+    master = Master(Path("a").read_text("utf-8"), Path("b").read_text("utf-8"))
+    for user in ("ann", "bob"):
+        assert master.take(user, user, "tool", version="1.0") == 201
+
+
+# The command, or a function. Each file has a head, a repeated part and an end.
 CASES = {
-    "list": (None, {"a": ("", "pc#.ini\n", "")}),
-    "CSV report": (None, {"a": ("path,status\n", "pc#.ini,failed\n", "")}),
-    "JSON report": (None, {"a": ('{"files": [', ROW + ",\n", ROW + "]}")}),
+    "list": (_read_list, {"a": ("", "pc#.ini\n", "")}),
+    "CSV report": (_read_list, {"a": ("path,status\n", "pc#.ini,failed\n", "")}),
+    "JSON report": (_read_list, {"a": ('{"files": [', ROW + ",\n", ROW + "]}")}),
     "lmstat users": ("status --from a --json", {"a": (USERS, USER, "")}),
     "lmstat vendors": (
         "status --from a --lmstat",
@@ -38,6 +52,18 @@ CASES = {
     "options, unknown features": (
         "license lint a --options b",
         {"a": (SERVER, FEATURE, ""), "b": ("", "INCLUDE tool_#x USER u\n", "")},
+    ),
+    "server, groups": (
+        _check_out,
+        ONE | {"b": ("MAX 1 tool GROUP ALL_GROUPS\n", "GROUP g# u#\n", "")},
+    ),
+    "server, members": (
+        _check_out,
+        ONE | {"b": ("EXCLUDE tool GROUP g\nGROUP g", " u# v# w#", "")},
+    ),
+    "server, versions": (
+        _check_out,
+        {"a": ("", "INCREMENT tool acme 0.# permanent 5\n", ONE["a"][0]), "b": ("", "", "")},
     ),
 }
 
@@ -70,8 +96,8 @@ def _measure(cost, command, files, count):
         Path(name).write_text("".join((head, *parts, end)), "utf-8")
 
     def run():
-        if command is None:
-            assert len(read_path_list("a", creates=True)) >= count
+        if callable(command):
+            command()
         else:
             assert cli.main(command.split()) in {0, 5, 6}
 

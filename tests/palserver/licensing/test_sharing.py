@@ -59,6 +59,17 @@ def test_a_second_window_passes_the_queue_and_max_and_only_the_last_lingers():
     assert [master.take("3"), master.take("4")] == [201, 201]
 
 
+def test_sharing_a_seat_does_not_lift_a_user_over_max():
+    """The users of one host share."""
+    limits = "MAX 2 A USER bob\nMAX 0 A USER eve"
+    master = Master("FEATURE A acme 1.0 permanent 9 DUP_GROUP=H", limits)
+    assert master.take("1", "ann", count=2) == 201
+    assert master.take("2", "bob", count=4) == "over-max"
+    assert master.take("3", "eve") == "over-max"
+    assert master.take("4", "bob", count=2) == 201
+    assert master.in_use() == {"A": 2}
+
+
 def test_only_seats_of_a_line_that_allows_it_and_covers_the_version_are_shared():
     """The line for version 2 has no DUP_GROUP."""
     master = Master("INCREMENT A acme 1 permanent 1 DUP_GROUP=U\nINCREMENT A acme 2 permanent 1")
