@@ -330,6 +330,7 @@ def test_the_formats_need_only_the_standard_library() -> None:
         for found in imports(module.tree)
         if found.top not in {*sys.stdlib_module_names, "tenacity"} and not _own_kind(found)
         if module.name != "palclient.formats.license.signing"  # imports its extra inside functions
+        if module.name != "palclient.platforms.windows.services"  # only palserver imports it
     ]
     _check_none(offences, "These may import only the standard library")
 

@@ -1,7 +1,8 @@
 """What differs between operating systems, for palclient and for both servers.
 
 Belongs here: calls into Windows and macOS, each with its counterpart on other systems.
-Does not: anything about licenses, or an import from outside the standard library.
+Does not: anything about licenses, or an import from outside the standard library, except
+pywin32 for the service of a server.
 """
 
 import sys

@@ -20,13 +20,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     action = parser.add_mutually_exclusive_group()
     action.add_argument("--install", action="store_true", help="start it now, and at each boot")
     action.add_argument("--uninstall", action="store_true", help="remove it; its state stays")
+    # Windows starts the service with it.
+    action.add_argument("--hosted", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument(
         "--name", type=name, default="palserver", help="of the service (default palserver)"
     )
     parser.add_argument(
         "--user",
         type=name,
-        help="run as this account, by default with the state in /var/lib/NAME (default: as you)",
+        help="run as this account, by default with the state in /var/lib/NAME (default: as you)."
+        " On Windows: LocalService, NetworkService or LocalSystem (the default)",
     )
     run.add_arguments(parser, needs_license=False)
 
@@ -40,6 +43,15 @@ def name(text: str) -> str:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Print, install or remove the service."""
+    if sys.platform == "win32":
+        from palserver.cli import windows_service
+
+        windows_service.execute(arguments)
+    else:
+        _execute_for_systemd(arguments)
+
+
+def _execute_for_systemd(arguments: argparse.Namespace) -> None:
     if arguments.uninstall:
         print(f"Removed {systemd.uninstall(arguments.name)}. The state folder stays.")
         return

@@ -11,7 +11,11 @@ from palclient.errors import ConfigError
 from palclient.folders import find_state_directory
 from palclient.platforms.files import make_private_directory, open_private, restrict, try_lock
 
-SERVICE_FOLDER = Path("/var/lib/palserver")
+SERVICE_FOLDER = (
+    Path(os.environ.get("PROGRAMDATA", r"C:\ProgramData"), "palserver", "palserver")
+    if os.name == "nt"
+    else Path("/var/lib/palserver")
+)
 """That of a service with an account of its own."""
 
 
