@@ -102,6 +102,9 @@ PORTS = CheckKind(
             "Check that the computer is on, and that no firewall between it and this one drops"
             " connections to this port."
         ),
+        "no-proxy": _failure(
+            "Check that the proxy runs, and its address (`palclient config`). It is never bypassed."
+        ),
         "too-soon": _failure(
             "Windows takes about 2 s to report a stopped server. Repeat this with --timeout 10."
         ),
@@ -139,6 +142,10 @@ ANSWERS = CheckKind(
             "Another program answers at this port, or a proxy in place of the server. Correct the"
             " port, or exempt the servers from the proxy."
         ),
+        "gateway": _failure(
+            "A proxy or load balancer answers in place of the server. Check the user name and"
+            " password in PROXY, that it admits this computer, and that it reaches the server."
+        ),
         "refuses": _failure("Compare the versions of client and servers."),
         "slow": _failure(
             "Checkouts take several times as long, and failovers may fail. Check the network path"
@@ -166,6 +173,10 @@ ORDER = CheckKind(
         Mismatch.SAME_SERVER.value: _failure(_CORRECT_NAMES),
         Mismatch.PART_OF_TRIAD.value: _failure(
             "Name all three servers, or clients stop when this one does."
+        ),
+        Mismatch.ONE_ADDRESS.value: _warning(
+            "A load balancer should send all requests to the master. Without one, name all three"
+            " servers, or clients stop when this one does."
         ),
         Mismatch.WRONG_PLACE.value: _warning(
             "palclient copes with it, but FLEXnet programs may not. Write the servers in the order"

@@ -148,6 +148,7 @@ _ANSWERS = {
     Outcome.CUT_SHORT.value: "cut-off",
     Outcome.NOT_HTTP.value: "other-service",
     Outcome.NOT_OURS.value: "other-service",
+    Outcome.GATEWAY.value: "gateway",
 }
 
 
@@ -174,6 +175,8 @@ def _check_ports(facts: Facts) -> Assessment:
 def _name_closed_port(node: NodeStatus) -> str:
     if node.outcome == Outcome.REFUSED.value:
         return "refused"
+    if node.outcome == Outcome.NO_PROXY.value:
+        return "no-proxy"
     return "too-soon" if "too short for Windows" in node.detail else "no-connection"
 
 
@@ -213,10 +216,15 @@ def _list_connected(facts: Facts) -> list[NodeStatus]:
     return [node for node in facts.nodes if node.connected]
 
 
+def _list_passed_on(facts: Facts) -> list[NodeStatus]:
+    """Return the connected servers, without those for which a gateway has answered."""
+    return [node for node in _list_connected(facts) if node.outcome != Outcome.GATEWAY.value]
+
+
 def _check_tls(facts: Facts) -> Assessment:
     if facts.config is not None and not facts.config.tls.wanted:
         return Skip(why="the configuration does not ask for TLS")
-    nodes = _list_connected(facts)
+    nodes = _list_passed_on(facts)
     if not nodes:
         return _NO_ANSWER
     return "all certificates are trusted", [
@@ -246,7 +254,7 @@ def _check_answers(facts: Facts) -> Assessment:
 def _check_signatures(facts: Facts) -> Assessment:
     if not facts.is_signed:
         return Skip(why="no publisher keys were given")
-    nodes = _list_connected(facts)
+    nodes = _list_passed_on(facts)
     if not nodes:
         return _NO_ANSWER
     return "all are licensed", [
@@ -366,6 +374,8 @@ def _check_master(facts: Facts) -> Assessment:
         role = f", the {triad.master.role.value}" if triad.master.role is not None else ""
         return f"{triad.master.endpoint}{role}", []
     named = next((node.master for node in triad.nodes if node.master is not None), None)
+    if named is not None and facts.reaches_master:
+        return f"the {named.value}, behind {facts.nodes[0].endpoint}", []
     if named is not None:
         text = f"The {named.value} is master, and cannot be used from here"
         return "", [("unreachable-master", text)]
@@ -410,7 +420,7 @@ def _format_offset(offset: timedelta) -> str:
 
 
 def _check_features(facts: Facts) -> Assessment:
-    if facts.triad is None or facts.triad.master is None:
+    if not facts.reaches_master:
         return _NO_MASTER
     if facts.usage_error is not None:
         is_busy = _is_overloaded(facts.usage_error)
@@ -468,8 +478,7 @@ def _check_seat(facts: Facts) -> Assessment:
     if not facts.is_complete:
         return "", [("late", "The timeout expired before a seat was taken and returned")]
     if facts.grant is None:
-        has_master = facts.triad is not None and facts.triad.master is not None
-        return Skip(why="there is no free seat to take") if has_master else _NO_MASTER
+        return Skip(why="there is no free seat to take") if facts.reaches_master else _NO_MASTER
     return f"one of {facts.grant.feature}, from {facts.grant.node}", []
 
 
@@ -486,6 +495,8 @@ def _is_overloaded(error: PalError) -> bool:
 
 def _check_ttl(facts: Facts) -> Assessment:
     master = facts.triad.master if facts.triad is not None else None
+    if facts.may_be_balanced:
+        master = facts.nodes[0]  # all servers have the same settings
     if facts.grant is None or master is None:
         return Skip(why="no seat was taken")
     if not master.failover_s:

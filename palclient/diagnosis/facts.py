@@ -78,3 +78,10 @@ class Facts(Value):
         """Whether the only address may be a load balancer, before a triad that has a master."""
         is_one = any(each.mismatch is Mismatch.ONE_ADDRESS for each in self.mismatches)
         return is_one and self.nodes[0].master is not None
+
+    @property
+    def reaches_master(self) -> bool:
+        """Whether a master has answered; behind a load balancer perhaps only a later request."""
+        if self.triad is not None and self.triad.master is not None:
+            return True
+        return self.may_be_balanced and bool(self.usage or self.grant)

@@ -12,7 +12,7 @@ import pytest
 import truststore
 
 import fakeserver
-from palclient import Client, ConfigError, NoServerReachable, find_servername
+from palclient import Client, ConfigError, NoServerReachable, doctor, find_servername
 from palclient.formats.proxy import Proxy
 from palclient.transport import Transport, monotonic, system
 from palclient.transport.proxies import find_system_proxies
@@ -73,6 +73,25 @@ def test_a_bad_value_is_refused_and_not_quoted(value, tmp_path):
     assert caught.value.line == 3
     ini.write_text(f"[License]\nSERVERNAME=1@lic1\n[Updates]\nProxy={value}\n")
     assert "line 4: This PROXY is ignored" in find_servername(ini=ini).ignored[0]
+
+
+def test_a_dead_proxy_is_named_and_not_bypassed(monkeypatch):
+    """Also by the doctor."""
+    with hostile.Server(CannedMaster()) as server, hostile.closed_port() as dead:
+        monkeypatch.setenv("PALCLIENT_PROXY", f"http://ann:secret@127.0.0.1:{dead}")
+        assert f"proxy http://***@127.0.0.1:{dead}: " in refusal(server.port)
+        checks = doctor(servers=f"{server.port}@127.0.0.1", timeout=20).checks
+        assert [check.reason for check in checks if check.reason] == ["no-proxy"]
+        assert not server.visits
+
+
+def test_the_proxy_of_the_system_is_suggested_and_not_used(monkeypatch):
+    """Only if there is one."""
+    with hostile.Server(CannedMaster()) as proxy, hostile.closed_port() as dead:
+        assert "PROXY=system" not in refusal(dead)
+        monkeypatch.setenv("HTTP_PROXY", f"http://127.0.0.1:{proxy.port}")
+        assert "PROXY=system" in refusal(dead)
+        assert not proxy.visits
 
 
 def test_credentials_are_decoded():

@@ -77,6 +77,7 @@ def test_more_checkouts_than_workers_all_learn_that_there_is_no_quorum():
         triad.wait_until_serving(LIMIT_S)
         for node in triad.nodes[:2]:
             node.kill()
+        wait_until(lambda: triad.tertiary.state == "no_quorum", "the last node names no master")
         assert {type(error) for error in asyncio.run(main())} == {NoQuorum}
 
 

@@ -4,13 +4,14 @@ import re
 import shutil
 import socket
 import subprocess
+from pathlib import Path
 
 import pytest
 
 from fakeserver import FakeTriad
-from palclient import Client
-from tests.children import LIMIT_S
-from tests.proxies.programs import nginx
+from palclient import Client, NoServerReachable, Verdict, doctor
+from tests.children import LIMIT_S, wait_until
+from tests.proxies.programs import haproxy, nginx
 from tests.servers import PalServer, Wire
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
@@ -53,6 +54,53 @@ def test_an_alias_gets_a_seat_without_a_setting(master_port, monkeypatch):
                 assert lease.valid
             for host, status in (("192.0.2.9:27000", 200), (ALIAS, 403)):
                 assert Wire(port).ask("GET", "/v1/usage", headers={"Host": host}).status == status
+
+
+def complaints(servers):
+    """Return the verdict of the doctor for each reason that it finds."""
+    checks = doctor(servers=servers, timeout=LIMIT_S).checks
+    return {check.reason: check.verdict for check in checks if check.reason}
+
+
+@pytest.mark.parametrize("status", [407, 429, 502, 503, 504])
+def test_the_error_page_of_a_gateway_is_reported_as_such(status):
+    """And its Retry-After is longer than the call may take."""
+    with nginx(f"add_header Retry-After 3600 always; return {status};") as (port, _):
+        with (
+            Client(f"{port}@127.0.0.1") as client,
+            pytest.raises(NoServerReachable, match=f"HTTP {status} ") as caught,
+        ):
+            client.checkout("F", timeout=1.5)
+        assert [probe.outcome for probe in caught.value.probes] == ["gateway error"]
+        assert complaints(f"{port}@127.0.0.1") == {"gateway": Verdict.FAILURE}
+
+
+@pytest.mark.parametrize("mode", ["http", "tcp"])
+def test_a_balancer_that_takes_turns_gives_seats_and_only_a_warning(mode, triad):
+    """It chooses a server for each request, or for each connection."""
+    with haproxy([node.port for node in triad.nodes], mode) as (port, _):
+        for _ in range(3):
+            assert complaints(f"{port}@127.0.0.1") == {"one-address": Verdict.WARNING}
+        with Client(f"{port}@127.0.0.1") as client, client.checkout("F", timeout=LIMIT_S) as lease:
+            assert lease.valid
+
+
+def test_the_balancer_of_the_manual_keeps_a_seat_through_a_failover(triad):
+    """Its health check finds the master."""
+    page = Path(__file__).parents[2].joinpath("docs/howto/corporate-networks.md").read_text()
+    checks = re.findall(r"^ +(?:option|http-check|default-server) .*", page, re.MULTILINE)
+    assert checks
+    with (
+        haproxy([node.port for node in triad.nodes], more="\n".join(checks)) as (port, _),
+        Client(f"{port}@127.0.0.1", timeout=LIMIT_S) as client,
+        client.checkout("F") as lease,
+    ):
+        triad.wait_until_serving(LIMIT_S).kill()
+        client.checkout("F").checkin()
+        renewals = client.counters.renewals
+        lease._session.leases.make_all_due(0)
+        wait_until(lambda: client.counters.renewals > renewals, "the lease is renewed")
+        lease.ensure_held()
 
 
 PAGE = """<body><script>
