@@ -15,10 +15,10 @@ from palclient.errors import ConfigError
 from palclient.formats.diagnostics import DIAGNOSTICS_LIMIT
 from palclient.formats.excerpt import clip
 from palclient.formats.lmstat_features import Feature
-from palclient.formats.lmstat_lines import Line, read_lines
+from palclient.formats.lmstat_lines import LINE_LIMIT, Line, read_lines
 from palclient.formats.lmstat_servers import Servers
 from palclient.formats.source import CHUNK_BYTES, FileKind, Source, read_source
-from palclient.formats.text import count_line_ends, decode, error_at, split_lines
+from palclient.formats.text import count_line_ends, decode, error_at, split_text
 from palclient.models import FeatureUsage, TriadStatus
 
 SIZE_LIMIT_BYTES = 64 << 20  # half a million users
@@ -111,7 +111,10 @@ def _read_rows(raw: bytes, name: str) -> list[str]:
         raise
     if lines > LINES_LIMIT:
         raise error_at(name, LINES_LIMIT + 1, f"more than {LINES_LIMIT:,} lines", _LMSTAT.save_as)
-    return list(map(_clean, split_lines(text, name, limit=SIZE_LIMIT_BYTES)))
+    whole = "".join(text)
+    text.clear()
+    is_plain = whole.isascii() and ">" not in whole and "\x1b" not in whole
+    return split_text(whole) if is_plain else list(map(_clean, split_text(whole)))
 
 
 def _clean(row: str) -> str:
@@ -119,7 +122,7 @@ def _clean(row: str) -> str:
         row = _COLOR.sub("", row)
     if not row.isascii():
         row = _CURLY_NAME.sub(r'\1"\2"', row.translate(_PLAIN))
-    return (_MAIL_QUOTE.sub("", row) if row.startswith(">") else row).rstrip("\r\n")
+    return _MAIL_QUOTE.sub("", row) if row.startswith(">") else row
 
 
 class _Block:
@@ -193,8 +196,11 @@ class _Reader:
 
     def _add_unknown(self, line: Line) -> None:
         self._warn(line, "not understood")
-        is_inside = line.indent > self._indent or _is_like_user(line.text)
-        if not is_inside or _is_like_heading(line.text):
+        if (
+            len(line.text) > LINE_LIMIT
+            or _is_like_heading(line.text)
+            or not (line.indent > self._indent or _is_like_user(line.text))
+        ):
             self._is_certain = False
 
     def _add_usage(self, line: Line, found: re.Match[str]) -> None:

@@ -105,7 +105,14 @@ def _find_foreign(text: str, codec: str) -> int | None:
 
 def count_line_ends(text: str) -> int:
     """Count CR LF, CR and LF."""
-    return text.count("\n") + text.count("\r") - text.count("\r\n")
+    returns = text.count("\r") - text.count("\r\n") if "\r" in text else 0
+    return text.count("\n") + returns
+
+
+def split_text(text: str) -> list[str]:
+    """As `split_lines`, for a text that is in memory, and without the ends."""
+    lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
+    return [line.strip(_SEAMS) for line in lines] if any(c in text for c in _SEAMS) else lines
 
 
 def split_lines(chunks: Iterable[str], name: str, *, limit: int) -> Iterator[str]:

@@ -7,7 +7,7 @@ from functools import lru_cache
 _DIGITS = 10
 
 
-@lru_cache(maxsize=1_000)
+@lru_cache(maxsize=10_000)  # a checkout asks several times for each line of its feature
 def version_key(version: str) -> tuple[int, ...]:
     """Return what to compare a version by; empty if the text is not a version.
 
