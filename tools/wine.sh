@@ -25,8 +25,16 @@ boot() {
     wine cmd /c exit
 } </dev/null >/dev/null 2>&1
 
+# So would its desktop, which starts on demand and runs while a program uses it.
+keep_desktop() {
+    coproc wine python -I -S -c \
+        'import ctypes; print(ctypes.windll.user32.GetDesktopWindow(), flush=True); input()' 2>&1
+    read -r -t 120 -u "${COPROC[0]}" || fail 'Python does not start under Wine.'
+}
+
 run() {
     boot
+    keep_desktop # until this shell ends
     # Programs inherit the environment, in which these name files of Linux. Python does not start
     # with a file of Linux as its output.
     env -u TMPDIR -u SSL_CERT_FILE -u SSL_CERT_DIR -u PIP_CERT -u PIP_FIND_LINKS \

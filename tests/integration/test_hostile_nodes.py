@@ -150,7 +150,9 @@ FAILURES = {
     "reset": Failure(behave=hostile.resets, outcome="reset"),
     "SSH": Failure(behave=hostile.speaks_ssh, outcome="not HTTP", words="SSH-2.0"),
     "TLS": Failure(behave=hostile.speaks_tls, outcome="not HTTP"),
-    "endless headers": Failure(behave=hostile.never_stops_its_head, outcome="not HTTP"),
+    "endless headers": Failure(
+        behave=hostile.never_stops_its_head, outcome="not HTTP", timeout_s=1.0
+    ),
     "HTML with status 200": Failure(
         behave=hostile.is_a_web_page, outcome="not ours", words="<html>"
     ),
