@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from contextlib import suppress
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -34,6 +35,17 @@ def open_private(path: str | os.PathLike[str], flags: int) -> int:
                     raise
         flags = flags & ~(os.O_CREAT | os.O_EXCL) | os.O_BINARY
     return os.open(path, flags, 0o600)
+
+
+def create_private_database(path: str | os.PathLike[str]) -> None:
+    """Create the files of an SQLite database that are missing, as private ones."""
+    os.close(open_private(path, os.O_RDWR | os.O_CREAT))
+    if sys.platform == "win32":
+        # SQLite would give them the access list of the folder; elsewhere, the mode of the database.
+        for suffix in ("-wal", "-shm"):
+            # Access is denied to a file that another connection is deleting.
+            with suppress(FileExistsError, PermissionError):
+                os.close(open_private(f"{_as_text(path)}{suffix}", os.O_CREAT | os.O_EXCL))
 
 
 def make_private_directory(path: str | os.PathLike[str]) -> None:

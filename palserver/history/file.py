@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 import sqlite3
 import time
 from collections.abc import Sequence
@@ -12,7 +11,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from palclient.errors import ConfigError
-from palclient.platforms.files import open_private
+from palclient.platforms.files import create_private_database
 from palserver.history.tally import ALL_USERS, Row, local_day
 
 NAME = "history.db"
@@ -99,7 +98,7 @@ class HistoryFile:
             self._db = None
 
     def _open(self) -> sqlite3.Connection:
-        os.close(open_private(self._path, os.O_RDWR | os.O_CREAT))
+        create_private_database(self._path)
         self._db = sqlite3.connect(self._path, timeout=0.1)
         _check_version(self._db)
         self._db.executescript(_SCHEMA)

@@ -18,7 +18,7 @@ from pathlib import Path
 from zlib import crc32
 
 from palclient.errors import ConfigError
-from palclient.platforms.files import open_private
+from palclient.platforms.files import create_private_database, open_private
 from palserver.model.json_fields import from_json, to_json
 from palserver.model.record_codec import record_from_json, record_to_json
 from palserver.model.seats import DEAD_LIMIT, FRESH, DeadId, Record, Version
@@ -66,7 +66,7 @@ class SeatFile:
         self._unpruned = PRUNED_AT_ONCE
         with self._explained(), ExitStack() as opened:
             self._marked = self._read_mark()
-            os.close(open_private(self.path, os.O_RDWR | os.O_CREAT))
+            create_private_database(self.path)
             if self._marked is not None and not self.path.stat().st_size:
                 raise ValueError("it is missing or empty")
             self._db = sqlite3.connect(self.path, timeout=LOCKED_S)

@@ -1,0 +1,61 @@
+"""palserver as a process, which runs on the Proactor loop on Windows."""
+
+import json
+import socket
+import struct
+
+import pytest
+
+from palserver.site import admin_channel
+from tests.children import LIMIT_S
+from tests.hostile import LINGER
+from tests.servers import HOST, PalServer
+from tests.systems import is_private, windows_only
+from tests.windows_events import CTRL_BREAK, CTRL_C, send_console_event
+
+pytestmark = pytest.mark.real
+
+
+@pytest.fixture
+def server(tmp_path):
+    """A server that is not started yet."""
+    with PalServer(tmp_path) as server:
+        yield server
+    assert "Traceback" not in server.log
+
+
+def test_both_ports_outlive_connections_that_are_reset(server):
+    """A port scanner resets them before they are accepted; a client that dies, in a request."""
+    server.start()
+    admin_port = json.loads((server.state / admin_channel.NAME).read_bytes())["port"]
+    for port in (server.port, admin_port):
+        for sent in (b"", b"GET /v1/sta", b"GET /v1/status HTTP/1.1\r\nhost: localhost\r\n\r\n"):
+            for _ in range(15):
+                with socket.create_connection((HOST, port), LIMIT_S) as sock:
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER, 1, 0))
+                    sock.sendall(sent)
+    assert server.take().status == 201
+    assert "ann" in server.command("report").stdout
+
+
+def test_the_state_is_private_in_a_folder_that_is_not(server):
+    """A folder with other content keeps its permissions, so each file needs its own."""
+    server.state.mkdir()
+    (server.state / "notes.txt").touch()
+    assert server.start().take().status == 201
+    assert server.command("report").returncode == 0
+    names = {path.name for path in server.state.iterdir()} - {"notes.txt"}
+    assert {"seats.db", admin_channel.NAME} <= names
+    assert [name for name in names if not is_private(server.state / name)] == []
+
+
+@windows_only
+@pytest.mark.parametrize("event", [CTRL_C, CTRL_BREAK])
+def test_the_keyboard_stops_it_in_order(server, event):
+    """The seats are kept."""
+    grant = server.start().take().body
+    send_console_event(server.process.pid, event)
+    assert server.process.wait(LIMIT_S) == 0
+    server.wait_for_log("Stopping.")
+    server.kill()
+    assert server.start().renews(grant["id"])
