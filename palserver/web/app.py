@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 from urllib.parse import unquote
 
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -14,7 +13,6 @@ from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from palserver.model.problems import ProblemReply
-from palserver.model.requests import Checkout, ClientCall
 from palserver.serving.master import Pending
 from palserver.serving.node import Node
 from palserver.web.metrics import NodeCollector
@@ -59,8 +57,13 @@ class ProtocolEndpoint:
         try:
             body = await _read_body(headers, receive)
             node.guard.check(headers, is_from_peer=False)
-            call = codec.read_call(method=method, path=path, headers=headers, body=body)
-            answer = node.call(_with_address(call, scope))
+            if scope["client"] is None:
+                return
+            answer = node.call(
+                codec.read_call(
+                    method=method, path=path, headers=headers, body=body, address=scope["client"][0]
+                )
+            )
             is_parked = not answer.done() and node.master is None
             result = await (_unless_gone(answer, receive) if is_parked else answer)
             reply = codec.write_reply(result.status, {**node.about(), **result.body})
@@ -87,15 +90,6 @@ async def _read_body(headers: codec.Headers, receive: Receive) -> bytes:
             raise ClientDisconnect
         body, has_more = body + message["body"], message["more_body"]
     raise codec.too_large(codec.REQUEST_LIMIT_BYTES)
-
-
-def _with_address(call: ClientCall, scope: Scope) -> ClientCall:
-    """Add where a checkout comes from, for the rules of an options file."""
-    if not isinstance(call.request, Checkout):
-        return call
-    if scope["client"] is None:
-        raise ClientDisconnect
-    return replace(call, request=replace(call.request, address=scope["client"][0]))
 
 
 async def _unless_gone(answer: Pending, receive: Receive) -> ProblemReply:

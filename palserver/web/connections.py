@@ -129,6 +129,31 @@ class WebServer:
             connection.context = self.node.files.tls
 
 
+class WholeReplies:
+    """The transport as a request sees it: head and body leave in one system call and one packet."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport, self.is_closing = transport, transport.is_closing
+        self._pieces: list[bytes] = []
+
+    def write(self, data: bytes) -> None:
+        """Keep a piece of a reply until `flush`."""
+        self._pieces.append(data)
+        if data.startswith(STATUS_LINE[100]):
+            self.flush()
+
+    def flush(self) -> None:
+        """Send what was written."""
+        if self._pieces and not self.is_closing():
+            self._transport.write(b"".join(self._pieces))
+        self._pieces.clear()
+
+    def close(self) -> None:
+        """Send what was written, and close the connection."""
+        self.flush()
+        self._transport.close()
+
+
 class Connection(HttpToolsProtocol):
     """A client's connection.
 
@@ -150,7 +175,8 @@ class Connection(HttpToolsProtocol):
         """Admit the connection, or refuse it."""
         super().connection_made(transport)
         self.closes_at = time.monotonic() + REQUEST_S
-        # A reply is written in two pieces, and asyncio sets this only for some sockets.
+        self._replies = WholeReplies(transport)
+        # asyncio sets this only for some sockets.
         with suppress(OSError):
             transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.client and "." in self.client[0]:
@@ -209,6 +235,7 @@ class Connection(HttpToolsProtocol):
             self._plain_head = b"\r\n".join([*lines, b"", b""])
         else:
             super().on_headers_complete()
+            self.cycle.transport = self._replies  # type: ignore[assignment]
 
     def on_body(self, body: bytes) -> None:
         """Take a part of the body, which the application limits."""
@@ -224,7 +251,8 @@ class Connection(HttpToolsProtocol):
         super().on_message_complete()
 
     def on_response_complete(self) -> None:
-        """Start the idle time."""
+        """Send the reply, and start the idle time."""
+        self._replies.flush()
         self.is_waiting = False
         if not (self._is_receiving or self.pipeline or self.flow.write_paused):
             self.closes_at = time.monotonic() + IDLE_S

@@ -73,8 +73,10 @@ def unsupported_version(version: str, *, supported: str) -> Refused:
     return Refused(detail, name="unsupported-version")
 
 
-def read_call(*, method: str, path: str, headers: Headers, body: bytes) -> ClientCall:
-    """Decode a client's request. Raises Refused, which contains the reply."""
+def read_call(
+    *, method: str, path: str, headers: Headers, body: bytes, address: str = ""
+) -> ClientCall:
+    """Decode the request of the client at ``address``. Raises Refused, which contains the reply."""
     path, _, query = path.partition("?")
     resource, checkout_id = _resource(path)
     methods = _RESOURCES.get((resource, bool(checkout_id)))
@@ -88,7 +90,7 @@ def read_call(*, method: str, path: str, headers: Headers, body: bytes) -> Clien
     # A status request is never held or refused.
     park_s, after_term = (0.0, 0) if resource == "status" else _wait_limits(headers)
     try:
-        request = read(checkout_id, body)
+        request = read(checkout_id, body, address)
         if isinstance(request, Usage):
             request = Usage(after=_after(query), shows_ids=False)
         return ClientCall(request=request, park_s=park_s, after_term=after_term)
@@ -209,15 +211,15 @@ _BORROW = partial(
 )
 
 
-def _read_checkout(checkout_id: str, body: bytes) -> Checkout:
+def _read_checkout(checkout_id: str, body: bytes, address: str) -> Checkout:
     checkout_id, members = _checkout_id(checkout_id), read_object(body)
     given = _CHECKOUT(members, "")
     given["id"], given["nonce"] = checkout_id, given.get("nonce") or ""
-    return Checkout(**given)
+    return Checkout(**given, address=address)
 
 
-def _read_borrow(checkout_id: str, body: bytes) -> Checkout:
-    read = _read_checkout(checkout_id, body)
+def _read_borrow(checkout_id: str, body: bytes, address: str) -> Checkout:
+    read = _read_checkout(checkout_id, body, address)
     for_s = _BORROW(read_object(body), "")["for_s"]
     # Nobody renews a borrowed seat, so it cannot wait in a queue either.
     return replace(read, for_s=for_s, queue=False, ttl_s=None, reclaim=None)
@@ -248,15 +250,15 @@ def _checkout_id(value: object) -> str:
     return value
 
 
-_RESOURCES: dict[tuple[str, bool], dict[str, Callable[[str, bytes], Request]]] = {
-    ("status", False): {"GET": lambda _id, _body: Status()},
-    ("usage", False): {"GET": lambda _id, _body: Usage(shows_ids=False)},
+_RESOURCES: dict[tuple[str, bool], dict[str, Callable[[str, bytes, str], Request]]] = {
+    ("status", False): {"GET": lambda *_: Status()},
+    ("usage", False): {"GET": lambda *_: Usage(shows_ids=False)},
     ("checkouts", True): {
         "PUT": _read_checkout,
-        "DELETE": lambda id_, _body: Return(ids=(_checkout_id(id_),), single=True),
+        "DELETE": lambda id_, *_: Return(ids=(_checkout_id(id_),), single=True),
     },
     ("borrows", True): {"PUT": _read_borrow},
-    ("renewals", False): {"POST": lambda _id, body: Renew(ids=_ids(body))},
-    ("returns", False): {"POST": lambda _id, body: Return(ids=_ids(body))},
+    ("renewals", False): {"POST": lambda _id, body, _address: Renew(ids=_ids(body))},
+    ("returns", False): {"POST": lambda _id, body, _address: Return(ids=_ids(body))},
 }
 """The decoders, by resource and whether an id follows it, then by method."""

@@ -164,6 +164,18 @@ def test_one_connection_carries_many_requests(master):
                 assert (reply.status, "cluster" in json.load(reply)) == (status, True)
 
 
+def test_a_client_may_wait_for_100_continue(master):
+    """.NET does. The reply still arrives if the connection then ends."""
+    with master.connect() as connection, connection.makefile("rb") as replies:
+        connection.sendall(
+            b"POST /v1/renewals HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n"
+            b"expect: 100-continue\r\ncontent-length: 10\r\n\r\n"
+        )
+        assert replies.readline().startswith(b"HTTP/1.1 100")
+        connection.sendall(b'{"ids":[]}')
+        assert json.loads(replies.read().rpartition(b"\r\n")[2])["results"] == {}
+
+
 def test_a_master_parks_nothing(master):
     """Whatever After-Term says."""
     answer = master.take(headers={"Prefer": "wait=30", "After-Term": 10**6})
