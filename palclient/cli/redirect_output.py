@@ -261,8 +261,12 @@ def _encode_report(
     outranking: Sequence[Outranking],
 ) -> Iterator[str]:
     counts = {status.name.lower(): report.counts[status] for status in Status}
-    head = {**_as_members(counts, words), "journal": report.journal, "notes": report.notes}
-    head["outranking"] = encode_outranking(tuple(outranking))
+    head = {
+        **_as_members(counts, words),
+        "journal": report.journal,
+        "notes": report.notes,
+        "outranking": encode_outranking(tuple(outranking)),
+    }
     machine_of = _map_machines(report)
     machines = (
         (name, _as_members(each, words)) for name, each in _count_machines(report, machine_of)

@@ -13,9 +13,9 @@ from typing import Any, Protocol
 
 assert sys.platform == "win32"
 
-import pywintypes  # type: ignore[import-untyped]
-import servicemanager  # type: ignore[import-untyped]
-import win32service  # type: ignore[import-untyped]
+import pywintypes
+import servicemanager
+import win32service
 
 _NO_SUCH_SERVICE = 1060
 _PENDING = {win32service.SERVICE_START_PENDING, win32service.SERVICE_STOP_PENDING}
@@ -51,7 +51,7 @@ def configure(name: str, command: str, *, account: str, description: str) -> Non
         win32service.SERVICE_ERROR_NORMAL,
         command,
         None,
-        0,
+        False,
         None,
         account,
         "",
@@ -59,7 +59,8 @@ def configure(name: str, command: str, *, account: str, description: str) -> Non
     if read_command(name) is None:
         with _open_manager(win32service.SC_MANAGER_CREATE_SERVICE) as manager:
             access = win32service.SERVICE_QUERY_STATUS
-            win32service.CreateService(manager, name, name, access, *settings).Close()
+            created = win32service.CreateService(manager, name, name, access, *settings)
+            win32service.CloseServiceHandle(created)
     restart = [(win32service.SC_ACTION_RESTART, _RESTART_MS)]
     with _open(name) as service:
         win32service.ChangeServiceConfig(service, *settings, None)
@@ -125,7 +126,7 @@ def host(name: str, make_program: Callable[[Callable[[], None]], Program]) -> No
     with _as_os_errors():
         servicemanager.Initialize(name, servicemanager.__file__)
         servicemanager.PrepareToHostSingle(Service)
-        servicemanager.StartServiceCtrlDispatcher()
+        servicemanager.StartServiceCtrlDispatcher()  # type: ignore[no-untyped-call]
 
 
 def _settle(service: Any) -> int:
@@ -145,7 +146,7 @@ def _open(name: str, access: int = win32service.SERVICE_ALL_ACCESS) -> Iterator[
         try:
             yield service
         finally:
-            service.Close()
+            win32service.CloseServiceHandle(service)
 
 
 @contextmanager
@@ -155,7 +156,7 @@ def _open_manager(access: int) -> Iterator[Any]:
         try:
             yield manager
         finally:
-            manager.Close()
+            win32service.CloseServiceHandle(manager)
 
 
 @contextmanager
