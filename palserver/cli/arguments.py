@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 
 from palclient.errors import ConfigError
-from palserver.site.state_folder import default_state_dir
+from palserver.site.state_folder import default_state_dir, used_state_dir
 
 
 def path(text: str) -> Path:
@@ -29,3 +29,8 @@ def add_state_dir(parser: argparse.ArgumentParser) -> None:
 def state_dir(arguments: argparse.Namespace) -> Path:
     """Return the state folder that was named, or the default."""
     return arguments.state_dir or default_state_dir()
+
+
+def administered_dir(arguments: argparse.Namespace) -> Path:
+    """Return the state folder that was named, or that of the server which is most likely meant."""
+    return arguments.state_dir or used_state_dir()

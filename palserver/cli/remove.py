@@ -8,7 +8,7 @@ import sys
 
 from palclient.errors import PalError
 from palclient.formats.excerpt import as_word, printable
-from palserver.cli.arguments import add_state_dir, state_dir
+from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.site.admin_channel import send_command
 
 SUMMARY = "free the seats of a user"
@@ -32,7 +32,12 @@ def execute(arguments: argparse.Namespace) -> None:
     """Ask the server, and print what it has freed. Raises PalError if that is nothing."""
     feature, user, host = arguments.feature, arguments.user, arguments.host
     result = send_command(
-        state_dir(arguments), "remove", feature=feature, user=user, host=host, force=arguments.force
+        administered_dir(arguments),
+        "remove",
+        feature=feature,
+        user=user,
+        host=host,
+        force=arguments.force,
     )
     who = f"{user}@{host}" if host else user
     borrowed = PalError(f"{who} has borrowed a seat of {feature}.", advice=_FORCE)

@@ -10,7 +10,7 @@ from datetime import date
 from pathlib import Path
 
 from palclient.errors import PalError
-from palserver.cli.arguments import add_state_dir, state_dir
+from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.history.file import read_rows
 from palserver.history.page import as_html
 from palserver.history.report import as_csv, as_text, summarize
@@ -45,7 +45,7 @@ def _day(text: str) -> str:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Print or write the report. The server need not run."""
-    folder, since = state_dir(arguments), arguments.since or ""
+    folder, since = administered_dir(arguments), arguments.since or ""
     try:
         others = send_command(folder, "history", since=since)
     except NotRunning:

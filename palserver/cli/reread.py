@@ -6,7 +6,7 @@ import argparse
 import json
 import sys
 
-from palserver.cli.arguments import add_state_dir, state_dir
+from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.site.admin_channel import send_command
 
 SUMMARY = "make the running server read its license, options and certificate again"
@@ -20,7 +20,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Ask the server, and print what it serves now."""
-    result = send_command(state_dir(arguments), "reread")
+    result = send_command(administered_dir(arguments), "reread")
     if arguments.json:
         print(json.dumps(result))
         return

@@ -10,6 +10,7 @@ from pathlib import Path
 from palclient.errors import ConfigError
 from palclient.folders import find_state_directory
 from palclient.platforms.files import make_private_directory, open_private, restrict, try_lock
+from palserver.site import admin_channel
 
 SERVICE_FOLDER = (
     Path(os.environ.get("PROGRAMDATA", r"C:\ProgramData"), "palserver", "palserver")
@@ -23,6 +24,18 @@ def default_state_dir() -> Path:
     """Return this user's state folder, or that of the service if only this exists."""
     own = find_state_directory("palserver")
     return SERVICE_FOLDER if not own.exists() and os.access(SERVICE_FOLDER, os.R_OK) else own
+
+
+def used_state_dir() -> Path:
+    """Return this user's folder or that of the service: where a server runs, or last ran."""
+
+    def use(folder: Path) -> tuple[bool, float]:
+        # A start and a stop both change the folder's time.
+        return (folder / admin_channel.NAME).exists(), folder.stat().st_mtime
+
+    own = default_state_dir()
+    readable = [each for each in (own, SERVICE_FOLDER) if os.access(each, os.R_OK | os.X_OK)]
+    return max(readable, key=use, default=own)
 
 
 @contextmanager

@@ -18,7 +18,7 @@ from palclient import Client, cli
 from palclient.formats.license.signing import read_key
 from palserver import cli as server_cli
 from palserver.process import Server
-from palserver.site import systemd
+from palserver.site import state_folder, systemd
 from palserver.site.settings import Settings
 from tests.children import LIMIT_S
 from tests.servers import HOST, PalServer, palserver
@@ -133,7 +133,7 @@ def test_a_restriction_that_is_not_enforced_is_not_served(server):
     assert server.license.parent.name not in str([denials, server.status()])
 
 
-def test_signed_answers_over_tls_and_a_new_certificate(server, tmp_path):
+def test_signed_answers_over_tls_and_a_new_certificate(server, tmp_path, capsys):
     """A certificate that ends soon is warned of, and `reread` replaces it."""
     key, publisher = sign(server)
     authority, pem, trust = trustme.CA(), tmp_path / "tls.pem", ssl.create_default_context()
@@ -151,6 +151,13 @@ def test_signed_answers_over_tls_and_a_new_certificate(server, tmp_path):
         with client.checkout("F") as lease:
             assert lease.valid
         assert [kind for kind, _ in client.status().master.warnings] == ["certificate"]
+        authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+        ini = tmp_path / "client.ini"
+        ini.write_text(f"[License]\nSERVERNAME={server.servername}\nTLS=yes\nCAFILE=ca.pem\n")
+        for command in ("status", "doctor"):
+            capsys.readouterr()
+            assert cli.main([command, "--ini", str(ini)]) == 0
+            assert "certificate expires on" in " ".join("".join(capsys.readouterr()).split())
         newer = issue(32)
         assert server.command("reread").returncode == 0
         assert client.status().master.warnings == ()
@@ -170,6 +177,18 @@ def test_failures_have_the_exit_codes_and_json_of_palclient(words, code, tmp_pat
     assert server_cli.main([*words.split(), "--json", "--state-dir", str(tmp_path)]) == code
     said = json.loads(capsys.readouterr().out)
     assert (said["exit_code"], bool(said["error"]), bool(said["advice"])) == (code, True, True)
+
+
+def test_commands_find_the_service_after_a_trial(server, tmp_path, monkeypatch, capsys):
+    """The administrator's own folder is left from a server that was killed."""
+    with PalServer(tmp_path / "trial") as trial:
+        trial.start()
+    monkeypatch.setattr(state_folder, "find_state_directory", lambda _: trial.state)
+    monkeypatch.setattr(state_folder, "SERVICE_FOLDER", server.state)
+    server.start()
+    assert server_cli.main(["reread"]) == 0
+    assert str(server.license) in capsys.readouterr().out
+    assert state_folder.default_state_dir() == trial.state
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
