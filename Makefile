@@ -37,6 +37,8 @@ help:
 	@echo '               check out through tinyproxy, nginx and haproxy, which it installs'
 	@echo 'make test-windows'
 	@echo '               run the fast tests on Python for Windows under Wine, which it installs'
+	@echo 'make test-powershell'
+	@echo '               run the scripts for Intune in PowerShell, which it puts in build/powershell'
 	@echo 'make test-hosts'
 	@echo '               run the three servers on virtual hosts of their own (Linux, root; 5 min)'
 	@echo 'make test-engines'
@@ -295,6 +297,17 @@ TESTS ?= tests
 test-windows:
 	@PYTHON='$(PYTHON)' tools/wine.sh setup
 	tools/wine.sh python -m pytest -n 2 --dist loadscope -m 'not slow' $(TESTS)
+
+POWERSHELL := $(CURDIR)/build/powershell
+
+.PHONY: test-powershell
+
+test-powershell: $(READY)
+	@command -v pwsh >/dev/null || test -x '$(POWERSHELL)/bin/pwsh' || \
+	    micromamba create -q -y -p '$(POWERSHELL)' --override-channels -c conda-forge 'powershell>=7' \
+	    || { echo 'Install PowerShell 7, or micromamba, which fetches it.' >&2; exit 1; }
+	REQUIRE_POWERSHELL=1 PATH="$$PATH:$(POWERSHELL)/bin" $(BIN)/python -m pytest \
+	    tests/docs/test_windows_page.py tests/palclient/cli/test_completion.py
 
 # Creates network namespaces, and removes them. SEED=7 selects other faults.
 HOST_TOOLS := iproute2 nftables conntrack
