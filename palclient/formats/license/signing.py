@@ -66,7 +66,7 @@ def require_cryptography() -> None:
     except (ImportError, AttributeError) as error:
         why = "is too old" if isinstance(error, AttributeError) else "is not installed"
         what = f"License signatures need the package cryptography, which {why}."
-        raise ConfigError(what, advice="Run: pip install 'palclient[signing]'") from error
+        raise ConfigError(what, advice="Run: pip install cryptography") from error
 
 
 def new_key() -> SigningKey:

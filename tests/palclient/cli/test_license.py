@@ -200,11 +200,11 @@ def test_without_the_extra_the_message_names_it(license_dat: Path) -> None:
     """R9: lint needs the standard library only."""
     done = run_without_extra("new", "other.dat", *NEW)
     assert done.returncode == 2
-    assert "pip install 'palclient[signing]'" in done.stderr
+    assert "pip install cryptography" in done.stderr
     assert not Path("other.dat").exists()
     done = run_without_extra("lint", str(license_dat), "--on", "2030-01-01")
     assert (done.returncode, done.stdout) == (0, "no errors, no warnings.\n")
-    assert done.stderr == "Signatures were not checked. Run: pip install 'palclient[signing]'\n"
+    assert done.stderr == "Signatures were not checked. Run: pip install cryptography\n"
     assert run_without_extra("lint", str(license_dat), "--key", "key.pem").returncode == 2
 
 
