@@ -35,8 +35,9 @@ help:
 	@echo '               run three servers on etcd, which it unpacks in build/etcd'
 	@echo 'make test-proxies'
 	@echo '               check out through tinyproxy, nginx and haproxy, which it installs'
-	@echo 'make test-windows'
-	@echo '               run the fast tests on Python for Windows under Wine, which it installs'
+	@echo 'make test-windows, test-windows-system'
+	@echo '               run the fast tests on Python for Windows under Wine, which it installs;'
+	@echo '               or only those that touch the operating system'
 	@echo 'make test-powershell'
 	@echo '               run the scripts for Intune in PowerShell, which it puts in build/powershell'
 	@echo 'make test-hosts'
@@ -286,7 +287,7 @@ test-triad: $(READY) etcd
 	$(BIN)/python -m pytest -n 2 --dist loadfile tests/triad
 	@$(if $(EPISODES),$(BIN)/python -m tests.triad.chaos --episodes $(EPISODES) $(SEED:%=--seed %))
 
-.PHONY: test-proxies test-windows
+.PHONY: test-proxies test-windows test-windows-system
 
 test-proxies: $(READY)
 	@sh tools/install_proxies.sh '$(CURDIR)/build/proxies'
@@ -294,9 +295,21 @@ test-proxies: $(READY)
 
 TESTS ?= tests
 
+# One test at a time: all programs under Wine share one process for their system calls.
 test-windows:
 	@PYTHON='$(PYTHON)' tools/wine.sh setup
-	tools/wine.sh python -m pytest -n 2 --dist loadscope -m 'not slow' $(TESTS)
+	tools/wine.sh python -m pytest -m 'not slow' $(TESTS)
+
+# The tests that touch the operating system, and the tutorial.
+SYSTEM_TESTS := tests/palclient/platforms tests/palclient/redirect tests/palclient/test_config.py \
+    tests/integration/platforms tests/integration/test_redirect_cli.py \
+    tests/integration/test_transport.py tests/integration/test_socket_options.py \
+    tests/integration/palserver/test_start.py tests/integration/palserver/test_storage.py \
+    tests/examples/test_services.py \
+    "tests/docs/test_pages.py::test_the_examples_run[docs/tutorial.md]"
+
+test-windows-system: TESTS = $(SYSTEM_TESTS)
+test-windows-system: test-windows
 
 POWERSHELL := $(CURDIR)/build/powershell
 
