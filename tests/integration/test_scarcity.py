@@ -49,7 +49,7 @@ print(lease.state.value, flush=True)
 """
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such limit")
+@pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: setrlimit")
 def test_renewals_work_if_descriptors_were_exhausted_at_their_start() -> None:
     """A temporary shortage must not end the renewals for good."""
     with (

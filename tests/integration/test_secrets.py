@@ -49,7 +49,8 @@ def test_secrets_are_in_no_output(
 ) -> None:
     """Through a checkout, a borrowed seat, a failover, errors, and each kind of report."""
     caplog.set_level(logging.DEBUG)
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "user"))
+    for name in ("HOME", "XDG_STATE_HOME", "WIN_PD_OVERRIDE_LOCAL_APPDATA"):
+        monkeypatch.setenv(name, str(tmp_path / "user"))
     key_file, bundle, state = tmp_path / "key.pem", tmp_path / "bundle.zip", tmp_path / "state"
     assert cli.main(["license", "keygen", str(key_file)]) == 0
     texts: list[str] = []

@@ -238,7 +238,7 @@ def test_a_copy_that_another_nodes_table_overtakes_is_dropped(folder: Path) -> N
     assert not (folder / "table.log.new").exists()
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="there is no limit on the size of files")
+@pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: RLIMIT_FSIZE")
 @pytest.mark.parametrize("room_bytes", [0, 10, 100])
 def test_a_copy_on_a_full_disk_leaves_the_log_as_it_is(folder: Path, room_bytes: int) -> None:
     """E7."""

@@ -14,7 +14,7 @@ from fakeserver.backends.interpreter import NODE_MARK, interpreter
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.skipif(sys.platform == "win32", reason="the stub is a shell script"),
+    pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: the stub is a script of sh"),
 ]
 
 COPIES_LIMIT = 8

@@ -59,7 +59,7 @@ POOL = FeatureUsage(feature="RISK_IND80", total=5, in_use=1, reserved=0, queued=
 def in_utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Make UTC the local time, where the system allows it."""
     if not hasattr(time, "tzset"):
-        pytest.skip("Windows takes the time zone from its settings alone")
+        pytest.skip("POSIX only: time.tzset")
     with monkeypatch.context() as patch:
         patch.setenv("TZ", "UTC")
         time.tzset()

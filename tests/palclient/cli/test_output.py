@@ -125,7 +125,7 @@ def test_arguments_of_the_python_api_are_shown_as_options(
     assert shown in said.out
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="runs sh")
+@pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: sh")
 @pytest.mark.parametrize(
     "path", ["/a/b-1.jsonl", "a b", "o'brien", "a(1)", "a&b", "$HOME", "a\\b", 'a"b', "`id`", "a*"]
 )

@@ -13,7 +13,7 @@ from palclient import cli
 from palclient.formats.license import machine
 from palclient.formats.license.machine import MachineId, machine_ids
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the test creates links")
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: the links of /sys")
 
 
 def interface(root: Path, name: str, number: int, *, device: str = "", **values: object) -> None:
