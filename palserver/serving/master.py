@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from http import HTTPStatus
 from typing import Any
 
 from palserver.history.recorder import Change
@@ -84,10 +86,12 @@ class Master:
         """Decide on a request. ``answer`` gets the reply when all that it relies on is stored."""
         if self.is_read_only and self._would_write(request):
             answer.set_result(READ_ONLY)
-        else:
-            self.submit(
-                self.service.serve(request, waited_s=waited_s, now=time.monotonic()), answer
-            )
+            return
+        decision = self.service.serve(request, waited_s=waited_s, now=time.monotonic())
+        if decision.reply.status == HTTPStatus.CONFLICT:
+            # A denial is final (G6), so it must not count seats that may never be stored.
+            decision = replace(decision, needs_op=self.next_version.op - 1)
+        self.submit(decision, answer)
 
     def submit(self, decision: Decision, answer: Pending) -> None:
         """Carry out a decision that the service has just made."""
