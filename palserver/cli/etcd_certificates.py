@@ -30,6 +30,6 @@ def execute(arguments: argparse.Namespace) -> None:
     except (OSError, ValueError, TypeError) as error:
         raise ConfigError(
             f"Cannot make certificates in {arguments.folder}: {error}.",
-            advice="Name a new folder, or the one that has ca.pem and ca.key from the first time.",
+            advice="Name a new folder, or the one with etcd-ca.pem and etcd-ca.key.",
         ) from error
-    print("Give each machine ca.pem and its own file. Keep ca.key safe, for a later replacement.")
+    print("Put etcd-ca.pem and each machine's own file beside its license. Keep etcd-ca.key safe.")

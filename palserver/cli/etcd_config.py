@@ -3,17 +3,32 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import shlex
 import sys
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
+from palclient.errors import ConfigError
 from palclient.formats.license.reader import read_license_file
 from palserver.cli.arguments import path
 from palserver.model.roles import ROLES
 from palserver.site.machine import own_hostids, own_line
-from palserver.triad.member_config import DEFAULT_PORT, as_yaml, configuration_of, members_of
+from palserver.triad.member_config import (
+    CA_FILE,
+    DEFAULT_PORT,
+    Member,
+    as_yaml,
+    configuration_of,
+    members_of,
+)
 
 SUMMARY = "print the configuration file of this machine's etcd member"
+
+TIMEOUT_S = 5.0
+
+_say = partial(print, file=sys.stderr)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -22,8 +37,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--license", metavar="FILE", type=path, required=True, help="the license file")
     add("--node", choices=ROLES, help="the SERVER line (default: that of this machine)")
     for flag, meaning in {
-        "--etcd-ca": "the authority of all three (default: ca.pem beside the license)",
-        "--etcd-cert": "this machine's certificate (default: HOST.pem beside the license)",
+        "--etcd-ca": "the authority of all three (default: etcd-ca.pem beside the license)",
+        "--etcd-cert": "this machine's certificate (default: HOST-etcd.pem beside the license)",
         "--etcd-key": "its private key, if that is in another file",
     }.items():
         add(flag, metavar="FILE", type=path, help=meaning)
@@ -34,7 +49,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=DEFAULT_PORT,
         help=f"for the license servers; the next one is for etcd itself (default {DEFAULT_PORT})",
     )
-    add("--join", action="store_true", help="this machine replaces one of a running cluster")
+    add(
+        "--join",
+        action="store_true",
+        help="also remove a lost member from the running cluster, and add this machine",
+    )
 
 
 def port(text: str) -> int:
@@ -49,17 +68,45 @@ def execute(arguments: argparse.Namespace) -> None:
     read, folder = read_license_file(arguments.license), arguments.license.parent
     members = members_of([each.host for each in read.servers], arguments.port)
     own = members[ROLES.index(arguments.node or own_line(read, own_hostids(read), None)[0].value)]
-    ca = arguments.etcd_ca or folder / "ca.pem"
-    cert = arguments.etcd_cert or folder / f"{own.name}.pem"
+    ca = arguments.etcd_ca or folder / CA_FILE
+    cert = arguments.etcd_cert or folder / own.certificate_file
     key = arguments.etcd_key or cert
     data_dir = arguments.data_dir or Path("/var/lib/etcd", own.name)
+    if arguments.join:
+        asyncio.run(_join(own, members, data_dir, (ca, cert, key)))
     configuration = configuration_of(
         own, members, data_dir=data_dir, ca=ca, cert=cert, key=key, joins=arguments.join
     )
     print("# For etcd 3.4 or later: etcd --config-file FILE", *as_yaml(configuration), sep="\n")
     for missing in [each for each in dict.fromkeys([ca, cert, key]) if not each.exists()]:
-        print(f"{missing} is missing; see `palserver etcd-certificates --help`.", file=sys.stderr)
+        _say(f"{missing} is missing; see `palserver etcd-certificates --help`.")
     run = ["--license", arguments.license, "--etcd", ",".join(each.url() for each in members)]
-    run += ["--etcd-ca", ca, "--etcd-cert", cert, *(["--etcd-key", key] if key != cert else [])]
+    if arguments.etcd_ca or arguments.etcd_cert or arguments.etcd_key:
+        run += ["--etcd-ca", ca, "--etcd-cert", cert, "--etcd-key", key]
     run += ["--node", arguments.node] if arguments.node else []
-    print(f"When etcd runs: palserver run {shlex.join(map(str, run))}", file=sys.stderr)
+    _say(f"When etcd runs: palserver run {shlex.join(map(str, run))}")
+
+
+async def _join(
+    own: Member, members: Sequence[Member], data_dir: Path, certificates: tuple[Path, Path, Path]
+) -> None:
+    from palserver.triad.configuration import read_tls
+    from palserver.triad.etcd import Etcd
+    from palserver.triad.membership import make_room
+
+    # Without this check a member that is merely stopped would remove itself.
+    try:
+        if (data_dir / "member").exists():
+            raise ConfigError(
+                f"{data_dir} has the data of an etcd member.",
+                advice="To start that member, leave out --join. To replace it, delete this folder.",
+            )
+    except OSError as error:
+        advice = "Run this command as root, or as the account of etcd."
+        raise ConfigError(f"Cannot read {data_dir}: {error.strerror}.", advice=advice) from error
+    urls = [each.url() for each in members if each != own]
+    etcd = Etcd(urls, "", timeout_s=TIMEOUT_S, tls=read_tls(*certificates))
+    try:
+        await make_room(etcd, own, members, _say)
+    finally:
+        await etcd.close()

@@ -61,8 +61,9 @@ def add_arguments(parser: argparse.ArgumentParser, *, needs_license: bool = True
     add("--etcd", metavar="URL,...", help="the members of etcd; see `palserver etcd-config`")
     add("--etcd-prefix", metavar="KEY", help="of this triad's keys (default /palserver/VENDOR)")
     for flag, meaning in {
-        "--etcd-ca": "the authority of etcd's certificates (default: those of the system)",
-        "--etcd-cert": "the client certificate for etcd (PEM)",
+        "--etcd-ca": "the authority of etcd's certificates (default: etcd-ca.pem beside the"
+        " license, or else those of the system)",
+        "--etcd-cert": "the client certificate (default: HOST-etcd.pem beside etcd-ca.pem)",
         "--etcd-key": "its private key, if that is in another file",
         "--etcd-login": "a file with NAME:PASSWORD, if etcd has users",
     }.items():

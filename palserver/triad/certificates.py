@@ -14,10 +14,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from palclient.platforms.files import make_private_directory, open_private
 from palserver.model.addresses import is_loopback
-from palserver.triad.member_config import Member
+from palserver.triad.member_config import CA_FILE, Member
 
 LIFETIME = timedelta(days=20 * 365)
-CA, CA_KEY = "ca.pem", "ca.key"
+CA_KEY = "etcd-ca.key"
 PEM = serialization.Encoding.PEM
 
 Key = ec.EllipticCurvePrivateKey
@@ -26,16 +26,16 @@ Key = ec.EllipticCurvePrivateKey
 def write_missing(folder: Path, members: Sequence[Member]) -> Iterator[Path]:
     """Write and yield the files that the folder lacks. Raises OSError or ValueError."""
     make_private_directory(folder)
-    if not (folder / CA).exists():
+    if not (folder / CA_FILE).exists():
         key = ec.generate_private_key(ec.SECP256R1())
         yield _write(folder / CA_KEY, _private(key))
-        yield _write(folder / CA, _authority(key))
-    issuer = x509.load_pem_x509_certificate((folder / CA).read_bytes())
+        yield _write(folder / CA_FILE, _authority(key))
+    issuer = x509.load_pem_x509_certificate((folder / CA_FILE).read_bytes())
     signer = serialization.load_pem_private_key((folder / CA_KEY).read_bytes(), None)
     if not isinstance(signer, Key) or signer.public_key() != issuer.public_key():
-        raise ValueError(f"{CA_KEY} is not the key that was made with {CA}")
+        raise ValueError(f"{CA_KEY} is not the key that was made with {CA_FILE}")
     for member in members:
-        path = folder / f"{member.name}.pem"
+        path = folder / member.certificate_file
         if not path.exists():
             yield _write(path, _issue(member.host, issuer.subject, signer))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import re
 import ssl
@@ -14,21 +15,28 @@ from palclient.formats.license.hostid import normalize_hostid
 from palclient.formats.license.model import LicenseFile
 from palclient.formats.pem import load_ca_file
 from palserver.model import timing
+from palserver.model.addresses import is_loopback
 from palserver.site.files import Files
 from palserver.site.machine import host_of
 from palserver.site.settings import DEFAULT_TTL_S, Settings
 from palserver.triad.etcd import Etcd
+from palserver.triad.member_config import CA_FILE, members_of
 from palserver.triad.roster import Presence
 
 DEFAULT_LEASE_S = 3
 TIMEOUT_LIMIT_S = 10
 
 NEW_LEADER_S = 3.5
-"""What a failover takes longer, at etcd's defaults, if its leader is lost with the master."""
+"""By how much a failover can outlast the lease, if etcd's leader is lost with the master.
+
+At its defaults etcd elects within 2 s, extends all leases by 1 s, and revokes twice a second.
+"""
 
 _match_url = re.compile(
     r"https?://(?:\[[0-9a-f:.]+\]|[\w-]+(?:\.[\w-]+)*\.?):(\d{1,5})", re.ASCII | re.IGNORECASE
 ).fullmatch
+
+log = logging.getLogger("palserver")
 
 
 def lease_s(license_file: LicenseFile) -> int:
@@ -86,18 +94,29 @@ def new_client(settings: Settings, files: Files) -> Etcd:
     plain = [url for url in urls if url.lower().startswith("http:")]
     if plain and (settings.etcd_ca or settings.etcd_cert or settings.etcd_key):
         raise ConfigError(f"--etcd: {plain[0]} uses no certificate.", advice="Write https://.")
+    if not all(is_loopback(urlsplit(url).hostname or "") for url in plain):
+        log.warning("etcd is used without TLS. Whoever reaches it can read and free the seats.")
     vendor = min(line.vendor for line in files.license.features)
     return Etcd(
         sorted(urls, key=lambda url: urlsplit(url).hostname != host_of(files.server).lower()),
         (settings.etcd_prefix or f"/palserver/{vendor}").rstrip("/") + "/",
         timeout_s=min(TIMEOUT_LIMIT_S, lease_s(files.license)),
-        tls=None if plain == urls else _read_tls(settings),
+        tls=None if plain == urls else read_tls(*_certificates(settings, files)),
         user=_read_login(settings.etcd_login) if settings.etcd_login else None,
     )
 
 
-def _read_tls(settings: Settings) -> ssl.SSLContext:
-    ca, cert, key = settings.etcd_ca, settings.etcd_cert, settings.etcd_key
+def _certificates(settings: Settings, files: Files) -> tuple[Path | None, Path | None, Path | None]:
+    """Return those of the flags, or else those of ``etcd-certificates`` beside the license."""
+    folder, lines = settings.license.parent, files.license.servers
+    if settings.etcd_ca or not (folder / CA_FILE).exists():
+        return settings.etcd_ca, settings.etcd_cert, settings.etcd_key
+    own = members_of([each.host for each in lines])[lines.index(files.server)]
+    return folder / CA_FILE, settings.etcd_cert or folder / own.certificate_file, settings.etcd_key
+
+
+def read_tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
+    """Return what a client of etcd needs; without ``ca``, it trusts the system's authorities."""
     new = ssl.create_default_context
     context = load_ca_file(str(ca), new) if ca else new()
     if cert is not None:
@@ -105,7 +124,7 @@ def _read_tls(settings: Settings) -> ssl.SSLContext:
             context.load_cert_chain(cert, key, password="")
         except OSError as error:
             raise ConfigError(
-                f"--etcd-cert: cannot use {cert} and {key or 'the private key in it'}: {error}.",
+                f"Toward etcd, cannot use {cert} and {key or 'the private key in it'}: {error}.",
                 advice="They must be PEM, and the key that of the certificate, without a password.",
             ) from error
     elif key is not None:

@@ -28,6 +28,7 @@ NESTED_OPERATIONS = 64
 OUT_OF_RANGE = 11
 _UNAUTHENTICATED = 16
 _FINAL = frozenset({3, 5, 7, 9, OUT_OF_RANGE})
+_KNOWN = {"header", "alarms"}
 
 
 class EtcdError(Exception):
@@ -75,6 +76,7 @@ class Etcd:
         self.timeout_s = timeout_s
         self._prefix = prefix.encode()
         self._user = user
+        self._last_took_s = 0.0
         self._tokens: dict[str, str] = {}
         self._logins: dict[str, asyncio.Task[EtcdError | None]] = {}
         # A bare transport uses no proxy of the environment.
@@ -150,6 +152,19 @@ class Etcd:
             then = [{"request_txn": {"success": then[start : start + size]}} for start in starts]
         return await self.call("kv/txn", {"compare": when, "success": then, "failure": otherwise})
 
+    async def read(self, *ranges: Json) -> Json:
+        """Read what `keys` has selected, as of one revision. The answer is that of `transact`."""
+        try:
+            return await self.transact([{"request_range": each} for each in ranges])
+        except EtcdError as error:
+            if not error.is_out_of_space:
+                raise
+        # Beyond its quota, etcd 3.4.16 refuses even a transaction that only reads.
+        first = await self.call("kv/range", ranges[0])
+        then = {"revision": revision_of(first)}
+        found = [first, *[await self.call("kv/range", each | then) for each in ranges[1:]]]
+        return {"header": first["header"], "responses": [{"response_range": e} for e in found]}
+
     async def pages(
         self, folder: str, size: int = PAGE_KEYS
     ) -> AsyncIterator[tuple[int, Mapping[str, Entry]]]:
@@ -189,21 +204,23 @@ class Etcd:
         loop = asyncio.get_running_loop()
         deadline, turn = loop.time() + timeout_s, self.urls.index(self.url)
         failure = EtcdError(f"no answer within {timeout_s:g} s")
-        asked: dict[asyncio.Task[Json | EtcdError], str] = {}
+        asked: dict[asyncio.Task[Json | EtcdError], tuple[str, float]] = {}
+        # A slow cluster must not get each request several times.
+        late_s = min(timeout_s / 3, max(timeout_s / 10, 2 * self._last_took_s))
         try:
             # Also a member that still owes an answer is asked again: etcd drops, without a word,
             # what it has forwarded to a leader that is lost.
             while loop.time() < deadline:
                 url = self.urls[turn % len(self.urls)]
-                asked[loop.create_task(self.ask(url, path, body))] = url
+                asked[loop.create_task(self.ask(url, path, body))] = url, loop.time()
                 turn += 1
                 done, _ = await asyncio.wait(
-                    asked, timeout=timeout_s / 10, return_when=asyncio.FIRST_COMPLETED
+                    asked, timeout=late_s, return_when=asyncio.FIRST_COMPLETED
                 )
                 for task in done:
-                    url, answer = asked.pop(task), task.result()
+                    (url, asked_at), answer = asked.pop(task), task.result()
                     if not isinstance(answer, EtcdError):
-                        self.url = url
+                        self.url, self._last_took_s = url, loop.time() - asked_at
                         return answer
                     if answer.code in _FINAL or answer.is_out_of_space:
                         raise answer
@@ -267,6 +284,11 @@ def revision_of(answer: Json) -> int:
     return int(answer["header"]["revision"])
 
 
+def raft_term_of(answer: Json) -> int:
+    """Return the term of the etcd leader that the answering member knew."""
+    return int(answer["header"].get("raft_term", 0))
+
+
 def _result(content: bytes | str, status: int) -> Json:
     """Read an answer, or one message of a stream. The form of errors differs by version."""
     try:
@@ -275,7 +297,8 @@ def _result(content: bytes | str, status: int) -> Json:
         answer = None
     if isinstance(answer, dict):
         result = answer.get("result", answer)
-        if status == 200 and isinstance(result, dict) and ("header" in result or not result):
+        # The list of alarms has no header.
+        if status == 200 and isinstance(result, dict) and (not result or _KNOWN & result.keys()):
             return result
         error = answer["error"] if isinstance(answer.get("error"), dict) else answer
         code = error.get("grpc_code", error.get("code"))
@@ -287,7 +310,7 @@ def _result(content: bytes | str, status: int) -> Json:
 def _cause(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return "no answer in time"
-    return str(error) or "the connection was closed"
+    return str(error).rstrip(".") or "the connection was closed"
 
 
 def _text(content: bytes) -> str:

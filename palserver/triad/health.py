@@ -14,7 +14,7 @@ from palserver.triad.etcd import Etcd, EtcdError, Json, revision_of
 SLOW_S = 0.5
 SLOW_SHOWN_S = 10.0
 CHECK_S = 10.0
-CLEAN_S = 300.0
+CLEAN_S = 60.0
 DEFRAGMENT_LIMIT_S = 120.0
 
 FULL = (
@@ -85,7 +85,7 @@ class Health:
         """Drop the history of etcd, unless it has keys of others, who may need it."""
         etcd = self._etcd
         ranges = etcd.keys(""), {"key": "AA==", "range_end": "AA=="}
-        answer = await etcd.transact([{"request_range": r | {"count_only": True}} for r in ranges])
+        answer = await etcd.read(*[each | {"count_only": True} for each in ranges])
         ours, everyone = (each["response_range"].get("count") for each in answer["responses"])
         if ours != everyone:
             return

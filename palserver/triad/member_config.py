@@ -11,6 +11,7 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 
+CA_FILE = "etcd-ca.pem"
 DEFAULT_PORT = 2379
 ELECTION_MS = 500
 """Half of etcd's default, so that a new leader is there before the master's lease ends."""
@@ -25,6 +26,11 @@ class Member:
     name: str
     host: str
     port: int
+
+    @property
+    def certificate_file(self) -> str:
+        """The name of the file with its certificate and key."""
+        return f"{self.name}-etcd.pem"
 
     def url(self, *, for_peers: bool = False, host: str = "") -> str:
         """Return one of its two URLs."""

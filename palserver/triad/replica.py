@@ -83,7 +83,7 @@ class Replica:
     async def _load(self) -> bool:
         """Load the table, unless the local copy has writes that it lacks."""
         etcd = self._etcd
-        head = head_of(etcd.entries(await etcd.transact([etcd.get(MARK), etcd.get(META)])))
+        head = head_of(etcd.entries(await etcd.read(etcd.keys(MARK), etcd.keys(META))))
         if not head.contains(self.head.mark):
             return False
         stored = StoredTable()

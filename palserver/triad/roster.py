@@ -55,8 +55,14 @@ class Roster:
 
     @property
     def peers(self) -> list[Presence]:
-        """The other servers of this license that are present. One of them makes a quorum."""
-        return [each for each in self.others.values() if each.server in self.own.servers]
+        """The present servers that name this one, and it them. One of them makes a quorum."""
+        named = [each for each in self.others.values() if each.server in self.own.servers]
+        return [each for each in named if self.own.server in each.servers]
+
+    @property
+    def is_outsider(self) -> bool:
+        """Whether others run, but none as a peer: this server was replaced, or comes too early."""
+        return bool(self.others) and not self.peers
 
     @property
     def has_order_mismatch(self) -> bool:
@@ -93,7 +99,7 @@ class Roster:
     @property
     def may_hold_key(self) -> bool:
         """Whether this server may have the master key, to serve or to repair."""
-        if self.is_intruder:
+        if self.is_intruder or self.is_outsider:
             return False
         if self.repairer:
             return self.repairer == self.own.server
@@ -111,6 +117,8 @@ class Roster:
         """Say which servers have other files than this one."""
         if self.is_intruder:
             yield "Another triad uses the same keys in etcd. Give this one its own --etcd-prefix."
+        elif self.is_outsider:
+            yield "The servers that run have licenses with other SERVER lines. This one waits."
         if self.has_order_mismatch:
             yield "License File SERVER line order mismatch. Using alphabetical order."
         for other in self.others.values():

@@ -6,7 +6,7 @@ import time
 from collections.abc import Mapping
 
 from palserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER
-from palserver.triad.etcd import Entry, Etcd, Json, revision_of
+from palserver.triad.etcd import Entry, Etcd, Json, raft_term_of, revision_of
 from palserver.triad.head import MARK, META, Head
 from palserver.triad.replica import head_of
 from palserver.triad.roster import Presence, Roster
@@ -25,6 +25,7 @@ class Session:
         lease: 0 without one.
         lease_s: As granted: etcd raises what is below its minimum.
         entries: What `read` found last, at ``revision``.
+        renewed_at: When the last renewal was sent that `read` has confirmed.
         token: That of this server's last election.
     """
 
@@ -32,6 +33,8 @@ class Session:
         self._etcd = etcd
         self._is_announced = False
         self._running_out = ""
+        self._raft_term = 0
+        self._renewal = LONG_AGO, 0
         self._vacant_since = NEVER
         self.lease = self.lease_s = self.revision = 0
         self.renewed_at = LONG_AGO
@@ -55,7 +58,7 @@ class Session:
         return self._etcd.created_at(MASTER, key.created if key else 0)
 
     async def renew(self, lease_s: int) -> None:
-        """Keep the lease alive, or take a new one if it has ended."""
+        """Keep the lease alive, or take a new one if it has ended. It counts after `read`."""
         sent_at = time.monotonic()
         answer = (
             await self._etcd.call("lease/keepalive", {"ID": str(self.lease)}) if self.lease else {}
@@ -63,13 +66,18 @@ class Session:
         if int(answer.get("TTL", 0)) <= 0:
             self.lease, self._is_announced = 0, False
             answer = await self._etcd.call("lease/grant", {"TTL": lease_s})
-        self.lease, self.lease_s, self.renewed_at = int(answer["ID"]), int(answer["TTL"]), sent_at
+        self.lease, self.lease_s = int(answer["ID"]), int(answer["TTL"])
+        self._renewal = sent_at, raft_term_of(answer)
 
     async def read(self, own: Presence) -> Roster:
         """Return who is present and how far the table is, as a quorum of etcd confirms."""
         etcd = self._etcd
-        answer = await etcd.transact([etcd.get(key) for key in (LIVE, MARK, META)])
+        answer = await etcd.read(*map(etcd.keys, (LIVE, MARK, META)))
         entries, self.revision = etcd.entries(answer), revision_of(answer)
+        # Leases live in the memory of etcd's leader, and a deposed one still answers about them.
+        self._raft_term = raft_term_of(answer)
+        if self._renewal[1] >= self._raft_term:
+            self.renewed_at = self._renewal[0]
         present = [
             Presence.decode(e.value) for key, e in entries.items() if key.startswith(SERVERS)
         ]
@@ -100,7 +108,7 @@ class Session:
     async def observe_master(self, token: str) -> None:
         """Note whether the lease of another master is in its last second."""
         answer = await self._etcd.call("lease/timetolive", {"ID": str(self.entries[MASTER].lease)})
-        if "grantedTTL" in answer:
+        if "grantedTTL" in answer and raft_term_of(answer) >= self._raft_term:
             self._running_out = token if int(answer.get("TTL", 0)) <= 0 else ""
 
     def is_vacant(self, token: str) -> bool:

@@ -20,6 +20,7 @@ from palserver.model.roles import Role
 from palserver.model.seats import Record
 from palserver.model.timing import HOUR_S, LONG_AGO, NEVER
 from palserver.store.base import StoreError, Term, View
+from palserver.triad.configuration import NEW_LEADER_S
 from palserver.triad.etcd import Etcd, EtcdError, Json
 from palserver.triad.head import Head, Mark
 from palserver.triad.health import Health
@@ -31,9 +32,6 @@ from palserver.triad.watches import Watch
 
 ROUND_LIMIT_S = 0.75
 """Below a second, so that a standby sees the last second of the master's lease."""
-
-REVOKE_S = 0.5
-"""How often etcd looks for leases that have run out."""
 
 PRIMARY_FIRST_S = 3.0
 """How long the secondary leaves an election to the primary (T3)."""
@@ -297,7 +295,7 @@ class EtcdStore:
             master=None if master is Role.TERTIARY else master,
             quorum=bool(present),
             hears=tuple(role for role in Role if role in present),
-            failover_s=max(self.lease_s, self.session.lease_s) + REVOKE_S,
+            failover_s=max(self.lease_s, self.session.lease_s) + NEW_LEADER_S,
             heartbeat_interval_s=(self.lease_s + 1) / 4,
             alerts=self._alerts(head),
         )

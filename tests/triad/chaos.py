@@ -14,7 +14,6 @@ from itertools import islice
 from pathlib import Path
 
 from palserver.triad.configuration import DEFAULT_LEASE_S
-from tests.children import wait_until
 from tests.proof.chaos.__main__ import describe_violations
 from tests.proof.chaos.controller import Run, deck
 from tests.proof.chaos.habits import FEATURES
@@ -70,21 +69,6 @@ class ChaosTriad(Triad):
         for node in self.nodes:
             node.resume()
         self.etcd.heal()
-
-    def ask_master(self, ask):
-        """Return the answer of a master."""
-        answers = []
-
-        def is_answered():
-            answers[:] = [ask(self.wait_for_master())]
-            return answers[0].status not in {421, 429, 503}
-
-        wait_until(is_answered, "a master answers")
-        return answers[0]
-
-    def usage(self):
-        """Return the master's report."""
-        return self.ask_master(lambda master: master.ask("GET", "/v1/usage")).body
 
 
 def _victims(setup, whom):

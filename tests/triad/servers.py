@@ -6,8 +6,9 @@ import uuid
 from http.client import HTTPException
 
 from palserver.model.roles import ROLES
+from tests.children import wait_until
 from tests.proof.chaos.members import Stuck
-from tests.servers import Wire, palserver
+from tests.servers import Wire, new_id, palserver
 from tests.triad.members import HOST, Program, free_port
 
 LIMIT_S = 45.0
@@ -98,6 +99,40 @@ class Triad:
         for node in nodes or self.nodes:
             node.restart()
         return self.wait_until_serving()
+
+    def ask_master(self, ask):
+        """Return the final answer of a master, as a client would, through any election."""
+        answers = []
+
+        def is_answered():
+            answers[:] = [ask(self.wait_for_master())]
+            return answers[0].status not in {421, 429, 503}
+
+        wait_until(is_answered, "a master answers")
+        return answers[0]
+
+    def take(self, checkout_id=None, **members):
+        """See `Wire.take` and `ask_master`."""
+        checkout_id = checkout_id or new_id()
+        return self.ask_master(lambda master: master.take(checkout_id, **members))
+
+    def give_back(self, checkout_id):
+        """See `ask_master`."""
+        return self.ask_master(lambda master: master.give_back(checkout_id))
+
+    def pool(self, feature="F"):
+        """Return the usage of a feature."""
+        return next(pool for pool in self.usage()["features"] if pool["feature"] == feature)
+
+    def usage(self):
+        """Return the master's report."""
+        return self.ask_master(lambda master: master.ask("GET", "/v1/usage")).body
+
+    def renews(self, checkout_id):
+        """Whether the master renews this lease."""
+        body = {"ids": [checkout_id]}
+        answer = self.ask_master(lambda master: master.ask("POST", "/v1/renewals", body))
+        return "ttl_s" in answer.body["results"][checkout_id]
 
     def wait_for_master(self, timeout=LIMIT_S):
         """Return a server that serves."""

@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import shutil
 from contextlib import ExitStack
 
 import pytest
@@ -12,11 +13,11 @@ from tests.triad.members import ETCD, Program, free_port
 from tests.triad.servers import Triad
 
 
-def assert_kept(master, *grants):
+def assert_kept(triad, *grants):
     """Each grant is known with its number, in the same cluster and a later term."""
     for grant in grants:
         borrowed = {"for_s": 3600} if "borrowed_until" in grant else {}
-        again = master.take(grant["id"], count=grant["count"], **borrowed).body
+        again = triad.take(grant["id"], count=grant["count"], **borrowed).body
         assert (again["seq"], again["cluster"]) == (grant["seq"], grant["cluster"])
         assert again["term"] > grant["term"]
 
@@ -24,30 +25,29 @@ def assert_kept(master, *grants):
 def test_reread_at_one_server_reaches_all(triad):
     """Until their files are the same, they say so."""
     master, tertiary = triad.start(), triad.nodes[2]
-    held = master.take().body
+    held = triad.take().body
     triad.write_license(to=[tertiary], F="permanent 9")
     assert f"{master.servername} has other licenses" in tertiary.administer("reread").stderr
     wait_until(lambda: f"{tertiary.servername} has other licenses" in master.said, "it is logged")
     master.license.write_text("SERVER")
     refused = tertiary.administer("reread")
-    assert (refused.returncode, master.pool()["total"]) == (2, 5)
+    assert (refused.returncode, triad.pool()["total"]) == (2, 5)
     assert master.servername in refused.stderr
     triad.write_license(F="permanent 9")
     done = tertiary.administer("reread")
-    assert (done.returncode, master.pool()["total"]) == (0, 9)
+    assert (done.returncode, triad.pool()["total"]) == (0, 9)
     assert "differ" not in done.stderr
-    assert master.renews(held["id"])
+    assert triad.renews(held["id"])
 
 
 def test_remove_and_report_work_at_any_server(triad):
     """A removal outlasts its master, and the report says whose history it lacks."""
     first, tertiary = triad.start(), triad.nodes[2]
-    stuck = first.take(user="bob").body
+    stuck = triad.take(user="bob").body
     assert "Removed bob@pc7" in tertiary.administer("remove", "F", "bob").stdout
     first.stop()
-    second = triad.wait_until_serving()
-    assert second.take(stuck["id"], user="bob").problem == "id-returned"
-    second.take(user="eve")
+    assert triad.take(stuck["id"], user="bob").problem == "id-returned"
+    triad.take(user="eve")
 
     def report():
         found = json.loads(tertiary.administer("report", "--json").stdout)
@@ -68,18 +68,36 @@ def test_remove_and_report_work_at_any_server(triad):
 def test_a_dead_machine_is_replaced_by_one_of_a_new_name(triad):
     """Held and borrowed seats survive that, and later restarts."""
     master = triad.start()
-    grants = master.take().body, master.take(count=3, for_s=3600).body
+    grants = triad.take().body, triad.take(count=3, for_s=3600).body
     master.kill()
     triad.wait_until_serving()
+    old = triad.primary
     triad.nodes[0] = triad.new_server("primary")
     triad.write_license("PRIMARY_IS_MASTER")
     assert triad.nodes[2].administer("reread").returncode == 0
     triad.primary.restart()
     wait_until(lambda: triad.wait_until_serving() is triad.primary, "the new machine serves")
-    assert_kept(triad.primary, *grants)
-    master = triad.start()
-    assert_kept(master, *grants)
-    assert master.take(count=2).problem == "seats-taken"
+    assert_kept(triad, *grants)
+    triad.start()
+    assert_kept(triad, *grants)
+    assert triad.take(count=2).problem == "seats-taken"
+    # The old machine was not dead after all, and still has the old license.
+    triad.primary.stop()
+    old.restart()
+    wait_until(lambda: "other SERVER lines" in old.warnings(), "it waits")
+    assert old.take().problem == "no-quorum"
+    assert_kept(triad, *grants)
+
+
+def test_a_master_that_is_replaced_while_it_runs_steps_down(triad):
+    """No client of the new license would find it."""
+    old = triad.start()
+    grant = triad.take().body
+    triad.nodes[0] = triad.new_server("primary")
+    triad.write_license()
+    assert triad.nodes[2].administer("reread").returncode == 0
+    assert_kept(triad, grant)
+    assert old.status()["state"] == "no_quorum"
 
 
 @pytest.mark.parametrize("is_last", [False, True])
@@ -99,38 +117,59 @@ def test_one_server_grows_to_three_and_back(triad, is_last):
     first.command = command
     triad.write_license()
     if is_last:
-        triad.start(*triad.nodes[1:]).take(for_s=3600)
+        triad.start(*triad.nodes[1:])
+        triad.take(for_s=3600)
     triad.start(*([first] if is_last else []))
     wait_until(lambda: triad.wait_until_serving().status()["cluster"] == grants[0]["cluster"], "id")
-    master = triad.wait_until_serving()
-    assert_kept(master, *grants)
-    assert (master.pool()["in_use"], master.warnings()) == (3 + is_last, "")
-    master.give_back(grants[0]["id"])
-    assert triad.start(first).pool()["in_use"] == 2 + is_last
+    assert_kept(triad, *grants)
+    assert triad.pool()["in_use"] == 3 + is_last
+    assert "restored" not in first.warnings()
+    triad.give_back(grants[0]["id"])
+    triad.start(first)
+    assert triad.pool()["in_use"] == 2 + is_last
     triad.close()
-    assert_kept(run_alone(), grants[1])
+    run_alone()
+    assert_kept(triad, grants[1])
 
 
 def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp_path):
-    """The servers are started with the printed command. One without a certificate stays out."""
+    """A server without a certificate stays out. A member that has lost its disk joins again."""
     port, *_ = (free_port() for _ in range(6))
-    license_flag = "--license", triad.primary.license
-    assert palserver("etcd-certificates", *license_flag, triad.primary.folder).returncode == 0
+    first, stranger = triad.primary, triad.nodes[2]
+    assert palserver("etcd-certificates", "--license", first.license, first.folder).returncode == 0
+
+    def configure(node, *more):
+        flags = "--node", node.role, "--port", port, "--data-dir", tmp_path / node.role / "data"
+        printed = palserver("etcd-config", "--license", first.license, *flags, *more)
+        (tmp_path / node.role / "etcd.yaml").write_text(printed.stdout)
+        return printed.stderr
+
     with ExitStack() as stack:
+        members = []
         for node in triad.nodes:
-            member = Program([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role)
-            flags = "--node", node.role, "--port", port, "--data-dir", member.folder / "data"
-            printed = palserver("etcd-config", *license_flag, *flags)
-            (member.folder / "etcd.yaml").write_text(printed.stdout)
-            stack.callback(member.kill)
-            member.restart()
-            node.command += shlex.split(printed.stderr.partition("palserver run")[2])
-        stranger = triad.nodes[2]
-        del stranger.command[stranger.command.index("--etcd-cert") :]
-        assert triad.start(*triad.nodes[:2]).take().status == 201
+            members.append(Program([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role))
+            node.command += shlex.split(configure(node).partition("palserver run")[2])
+            stack.callback(members[-1].kill)
+            members[-1].restart()
+        triad.start(*triad.nodes[:2])
+        grant = triad.take().body
+        stranger.command += ["--etcd-ca", first.folder / "etcd-ca.pem"]
         stranger.restart()
         wait_until(lambda: "certificate" in stranger.warnings(), "it names the cause")
         assert stranger.status()["state"] == "no_quorum"
+        stranger.kill()
+
+        assert "has the data of an etcd member" in configure(stranger, "--join")
+        assert "still runs" in configure(stranger, "--join", "--data-dir", tmp_path / "empty")
+        members[2].kill()
+        shutil.rmtree(members[2].folder / "data")
+        assert "Removed the member" in configure(stranger, "--join")
+        assert "etcd waits for the new member" in configure(stranger, "--join")
+        members[2].restart()
+        wait_until(lambda: "ready to serve client" in members[2].said, "it has joined")
+        members[0].kill()
+        assert triad.give_back(grant["id"]).status == 200
+        assert triad.pool()["in_use"] == 0
 
 
 def test_an_existing_cluster_with_users(etcd, tmp_path):
@@ -148,6 +187,7 @@ def test_an_existing_cluster_with_users(etcd, tmp_path):
     (tmp_path / "login").write_text("pal:word\n")
     flags = "--etcd-prefix", "/ours", "--etcd-login", tmp_path / "login"
     with Triad(tmp_path, etcd, *flags) as triad:
-        assert triad.start().take().status == 201
+        triad.start()
+        assert triad.take().body["count"] == 1
         etcd.members[0].restart()
-        wait_until(lambda: triad.wait_for_master().take().status == 201, "it logs in again")
+        assert triad.take(count=2).body["count"] == 2

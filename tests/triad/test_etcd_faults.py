@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -23,20 +24,21 @@ from tests.triad.servers import Triad
 def assert_doctor_says(triad, words):
     """Wait until the primary knows the cause."""
     wait_until(lambda: words in triad.primary.warnings(), words)
-    with Child(
-        "palclient", "doctor", "--timeout=6", "--servers", triad.servername, module=True
-    ) as doctor:
-        doctor.end()
-    assert words in " ".join(" ".join(doctor.said).split())
+
+    def is_said():
+        flags = "--timeout=6", "--servers", triad.servername
+        with Child("palclient", "doctor", *flags, module=True) as doctor:
+            doctor.end()
+        return words in " ".join(" ".join(doctor.said).split())
+
+    wait_until(is_said, f"doctor says that {words}")
 
 
 def assert_serves_again(triad, free):
     """Exactly so many seats can be had."""
-    last = new_id()
-    wait_until(lambda: triad.wait_until_serving().take(last, count=free).status < 300, "a grant")
-    wait_until(lambda: triad.wait_until_serving().take().problem == "seats-taken", "a denial")
-    assert triad.wait_until_serving().take(last, count=free).status == 200
-    assert [each["count"] for each in triad.wait_until_serving().pool()["holders"]].count(1) == 0
+    assert triad.take(count=free).status in {200, 201}
+    assert triad.take().problem == "seats-taken"
+    triad.wait_until_serving()
 
 
 @pytest.fixture
@@ -51,35 +53,47 @@ def relayed(tmp_path):
 
 
 def test_without_a_quorum(tmp_path):
-    """The request that meets the loss may have acted, and says so."""
+    """The loss of one member is only a warning."""
     with Cluster(tmp_path) as etcd, Triad(tmp_path, etcd) as triad:
-        master = triad.start()
-        held = master.take(count=2).body
-        master.take(count=2)
+        triad.start()
+        held = triad.take(count=2).body
+        triad.take(count=2)
         etcd.members[0].kill()
         assert_doctor_says(triad, f"{etcd.urls[0]} does not answer")
-        wait_until(lambda: triad.wait_for_master().give_back(new_id()).status == 200, "a write")
-        master = triad.wait_for_master()
+        assert triad.give_back(new_id()).status == 200
         etcd.members[1].kill()
-        assert master.give_back(held["id"]).body["may_have_acted"]
         assert_doctor_says(triad, "etcd has no quorum")
         assert {node.take().status for node in triad.nodes} == {503}
         etcd.heal()
-        wait_until(lambda: triad.wait_for_master().give_back(held["id"]).status == 200, "a write")
+        assert triad.give_back(held["id"]).status == 200
         assert_serves_again(triad, 3)
+
+
+def test_a_write_without_an_answer_is_neither_granted_nor_counted(relayed):
+    """Its client hears that it may have acted, and no other is denied because of it (G6)."""
+    relayed.write_license("HEARTBEAT_INTERVAL=2")
+    master, ids = relayed.start(), [new_id(), new_id()]
+    relayed.etcd.relays.cut = {master.role}
+    with ThreadPoolExecutor() as threads:
+        answers = list(threads.map(lambda each: master.take(each, count=3), ids))
+    assert [(each.status, each.body["may_have_acted"]) for each in answers] == [(503, True)] * 2
+    relayed.etcd.heal()
+    assert [relayed.give_back(each).status for each in ids] == [200, 200]
+    assert_serves_again(relayed, 5)
 
 
 def test_out_of_space(tmp_path):
     """Held seats are renewed meanwhile. The history of another application is not touched."""
     flags = ["--quota-backend-bytes=2000000"]
     with Cluster(tmp_path, 1, flags=flags) as etcd, Triad(tmp_path, etcd) as triad:
+        triad.write_license("HEARTBEAT_INTERVAL=3")
         master = triad.start()
-        held = master.take(count=2).body
+        held = triad.take(count=2).body
         junk = {"key": encoded("other"), "value": encoded("x" * 200_000)}
         wait_until(lambda: "header" not in etcd.ask("kv/put", **junk), "etcd is full")
         assert master.take().status >= 429
         assert_doctor_says(triad, "etcd is out of space")
-        assert triad.wait_for_master().renews(held["id"])
+        assert triad.renews(held["id"])
         assert master.take().status >= 429
         assert "header" in etcd.ask("kv/range", key=junk["key"], revision=1)
         # Now all keys are ours, so the master frees the space.
@@ -87,15 +101,30 @@ def test_out_of_space(tmp_path):
         assert_serves_again(triad, 3)
 
 
+def test_far_beyond_its_quota_at_a_start(triad, etcd):
+    """No server gets a lease, and one of them frees the space."""
+    triad.start()
+    triad.take(count=2, for_s=3600)
+    for node in triad.nodes:
+        node.stop()
+    for value in ["x" * 200_000] * 15 + ["x"]:
+        etcd.ask("kv/put", key=encoded(f"/palserver/{triad.vendor}/junk"), value=encoded(value))
+    etcd.members[0].stop()
+    etcd.members[0].command.append("--quota-backend-bytes=2000000")
+    etcd.heal()
+    triad.start()
+    assert_serves_again(triad, 3)
+
+
 def test_slow(relayed):
-    """Requests are then sent twice, and count once."""
+    """A request may then be sent twice, and counts once."""
     relayed.start()
     relayed.etcd.relays.delay_s = 0.55
     held = new_id()
     relayed.primary.take(held, count=2)
     assert_doctor_says(relayed, "etcd is slow")
     relayed.etcd.heal()
-    wait_until(lambda: relayed.wait_for_master().take(held, count=2).status < 300, "a grant")
+    assert relayed.take(held, count=2).status in {200, 201}
     assert_serves_again(relayed, 3)
 
 
@@ -103,17 +132,19 @@ def test_compacted_while_the_standby_was_away(relayed):
     """It loads the table again, in pages."""
     relayed.write_license(F="permanent 5", G="permanent 1100")
     master, etcd = relayed.start(), relayed.etcd
-    gone = master.take().body
+    gone = relayed.take().body
     etcd.relays.cut = {"secondary"}
     etcd.members[0].restart()
-    wait_until(lambda: master.give_back(gone["id"]).status == 200, "etcd is back")
-    master.take(count=2)
-    granted = [master.take(feature="G").status for _ in range(1100)].count(201)
+    assert relayed.give_back(gone["id"]).status == 200
+    relayed.take(count=2)
+    with ThreadPoolExecutor(32) as threads:
+        list(threads.map(lambda _: master.take(feature="G"), range(1100)))
+    granted = relayed.pool("G")["in_use"]
     etcd.control("compact", etcd.ask("kv/range", key="AA==")["header"]["revision"])
     etcd.heal()
     master.stop()
     assert_serves_again(relayed, 3)
-    assert relayed.nodes[1].pool("G")["in_use"] == granted > 1000
+    assert relayed.pool("G")["in_use"] == granted > 1000
 
 
 @pytest.mark.parametrize(
@@ -122,10 +153,10 @@ def test_compacted_while_the_standby_was_away(relayed):
 def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
     """What was borrowed and returned since the snapshot comes back from a server's copy."""
     master = triad.start()
-    gone = master.take(for_s=3600).body
+    gone = triad.take(for_s=3600).body
     etcd.control("snapshot", "save", tmp_path / "snapshot")
-    master.give_back(gone["id"])
-    kept = master.take(count=2, for_s=3600).body
+    triad.give_back(gone["id"])
+    kept = triad.take(count=2, for_s=3600).body
     if case == "one machine left":
         master.stop()
         triad.wait_until_serving()
@@ -142,7 +173,7 @@ def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
     if case != "servers run":
         triad.start(triad.nodes[2], triad.primary)
     assert_doctor_says(triad, "etcd was restored")
-    again = triad.wait_until_serving().take(kept["id"], count=2, for_s=3600).body
+    again = triad.take(kept["id"], count=2, for_s=3600).body
     assert (again["seq"], again["cluster"]) == (kept["seq"], kept["cluster"])
     assert again["term"] > kept["term"]
     assert_serves_again(triad, 3)

@@ -23,11 +23,11 @@ def test_the_table_of_who_serves(triad, keyword):
     primary, secondary, tertiary = triad.nodes
     preferred = primary if keyword else secondary
     assert triad.start() is primary
-    grant = primary.take().body
+    grant = triad.take().body
 
     def served_by(node):
         wait_until(lambda: triad.wait_until_serving() is node, f"the {node.role} serves")
-        again = node.take(grant["id"]).body
+        again = triad.take(grant["id"]).body
         assert (again["seq"], again["cluster"]) == (grant["seq"], grant["cluster"])
 
     primary.kill()
@@ -58,7 +58,7 @@ def test_an_orderly_stop_waits_for_no_lease(triad):
     triad.write_license("HEARTBEAT_INTERVAL=20")
     master = triad.start()
     status = master.status()
-    assert (status["heartbeat_interval_s"], status["failover_s"]) == (20, 79.5)
+    assert (status["heartbeat_interval_s"], status["failover_s"]) == (20, 82.5)
     assert master.take().body["ttl_s"] == 139
     master.stop()
     assert master.process.returncode == 0
@@ -68,20 +68,19 @@ def test_an_orderly_stop_waits_for_no_lease(triad):
 def test_a_client_keeps_all_it_has_through_a_kill(triad):
     """Checkouts beyond the limits of one transaction, a place in the queue, and a returned id."""
     triad.write_license(F="permanent 11000", G="permanent 400")
-    master = triad.start()
-    returned = [master.take(feature="G").body["id"] for _ in range(300)]
-    assert master.ask("POST", "/v1/returns", {"ids": returned}).status == 200
-    assert master.take(count=10_000).status == 201
+    triad.start()
+    returned = [triad.take(feature="G").body["id"] for _ in range(300)]
+    triad.ask_master(lambda master: master.ask("POST", "/v1/returns", {"ids": returned}))
+    assert triad.take(count=10_000).body["count"] == 10_000
     with Client(triad.servername, timeout=30) as client, client.checkout("F", count=1000) as lease:
-        assert master.take(queue=True).status == 202
-        master.kill()
+        assert triad.take(queue=True).status == 202
+        triad.wait_until_serving().kill()
         with client.checkout("G") as later:
             assert later.grant.seq > lease.grant.seq
-        master = triad.wait_until_serving()
-        assert master.renews(lease.id)
-        assert (master.pool()["in_use"], master.pool()["queued"]) == (11_000, 1)
-        assert master.pool("G")["in_use"] == 0
-        assert master.take(returned[-1], feature="G").problem == "id-returned"
+        assert triad.renews(lease.id)
+        assert (triad.pool()["in_use"], triad.pool()["queued"]) == (11_000, 1)
+        assert triad.pool("G")["in_use"] == 0
+        assert triad.take(returned[-1], feature="G").problem == "id-returned"
 
 
 def test_lines_without_ports_in_different_orders(triad):

@@ -56,4 +56,4 @@ def test_a_new_machine_gets_a_certificate_and_the_others_keep_theirs(tmp_path):
     before = {path.name: path.read_bytes() for path in folder.iterdir()}
     assert main(["etcd-certificates", license_of(tmp_path, *"abd"), str(folder)]) == 0
     after = {path.name: path.read_bytes() for path in folder.iterdir()}
-    assert after == before | {"d.pem": after["d.pem"]}
+    assert after == before | {"d-etcd.pem": after["d-etcd.pem"]}

@@ -1,0 +1,68 @@
+"""Give a new machine the place of a lost member in a running etcd cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+
+from palclient.errors import ConfigError, PalError
+from palserver.triad.etcd import Etcd, EtcdError, Json
+from palserver.triad.member_config import Member
+
+LIMIT_S = 30.0
+"""etcd takes a new member only when the others have been connected for 5 s."""
+
+RETRY_S = 0.5
+
+
+async def make_room(
+    etcd: Etcd, own: Member, members: Sequence[Member], say: Callable[[str], None]
+) -> None:
+    """Return when the cluster waits for ``own``. It can be repeated. Raises PalError."""
+    own_url = own.url(for_peers=True)
+    staying = {each.url(for_peers=True) for each in members} - {own_url}
+    deadline = time.monotonic() + LIMIT_S
+    while True:
+        try:
+            third = _third((await etcd.call("cluster/member/list", {}))["members"], staying)
+            if third is None:
+                await etcd.call("cluster/member/add", {"peerURLs": [own_url]})
+            elif third["peerURLs"] == [own_url] and not third.get("name"):
+                say(f"etcd waits for the new member {own.name}.")
+                return
+            else:
+                await _check_lost(etcd, third)
+                await etcd.call("cluster/member/remove", {"ID": third["ID"]})
+                say(f"Removed the member {third['peerURLs'][0]}.")
+        except EtcdError as error:
+            if time.monotonic() > deadline:
+                raise PalError(
+                    f"The members of etcd cannot be changed: {error}.",
+                    advice="etcd must run on both other machines. If they are lost too, set up"
+                    " a new etcd on all three, without --join.",
+                ) from error
+            await asyncio.sleep(RETRY_S)
+
+
+def _third(listed: Sequence[Json], staying: set[str]) -> Json | None:
+    """Return the member beside the two that stay."""
+    rest = [each for each in listed if staying.isdisjoint(each["peerURLs"])]
+    if len(listed) - len(rest) != len(staying) or len(rest) > 1:
+        found = ", ".join(url for each in listed for url in each["peerURLs"])
+        raise ConfigError(
+            f"The members of this etcd are not those of the license: {found}.",
+            advice="Replace one machine at a time. In a cluster that `palserver etcd-config` has"
+            " not set up, use `etcdctl member`.",
+        )
+    return rest[0] if rest else None
+
+
+async def _check_lost(etcd: Etcd, member: Json) -> None:
+    for url in member.get("clientURLs", ()):
+        answer = await etcd.ask(url, "maintenance/status", {}, etcd.timeout_s)
+        if not isinstance(answer, EtcdError) or answer.code:
+            raise ConfigError(
+                f"The etcd member {url}, which would be removed, still runs.",
+                advice="Stop it, and repeat this command.",
+            )

@@ -1,0 +1,61 @@
+"""What a server concludes from etcd's answers, which a script gives here."""
+
+import asyncio
+import json
+import time
+
+import httpx
+import pytest
+
+from palserver.triad.etcd import Etcd, EtcdError
+from palserver.triad.roster import Presence
+from palserver.triad.session import Session
+
+OWN = Presence(server="a", name="1@a", servers=list("abc"), alphabetical=list("abc"))
+
+
+def answering(monkeypatch, *answers):
+    """Return a client that gets these statuses and bodies, one for each request."""
+    left = iter(answers)
+
+    async def answer(_transport, _request):
+        status, body = next(left)
+        return httpx.Response(status, content=json.dumps(body))
+
+    monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", answer)
+    return Etcd(["http://127.0.0.1:2379"], "/test/", timeout_s=600)
+
+
+def in_term(raft_term, **members):
+    """Return the answer of a member that knows the leader of this term."""
+    return 200, {"header": {"revision": "7", "raft_term": str(raft_term)}, **members}
+
+
+@pytest.mark.parametrize("read_in, counts", [(4, True), (5, False)])
+def test_a_renewal_by_a_deposed_etcd_leader_does_not_count(monkeypatch, read_in, counts):
+    """T7: the new leader has not seen it, and lets the lease end."""
+    session = Session(answering(monkeypatch, in_term(4, ID="9", TTL="600"), in_term(read_in)))
+    session.lease = 9
+    asyncio.run(session.renew(600))
+    asyncio.run(session.read(OWN))
+    assert (session.valid_until > time.monotonic()) == counts
+
+
+FULL = "etcdserver: mvcc: database space exceeded"
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        (429, {"error": FULL, "code": 8, "message": FULL}),
+        (429, {"code": 8, "message": FULL}),
+        (200, {"error": {"grpc_code": 8, "http_code": 429, "message": FULL}}),
+        (429, {"error": {"code": 8, "message": FULL}}),
+    ],
+    ids=["3.4 and 3.5", "3.6", "a stream of 3.4 and 3.5", "a stream of 3.6"],
+)
+def test_the_errors_of_each_version_are_read(monkeypatch, answer):
+    """3.6 has another gateway."""
+    with pytest.raises(EtcdError) as raised:
+        asyncio.run(answering(monkeypatch, answer).call("kv/put", {}))
+    assert (raised.value.code, raised.value.is_out_of_space) == (8, True)
