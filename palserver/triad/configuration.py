@@ -13,10 +13,13 @@ from urllib.parse import quote, urlsplit
 from palclient.errors import ConfigError
 from palclient.formats.license.hostid import normalize_hostid
 from palclient.formats.license.model import LicenseFile
-from palclient.formats.pem import load_ca_file
+from palclient.formats.pem import SIZE_LIMIT_BYTES, load_ca_file
+from palclient.formats.source import read_chunks
+from palclient.formats.text import decode, split_text
 from palserver.model import timing
 from palserver.model.addresses import is_loopback
 from palserver.site.files import Files
+from palserver.site.identity import load_identity
 from palserver.site.machine import host_of
 from palserver.site.settings import DEFAULT_TTL_S, Settings
 from palserver.triad.etcd import Etcd
@@ -121,23 +124,27 @@ def read_tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLCon
     context = load_ca_file(str(ca), new) if ca else new()
     if cert is not None:
         try:
-            context.load_cert_chain(cert, key, password="")
-        except OSError as error:
-            raise ConfigError(
-                f"Toward etcd, cannot use {cert} and {key or 'the private key in it'}: {error}.",
-                advice="They must be PEM, and the key that of the certificate, without a password.",
-            ) from error
+            load_identity(context, cert, key)
+        except ConfigError as error:
+            what = f"--etcd-cert: cannot use it. {error.message}"
+            raise ConfigError(what, advice=error.advice) from error
     elif key is not None:
         raise ConfigError("--etcd-key needs a certificate.", advice="Add --etcd-cert FILE.")
     return context
 
 
 def _read_login(path: Path) -> tuple[str, str]:
-    advice = "It must have one line, NAME:PASSWORD, in UTF-8."
+    advice = "It must have one line, NAME:PASSWORD."
     try:
-        name, _, password = path.read_text("utf-8-sig").strip("\n").partition(":")
-    except (OSError, ValueError) as error:
-        raise ConfigError(f"--etcd-login: cannot read {path}: {error}.", advice=advice) from error
+        chunks = read_chunks(str(path), "login", SIZE_LIMIT_BYTES)
+        text = "".join(decode(chunks, str(path), narrow=("UTF-8", "strict")))
+    except ConfigError as error:
+        raise ConfigError(f"--etcd-login: {error.message}", advice=advice) from error
+    lines = list(filter(str.strip, split_text(text)))
+    if len(lines) > 1:
+        raise ConfigError(f"--etcd-login: {path} has {len(lines)} lines.", advice=advice)
+    # `echo NAME:PASSWORD > FILE` of cmd ends the line with a blank.
+    name, _, password = "".join(lines).strip().partition(":")
     if not (name and password):
         raise ConfigError(f"--etcd-login: {path} has no name or no password.", advice=advice)
     return name, password
