@@ -125,8 +125,9 @@ def listen(server: ServerLine, wanted: str | None) -> list[socket.socket]:
 
 
 def _bind(address: str, port: int) -> socket.socket:
+    is_dual = address == "::" and socket.has_dualstack_ipv6()
     return socket.create_server(
-        (address, port), family=_family(address), backlog=BACKLOG, dualstack_ipv6=address == "::"
+        (address, port), family=_family(address), backlog=BACKLOG, dualstack_ipv6=is_dual
     )
 
 
