@@ -69,7 +69,7 @@ class Recorder:
         for record, seats in changes:
             # Pools with a blank in their name are not features: the wait queue, for one.
             if isinstance(record, SeatRecord) and record.grant and " " not in record.feature:
-                self._tally.change(record.feature, record.grant.holder["user"], seats, at_s)
+                self._tally.change(record.feature, record.grant.client["user"], seats, at_s)
                 self._tally.change(record.feature, ALL_USERS, seats, at_s)
                 yield
         for event in events:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from urllib.parse import unquote
 
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -34,7 +35,13 @@ def new_app(node: Node) -> ASGIApp:
         return Response(encode(registry), media_type=media_type)
 
     routes = [Route("/healthz", health), Route("/metrics", metrics)]
-    return Router(routes, redirect_slashes=False, default=ProtocolEndpoint(node))
+    monitoring, protocol = Router(routes), ProtocolEndpoint(node)
+    paths = {route.path for route in routes}
+
+    def dispatch(scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
+        return (monitoring if scope["path"] in paths else protocol)(scope, receive, send)
+
+    return dispatch
 
 
 def refusal(node: Node, refused: codec.Refused) -> codec.Reply:

@@ -1,5 +1,6 @@
 """palserver beside the fake triad with ``fsync=True``, and with few and many held seats."""
 
+import shutil
 import statistics
 import tempfile
 import time
@@ -89,7 +90,9 @@ def held_seats(rounds):
 def _start(stack, folder):
     server = stack.enter_context(PalServer(folder))
     server.write_license(X=f"permanent {2 * MANY}")
-    return server.start("--ttl", TTL_S, is_quiet=True)
+    # Linux shares the processors by session, and each node of the fake triad has its own.
+    through = ["setsid"] if shutil.which("setsid") else []
+    return server.start("--ttl", TTL_S, is_quiet=True, through=through)
 
 
 def _pair_s(client):
