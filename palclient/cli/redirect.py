@@ -260,9 +260,9 @@ def _make_reg(options: argparse.Namespace) -> int:
 
     if options.verify:
         _verify((), options)
-    name = options.make_reg
+    name, content = options.make_reg, format_reg_file(options.registry, options.to)
     try:
-        create_file(os.path.abspath(name), format_reg_file(options.registry, options.to))  # noqa: PTH100
+        create_file(os.path.abspath(name), content)  # noqa: PTH100
     except (OSError, ValueError) as error:
         raise ConfigError(
             f"{name}: cannot create the file: {explain(error)}.", path=name

@@ -110,4 +110,5 @@ def _simplify(servername: str) -> str:
 
 
 def _is_same_file(one: str, other: str) -> bool:
-    return len({os.path.normcase(os.path.abspath(each)) for each in (one, other)}) == 1  # noqa: PTH100
+    paths = (os.path.abspath(each) for each in (one, other))  # noqa: PTH100 - it removes ".."
+    return len(set(map(os.path.normcase, paths))) == 1

@@ -220,11 +220,13 @@ def test_certificate_errors_of_windows_and_macos_are_explained(codes, words, mon
 SLOW_REFUSAL = """
 import errno, socket, sys, time
 import palclient.platforms
-palclient.platforms.REFUSAL_S = 2.5
+refusal_s = float(sys.argv.pop(1))
+palclient.platforms.REFUSAL_S = refusal_s + 0.45
 def connect(_address, timeout, **_):
     time.sleep(min(timeout, 2.05))
-    raise TimeoutError if timeout < 2.05 else OSError(errno.ECONNREFUSED, "refused")
+    raise TimeoutError if timeout < refusal_s else OSError(errno.ECONNREFUSED, "refused")
 socket.create_connection = connect
+import httpcore, palclient.cli.doctor, palclient.diagnosis.doctor  # before the time counts
 from palclient.cli import main
 main([*sys.argv[1:], "--servers", "1@127.0.0.1,2@localhost,3@127.0.0.1"])
 """
@@ -233,10 +235,10 @@ main([*sys.argv[1:], "--servers", "1@127.0.0.1,2@localhost,3@127.0.0.1"])
 @pytest.mark.parametrize(
     "command,words",
     [
-        ("status", "unreachable: refused"),
-        ("doctor", "no program listens"),
-        ("status --timeout 0.3", "too short for Windows to report a stopped server"),
-        ("doctor --timeout 2", "Repeat this with --timeout"),
+        ("2.05 status", "unreachable: refused"),
+        ("2.05 doctor", "no program listens"),
+        ("60 status --timeout 5", "too short for Windows to report a stopped server"),
+        ("60 doctor --timeout 20", "Repeat this with --timeout"),
     ],
 )
 def test_the_slow_refusal_of_windows_is_no_firewall(command, words):
