@@ -26,6 +26,9 @@ GRACE_S = 24 * timing.HOUR_S
 
 CLOCK_JUMP_S = 60.0
 
+GATHER_TURNS = 3
+"""Turns of the event loop from the answer to a client to the decision on its next request."""
+
 UNSTORED = problem(
     "electing",
     "The request was not stored in time; ask again.",
@@ -133,6 +136,7 @@ class Master:
         try:
             while self._store.is_master() and (self._records or not self._is_ending):
                 await self._has_work.wait()
+                await self._gather()
                 self._has_work.clear()
                 await self._write_batch()
         finally:
@@ -142,6 +146,12 @@ class Master:
             for answer, _ in self._waiting:
                 if not answer.done():
                     answer.set_result(UNSTORED)
+
+    async def _gather(self) -> None:
+        """Under load, let the requests that have already arrived join the batch."""
+        if len(self._waiting) > 1:
+            for _ in range(GATHER_TURNS):
+                await asyncio.sleep(0)
 
     async def _write_batch(self) -> None:
         records, changes, events = self._records, self._changes, self._events
