@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import ipaddress
 import signal
 from dataclasses import fields
 
 from palserver.cli.arguments import add_state_dir, path, state_dir
 from palserver.model.roles import ROLES
+from palserver.site import systemd
 from palserver.site.settings import DEFAULT_TTL_S, Settings
 from palserver.wire.codec import TTL_LIMIT_S
 
 SUMMARY = "serve a license until stopped"
 
 SHORTEST_TTL_S = 0.1
+
+OBJECTS_PER_COLLECTION = 20_000
+"""With Python's 700, each batch of requests is searched for garbage while it is still in use."""
 
 
 def add_arguments(parser: argparse.ArgumentParser, *, needs_license: bool = True) -> None:
@@ -79,7 +84,11 @@ def seconds(text: str) -> float:
 
 def address(text: str) -> str:
     """Read an IP address or network."""
-    return str(ipaddress.ip_network(text))
+    try:
+        return str(ipaddress.ip_network(text))
+    except ValueError:
+        wanted = "an IP address or network, such as 192.0.2.7 or 192.0.2.0/24"
+        raise argparse.ArgumentTypeError(f"must be {wanted}, got {text!r}") from None
 
 
 def settings_of(arguments: argparse.Namespace) -> Settings:
@@ -104,7 +113,8 @@ def execute(arguments: argparse.Namespace) -> None:
     """Serve until a signal stops the server."""
     from palserver.process import Server
 
-    server = Server(settings_of(arguments))
+    gc.set_threshold(OBJECTS_PER_COLLECTION)
+    server = Server(settings_of(arguments), on_ready=systemd.notify_ready)
     for each in signal.Signals:
         if each.name in {"SIGINT", "SIGTERM", "SIGBREAK"}:
             signal.signal(each, lambda *_: server.stop())

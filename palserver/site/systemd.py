@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
+import socket
 import subprocess
+import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from palclient.errors import ConfigError, PalError
@@ -13,6 +17,7 @@ from palserver.site.state_folder import SERVICE_FOLDER
 UNITS = Path("/etc/systemd/system")
 USUAL_LICENSE = Path("/etc/palserver/license.dat")
 SYSTEMCTL_S = 120
+NOTIFY_S = 5.0
 
 _ADVICE = "This needs root, on a machine with systemd. Without --install the unit is printed."
 
@@ -24,7 +29,7 @@ After=network-online.target
 StartLimitIntervalSec=0
 
 [Service]
-Type=exec
+Type=notify
 User={user}
 ExecStart={start}
 ExecReload={reload}
@@ -70,8 +75,16 @@ def _word(text: str) -> str:
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'
 
 
+def notify_ready() -> None:
+    """Tell systemd, if it asks, that the server listens: see sd_notify(3)."""
+    if sys.platform == "linux" and (name := os.environ.get("NOTIFY_SOCKET")):
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+            manager.settimeout(NOTIFY_S)
+            manager.sendto(b"READY=1", re.sub("^@", "\0", name))
+
+
 def install(name: str, text: str) -> Path:
-    """Write a unit, enable it and start it anew. Returns its file. Raises PalError."""
+    """Write a unit, enable it, and wait until it serves. Returns its file. Raises PalError."""
     path = UNITS / f"{name}.service"
     # It fails without systemd or the right to use it, before anything is written.
     _systemctl("daemon-reload")
@@ -82,7 +95,11 @@ def install(name: str, text: str) -> Path:
     except OSError as error:
         raise PalError(f"Cannot write {path}: {error.strerror}.", advice=_ADVICE) from error
     _systemctl("enable", path.name)
-    _systemctl("restart", path.name)
+    try:
+        _systemctl("restart", path.name)
+    except PalError as error:
+        advice = f"`journalctl -u {name}` has the cause and the remedy. systemd keeps trying."
+        raise PalError(f"{path} is installed, but does not start.", advice=advice) from error
     return path
 
 

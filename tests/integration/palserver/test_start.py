@@ -7,6 +7,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
@@ -200,6 +201,17 @@ def test_systemd_accepts_the_unit(flags, tmp_path):
     assert r'--license "/a b/50%%n \"$$HOME\".dat" --state-dir' in unit.read_text()
     done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=True)
     assert b"palserver" not in done.stderr
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs systemd")
+def test_systemd_is_told_when_it_serves(server, monkeypatch):
+    """So `systemctl start` fails for a server that refuses to start. The test is the manager."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(f"\0{server.vendor}")
+        manager.settimeout(LIMIT_S)
+        monkeypatch.setenv("NOTIFY_SOCKET", f"@{server.vendor}")
+        server.start()
+        assert manager.recv(100) == b"READY=1"
 
 
 @pytest.mark.skipif(os.name != "posix", reason="needs systemd")
