@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import errno
 import os
-import sys
 from dataclasses import asdict
 from pathlib import Path
 from typing import BinaryIO
@@ -28,12 +27,8 @@ from fakeserver.runtime.state_lines import (
     write_all,
 )
 from fakeserver.runtime.table_file import TableFile
+from palclient.platforms.files import try_lock
 from palserver.model.roles import Role
-
-if sys.platform == "win32":
-    import msvcrt
-else:
-    import fcntl
 
 BALLOT = "ballot.json"
 TABLE = "table.log"
@@ -214,14 +209,9 @@ def open_storage(settings: Settings) -> Storage:
 def _claim(folder: Path) -> BinaryIO:
     """Open and lock a file. The kernel releases the lock when the process ends for any reason."""
     file = open(folder / CLAIM, "wb")  # noqa: SIM115 - held until ``close``
-    try:
-        if sys.platform == "win32":
-            msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
-        else:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
+    if not try_lock(file):
         file.close()
-        raise StateRefused(f"The state in {folder} is in use by another node.") from error
+        raise StateRefused(f"The state in {folder} is in use by another node.")
     return file
 
 
