@@ -302,8 +302,7 @@ test-windows:
 
 # The tests that touch the operating system, and the tutorial.
 SYSTEM_TESTS := tests/palclient/platforms tests/palclient/redirect tests/palclient/test_config.py \
-    tests/integration/platforms tests/integration/test_redirect_cli.py \
-    tests/integration/test_transport.py tests/integration/test_socket_options.py \
+    tests/integration/platforms tests/integration/test_transport.py \
     tests/integration/palserver/test_start.py tests/integration/palserver/test_storage.py \
     tests/examples/test_services.py \
     "tests/docs/test_pages.py::test_the_examples_run[docs/tutorial.md]"
