@@ -28,6 +28,7 @@ class MasterHint:
     master_term: int
     quorum: bool
     retry_s: float
+    cause: str = ""
 
     def refuse(self) -> ProblemReply:
         """The reply to a request that does not wait (T9)."""
@@ -42,7 +43,7 @@ class MasterHint:
         It names the master that the client has seen fail, if this node knows no newer one.
         """
         if not self.quorum:
-            detail = "This node can talk to neither of the others."
+            detail = self.cause or "This node can talk to neither of the others."
             return problem("no-quorum", detail, master=None, retry_after_s=self.retry_s)
         known = self.master.value if self.master else None
         detail = f"No master follows the {known} yet." if known else "No master is elected yet."

@@ -178,7 +178,13 @@ class Node:
     def _hint(self) -> MasterHint:
         view = self.store.view()
         other = None if view.master is self.files.role else view.master
-        return MasterHint(master=other, master_term=view.term, quorum=view.quorum, retry_s=RETRY_S)
+        return MasterHint(
+            master=other,
+            master_term=view.term,
+            quorum=view.quorum,
+            retry_s=RETRY_S,
+            cause=view.cause,
+        )
 
     # --- what it reports --------------------------------------------------------------------------
 

@@ -32,12 +32,16 @@ class Term:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """What a store knows of its cluster now: the members of the status reply."""
+    """What a store knows of its cluster now: the members of the status reply.
+
+    ``cause`` says why there is no quorum, unless that is just the absence of the other servers.
+    """
 
     cluster: str
     term: int
     master: Role | None
     quorum: bool = True
+    cause: str = ""
     hears: tuple[Role, ...] = ()
     failover_s: float = 0.0
     heartbeat_interval_s: float = 0.0

@@ -46,12 +46,17 @@ class Health:
             self._slow_until = time.monotonic() + SLOW_SHOWN_S
         self._was_slow = took_s > SLOW_S
 
-    def problems(self) -> Iterator[str]:
-        """Name each cause with its remedy."""
+    @property
+    def cause(self) -> str:
+        """Why etcd cannot be used, with the remedy; empty if it can."""
         if self.is_full:
-            yield FULL
-        elif self.failure:
-            yield _explain(self.failure, self._statuses)
+            return FULL
+        return _explain(self.failure, self._statuses) if self.failure else ""
+
+    def problems(self) -> Iterator[str]:
+        """Name that cause, and all that may lead to one."""
+        if cause := self.cause:
+            yield cause
         if time.monotonic() < self._slow_until:
             yield f"etcd is slow: answers take more than {SLOW_S:g} s. Check its disks and network."
         for url, status in self._statuses.items():

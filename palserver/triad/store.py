@@ -294,6 +294,7 @@ class EtcdStore:
             term=head.mark.term,
             master=None if master is Role.TERTIARY else master,
             quorum=bool(present),
+            cause=self._health.cause,
             hears=tuple(role for role in Role if role in present),
             failover_s=max(self.lease_s, self.session.lease_s) + NEW_LEADER_S,
             heartbeat_interval_s=(self.lease_s + 1) / 4,

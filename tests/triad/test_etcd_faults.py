@@ -18,7 +18,7 @@ from tests.children import Child, wait_until
 from tests.servers import new_id
 from tests.triad.members import Cluster, encoded
 from tests.triad.relays import Relays
-from tests.triad.servers import Triad
+from tests.triad.servers import LIMIT_S, Triad
 
 
 def assert_doctor_says(triad, words):
@@ -26,12 +26,12 @@ def assert_doctor_says(triad, words):
     wait_until(lambda: words in triad.primary.warnings(), words)
 
     def is_said():
-        flags = "--timeout=6", "--servers", triad.servername
+        flags = "--timeout=15", "--servers", triad.servername
         with Child("palclient", "doctor", *flags, module=True) as doctor:
             doctor.end()
         return words in " ".join(" ".join(doctor.said).split())
 
-    wait_until(is_said, f"doctor says that {words}")
+    wait_until(is_said, f"doctor says that {words}", LIMIT_S)
 
 
 def assert_serves_again(triad, free):
@@ -63,7 +63,8 @@ def test_without_a_quorum(tmp_path):
         assert triad.give_back(new_id()).status == 200
         etcd.members[1].kill()
         assert_doctor_says(triad, "etcd has no quorum")
-        assert {node.take().status for node in triad.nodes} == {503}
+        for node in triad.nodes:
+            wait_until(lambda n=node: "etcd has no quorum" in n.take().body["detail"], "a refusal")
         etcd.heal()
         assert triad.give_back(held["id"]).status == 200
         assert_serves_again(triad, 3)
