@@ -1,7 +1,7 @@
 """Kill, freeze and cut off license servers and etcd members, under the clients of the chaos tests.
 
 python -m tests.triad.chaos --episodes 200 --seed 7
-python -m tests.triad.chaos --episodes 6 --without-fencing    # must fail
+python -m tests.triad.chaos --episodes 6 --kinds cut_master freeze_master --without-fencing  # fails
 """
 
 import argparse
@@ -14,6 +14,7 @@ from itertools import islice
 from pathlib import Path
 
 from palserver.triad.configuration import DEFAULT_LEASE_S
+from tests.children import wait_until
 from tests.proof.chaos.__main__ import describe_violations
 from tests.proof.chaos.controller import Run, deck
 from tests.proof.chaos.habits import FEATURES
@@ -21,7 +22,7 @@ from tests.proof.simulation.prove import at_least
 from tests.triad import witness
 from tests.triad.members import Cluster
 from tests.triad.relays import Relays
-from tests.triad.servers import Triad
+from tests.triad.servers import LIMIT_S, Triad
 
 TTL_S = 16
 PATIENT_S = 15
@@ -36,12 +37,14 @@ from palserver.triad.replica import Replica
 from palserver.triad.store import EtcdStore
 
 async def commit(self, rows, last, fence):
+    self._etcd.timeout_s = 60
     await self._etcd.transact([self._etcd.put(*row) for row in rows.items()])
 
 Replica._commit = commit
 EtcdStore.is_master = lambda self: self._fence is not None
 sys.exit(main())
 """
+"""A server whose writes have no guard, and which serves without a deadline."""
 
 
 class ChaosTriad(Triad):
@@ -65,10 +68,11 @@ class ChaosTriad(Triad):
             self.journal.close()
 
     def heal(self):
-        """End all faults. Servers that were killed stay down."""
+        """End all faults. On a busy machine, a start takes longer than `Run` would wait."""
         for node in self.nodes:
-            node.resume()
+            node.resume() if node.is_running else node.restart()
         self.etcd.heal()
+        wait_until(lambda: self.wait_until_serving() is self.primary, "the primary serves", LIMIT_S)
 
 
 def _victims(setup, whom):

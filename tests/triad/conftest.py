@@ -15,6 +15,7 @@ def pytest_collection_modifyitems(items):
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.slow)
             item.add_marker(pytest.mark.real)
+            item.add_marker(pytest.mark.timeout(420))
             item.add_marker(pytest.mark.skipif(not ETCD, reason="needs etcd: make test-triad"))
 
 

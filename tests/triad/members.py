@@ -6,8 +6,10 @@ import shutil
 import signal
 import socket
 import subprocess
+import time
 from base64 import b64encode
 from contextlib import suppress
+from functools import partial
 from itertools import count, islice
 
 import httpx
@@ -138,7 +140,13 @@ class Cluster:
         for member in self.members:
             member.resume() if member.is_running else member.restart()
         for number in range(len(self.members)):
-            wait_until(lambda n=number: "header" in self.ask("kv/range", n, key="AA=="), "etcd")
+            wait_until(partial(self._serves, number), "etcd serves")
+
+    def _serves(self, member):
+        if "header" in self.ask("kv/range", member, key="AA=="):
+            return True
+        time.sleep(0.1)
+        return False
 
     def ask(self, path, member=0, **body):
         """Return the answer of a member; nothing without one."""

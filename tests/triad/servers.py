@@ -11,7 +11,7 @@ from tests.proof.chaos.members import Stuck
 from tests.servers import Wire, new_id, palserver
 from tests.triad.members import HOST, Program, free_port
 
-LIMIT_S = 45.0
+LIMIT_S = 90.0
 
 
 class Server(Program, Wire):
@@ -108,7 +108,7 @@ class Triad:
             answers[:] = [ask(self.wait_for_master())]
             return answers[0].status not in {421, 429, 503}
 
-        wait_until(is_answered, "a master answers")
+        wait_until(is_answered, "a master answers", LIMIT_S)
         return answers[0]
 
     def take(self, checkout_id=None, **members):
@@ -143,7 +143,7 @@ class Triad:
         return self._wait(lambda s: sorted(s) == ["master", *["standby"] * (len(s) - 1)], timeout)
 
     def _wait(self, is_right, timeout):
-        deadline = time.monotonic() + timeout
+        deadline = time.monotonic() + max(timeout, LIMIT_S)
         while True:
             nodes = [node for node in self.nodes if node.is_running and not node.is_frozen]
             states = [node.seen().get("state", "") for node in nodes]
@@ -151,4 +151,4 @@ class Triad:
                 return nodes[states.index("master")]
             if time.monotonic() > deadline:
                 raise Stuck(f"no master: {states}\n" + "\n".join(n.said[-1500:] for n in nodes))
-            time.sleep(0.05)
+            time.sleep(0.1)

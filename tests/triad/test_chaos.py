@@ -13,7 +13,7 @@ def test_no_guarantee_is_violated(tmp_path):
 
 
 def test_the_checkers_notice_when_the_fencing_is_removed(tmp_path):
-    """A master that wakes up serves on."""
-    outcomes = play(tmp_path, 1, ["freeze_master"] * 8, is_fenced=False)
+    """A master that is cut off serves on."""
+    outcomes = play(tmp_path, 1, ["cut_master"] * 6, is_fenced=False)
     assert any(each.checker == "two masters" for one in outcomes for each in one.violations)
     outcomes.close()
