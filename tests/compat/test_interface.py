@@ -8,6 +8,7 @@ import griffe
 import pytest
 
 from tests.compat.releases import RELEASES, TODAY, released
+from tests.systems import IS_WINDOWS
 
 FAULTS = (
     "Blackhole,ClockRate,Cut,DiskFull,DoubleCount,Drip,DropSyn,Expire,FailAt,Fill,Garbage,"
@@ -49,6 +50,8 @@ ALLOWED = {
         ("PARAMETER_MOVED", "luck"),  # `random` has its place and meaning
     )
 }
+# `status` waits longer there, or it would report a stopped server as silent.
+ALLOWED_ON_WINDOWS = (("PARAMETER_CHANGED_DEFAULT", "timeout"),) if IS_WINDOWS else ()
 
 
 @cache
@@ -84,7 +87,7 @@ def test_the_python_api_of_a_release_is_kept(commit):
     """Names, members, parameters, defaults, and the base classes of errors."""
     old, new = stubs(released(commit)), stubs(TODAY)
     assert "def checkout(feature, *" in old["palclient"]
-    allowed = ALLOWED.get(commit, ())
+    allowed = ALLOWED.get(commit, ()) + ALLOWED_ON_WINDOWS
     found = [
         line
         for name in old
