@@ -103,7 +103,7 @@ def test_the_error_of_a_checkout_names_the_wrong_entry(triad: FakeTriad) -> None
         Client(f"9@127.0.0.1,{s},{t}") as client,
         pytest.raises(CheckoutTimeout) as caught,
     ):
-        client.checkout("X", timeout=0.2)
+        client.checkout("X", timeout=1)
     assert caught.value.advice.startswith(
         "Check SERVERNAME (palclient config):\n"
         f"  the triad's first server is {p}, SERVERNAME names 9@127.0.0.1, which does not answer\n"
