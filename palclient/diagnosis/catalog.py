@@ -54,7 +54,7 @@ CONFIGURATION = CheckKind(
     name="configuration",
     subject="SERVERNAME is set, and valid",
     reasons={
-        "invalid": _failure("Set SERVERNAME as the message says."),
+        "invalid": _failure("Correct the configuration as the message says."),
         "ini-warning": _warning("Correct the INI file: other programs may read it differently."),
         "lmstat-warning": _warning("Save the output of `lmstat` again, straight to a new file."),
     },

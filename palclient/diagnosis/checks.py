@@ -116,7 +116,8 @@ def _check_configuration(facts: Facts) -> Assessment:
     if facts.config_error is not None:
         return "", [("invalid", str(facts.config_error))]
     if facts.config is None:
-        return "", [("invalid", "The configuration could not be read in time.")]
+        cure = "Check the drive with the INI file, or raise the timeout."
+        return "", [("invalid", f"The configuration could not be read in time. {cure}")]
     config = facts.config
     warnings = [("ini-warning", warning) for warning in config.list_warnings()]
     warnings += [("lmstat-warning", warning) for warning in facts.lmstat_warnings]
