@@ -1,7 +1,4 @@
-"""Send invalid input to a node: it replies with a problem and keeps running.
-
-Specification: issue "the triad in full", bad input.
-"""
+"""Send invalid input to a node: it replies with a problem and keeps running."""
 
 from __future__ import annotations
 

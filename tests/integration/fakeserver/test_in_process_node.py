@@ -1,7 +1,4 @@
-"""Test the in-process triad: it has the same faults and effects without child processes.
-
-Specification: issue "the triad in full".
-"""
+"""Test the in-process triad: it has the same faults and effects without child processes."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Test the pytest plugin: a fresh triad for each test without restarting processes.
 
-Also runs the example of the page that documents it. Specification: issue "the triad in full".
+Also runs the example of the page that documents it.
 """
 
 from __future__ import annotations
