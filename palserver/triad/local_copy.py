@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import logging
-import os
 import sqlite3
 import time
 from collections.abc import Mapping
 from pathlib import Path
 
-from palclient.platforms.files import open_private
+from palclient.platforms.files import create_private_database
 from palserver.triad.head import MARK, META, Head
 from palserver.triad.rows import Rows
 
@@ -46,7 +45,7 @@ class LocalCopy:
             self.head = self._open()
 
     def _open(self) -> Head:
-        os.close(open_private(self._path, os.O_RDWR | os.O_CREAT))
+        create_private_database(self._path)
         self._db = sqlite3.connect(self._path)
         self._db.executescript(
             "PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;"
