@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.systems import IS_WINE
+
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(__file__).with_name("programs")
 STORED = Path(__file__).with_name("stored")
@@ -78,8 +80,9 @@ def _archive(commit):
         return subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
         end = pytest.fail if os.environ.get("CI") else pytest.skip
+    gap = "gap of Wine: it has no git; `make test-compat` unpacks the releases. " if IS_WINE else ""
     return end(
-        f"Release {commit} is not in the git history of this folder."
+        f"{gap}Release {commit} is not in the git history of this folder."
         " Use a full clone, or run `git fetch --unshallow`."
     )
 
