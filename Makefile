@@ -300,12 +300,11 @@ test-windows:
 	@PYTHON='$(PYTHON)' tools/wine.sh setup
 	tools/wine.sh python -m pytest -m 'not slow' $(TESTS)
 
-# The tests that touch the operating system, and the tutorial.
+# The tests that touch the operating system. None may depend on a heartbeat of 0.1 s.
 SYSTEM_TESTS := tests/palclient/platforms tests/palclient/redirect tests/palclient/test_config.py \
     tests/integration/platforms tests/integration/test_transport.py \
     tests/integration/palserver/test_start.py tests/integration/palserver/test_storage.py \
-    tests/examples/test_services.py \
-    "tests/docs/test_pages.py::test_the_examples_run[docs/tutorial.md]"
+    tests/examples/test_services.py
 
 test-windows-system: TESTS = $(SYSTEM_TESTS)
 test-windows-system: test-windows

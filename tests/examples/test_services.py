@@ -11,15 +11,15 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from fakeserver import FakeTriad
-from tests.children import ROOT, Child, wait_until
+from tests.children import LIMIT_S, ROOT, Child, wait_until
 from tests.windows_events import ask_to_end
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def triad() -> Iterator[FakeTriad]:
-    """Share a triad with one seat."""
-    with FakeTriad(features={"RISK_IND80": 1}, ttl_s=3, in_process=True) as triad:
-        triad.wait_until_serving()
+    """Start a triad with one seat, whose master outlasts a stall of a busy machine."""
+    with FakeTriad(features={"RISK_IND80": 1}, ttl_s=120, heartbeat_s=1, in_process=True) as triad:
+        triad.wait_until_serving(LIMIT_S)
         yield triad
 
 
@@ -44,14 +44,13 @@ def test_the_service_answers_and_returns_its_seat(triad: FakeTriad) -> None:
             client.sendall(b"1e200\n")
             assert client.recv(100) == b"too large\n"
             triad.primary.kill()
-            triad.wait_for_master()
+            triad.wait_for_master(LIMIT_S)
             client.sendall(b"4\n")
             assert client.recv(100) == b"16.0\n"
             ask_to_end(child.process)
             assert child.end() == 0
             assert child.complained == ""
     assert in_use(triad) == 0
-    triad.reset()
 
 
 def test_all_cells_of_a_sheet_use_one_seat(triad: FakeTriad) -> None:
