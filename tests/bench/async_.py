@@ -6,6 +6,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -101,8 +102,10 @@ def threads(rounds: int) -> list[Row]:
             client.checkout("X").checkin()
 
         def theirs() -> None:
-            other.put(url, json=BODY).json()
-            other.delete(url).json()
+            # Under many threads, the pool of httpx now and then closes a connection in use.
+            with suppress(httpx.ReadError):
+                other.put(url, json=BODY).json()
+                other.delete(url).json()
 
         _abreast(ours), _abreast(theirs)  # warm up
         what = f"throughput of {AT_ONCE} threads : httpx.Client"

@@ -7,7 +7,8 @@ from collections.abc import Callable
 
 from tests.bench.pairs import Row, null_node, row_of
 
-CALLS = 100  # calls of each kind per pair
+# Calls of each kind per pair, and pairs per round: short pairs follow the speed of the machine.
+CALLS, PAIRS = 20, 5
 
 
 def checkouts(rounds: int) -> list[Row]:
@@ -45,7 +46,7 @@ def checkouts(rounds: int) -> list[Row]:
                 if number % 2
                 else tuple(reversed((_timed(theirs), _timed(ours))))
             )
-            for number in range(rounds)
+            for number in range(PAIRS * rounds)
         ]
     what = "warm checkout and return : two calls of httpx.Client"
     wall = row_of([(a[0], b[0]) for a, b in pairs], what=f"{what}, wall", goal="1.0")
