@@ -17,7 +17,9 @@ import httpx
 
 Json = dict[str, Any]
 
-PAGE_KEYS = 1_000
+PAGE_KEYS = (1_000, 2_000, 4_000)
+"""The sizes of pages; the last one repeats. For each page, etcd walks all remaining keys."""
+
 PAGE_LIMIT_S = 30.0
 RETRY_S = 0.05
 
@@ -166,12 +168,13 @@ class Etcd:
         return {"header": first["header"], "responses": [{"response_range": e} for e in found]}
 
     async def pages(
-        self, folder: str, size: int = PAGE_KEYS
+        self, folder: str, sizes: Sequence[int] = PAGE_KEYS
     ) -> AsyncIterator[tuple[int, Mapping[str, Entry]]]:
         """Read a folder as of one revision; yield that revision with each page."""
-        request = {**self.keys(folder), "limit": size}
+        request, limits = self.keys(folder), iter(sizes)
         has_more = True
         while has_more:
+            request["limit"] = next(limits, sizes[-1])
             answer = await self.call("kv/range", request, timeout_s=PAGE_LIMIT_S)
             yield request.setdefault("revision", revision_of(answer)), self.entries(answer)
             if has_more := answer.get("more", False):

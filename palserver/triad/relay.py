@@ -63,7 +63,7 @@ class Relay:
         while server in self._store.roster.others:
             await asyncio.sleep(POLL_S)
             if etcd.entries(await etcd.call("kv/range", etcd.keys(ANSWERS + name))):
-                pages = etcd.pages(f"{ANSWERS}{name}/", size=2)
+                pages = etcd.pages(f"{ANSWERS}{name}/", sizes=[2])
                 parts = [each.value async for _, page in pages for each in page.values()]
                 return json.loads(zlib.decompress(b"".join(parts))) if parts else None
         return None

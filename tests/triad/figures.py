@@ -10,6 +10,7 @@ import random
 import sys
 import tempfile
 import time
+from base64 import b64decode
 from collections import deque
 from contextlib import ExitStack
 from functools import partial
@@ -20,10 +21,13 @@ from fakeserver import FakeTriad
 from palclient import Client
 from palserver.triad.configuration import DEFAULT_LEASE_S
 from palserver.triad.member_config import ELECTION_MS
+from palserver.triad.roster import Presence
+from palserver.triad.session import SERVERS
 from tests.bench import load
 from tests.bench.pairs import HEADING, in_turn
+from tests.children import wait_until
 from tests.proof.simulation.prove import at_least
-from tests.triad.members import ETCD, Cluster
+from tests.triad.members import ETCD, Cluster, encoded
 from tests.triad.servers import LIMIT_S, Triad
 
 PARTS = ("throughput", "failover", "leader", "seats")
@@ -31,10 +35,20 @@ CLIENTS, MANY, POOL, TTL_S = 64, 100_000, 200_000, 3_600
 _numbers = count()
 
 
-def failover_s(triad, *, with_leader=False, rest_s=DEFAULT_LEASE_S):
+def have_loaded(triad):
+    """Whether all three servers have the table. A standby says so only in etcd."""
+    time.sleep(0.2)
+    folder = f"/palserver/{triad.vendor}/{SERVERS}"
+    found = triad.etcd.ask("kv/range", key=encoded(folder), range_end=encoded(f"{folder[:-1]}0"))
+    return sum(Presence.decode(b64decode(e["value"])).is_ready for e in found.get("kvs", ())) == 3
+
+
+def failover_s(triad, *, with_leader=False):
     """Measure one, with the client's default timeout, and repair the triad."""
     triad.wait_until_serving(LIMIT_S)
-    time.sleep(rest_s)
+    if isinstance(triad, Triad):
+        wait_until(partial(have_loaded, triad), "the restarted server has the table", LIMIT_S)
+    time.sleep(DEFAULT_LEASE_S)
     master = triad.wait_until_serving(LIMIT_S)
     victims = [master, triad.etcd.members[triad.etcd.leader()]] if with_leader else [master]
     with Client(triad.servername) as client:
@@ -92,8 +106,7 @@ def measure(options, folder, stack):
         both = partial(our_failover, with_leader=True)
         yield row(both, fake_failover, what="failover, etcd's leader dies too : fake", goal="2.5")
     if "seats" in parts:
-        # The restarted standby needs this rest to load the table.
-        many = partial(failover_s, holding(MANY, folder / "many", etcd, stack), rest_s=8)
+        many = partial(failover_s, holding(MANY, folder / "many", etcd, stack))
         yield row(many, our_failover, what=f"failover with {MANY:,} seats : with 10", goal="1.5")
 
 
