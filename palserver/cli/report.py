@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import sys
 from dataclasses import asdict
 from datetime import date
 from pathlib import Path
 
-from palclient.errors import PalError
+from palclient.errors import ConfigError, PalError
 from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.history.file import read_rows
 from palserver.history.page import as_html
@@ -19,6 +20,12 @@ from palserver.site.admin_channel import NotRunning, send_command
 from palserver.triad import local_copy
 
 SUMMARY = "show peak use, hours and denials by feature, user and day"
+
+# How an earlier report begins, also after a spreadsheet has saved it.
+_REPORT = re.compile(
+    rb'(\xef\xbb\xbf)?"?by"?[,;]"?feature"?[,;]|<!doctype html>.*<title>Use of seats</title>',
+    re.DOTALL,
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -72,7 +79,20 @@ def _write(name: str, text: str, encoding: str) -> None:
         sys.stdout.flush()
         return
     try:
+        _refuse_other_file(Path(name))
         Path(name).write_bytes(text.encode(encoding))
     except OSError as error:
         raise PalError(f"Cannot write {name}: {error.strerror}.") from error
     print(f"Wrote {name}", file=sys.stderr)
+
+
+def _refuse_other_file(path: Path) -> None:
+    """Keep a slip from replacing a key, the license or a database."""
+    if path.is_file():
+        with path.open("rb") as file:
+            start = file.read(1024)
+        if start and not _REPORT.match(start):
+            raise ConfigError(
+                f"{path} exists and is not an earlier report, so it was not replaced.",
+                advice="Name another file, or delete this one.",
+            )

@@ -93,3 +93,15 @@ def test_names_stay_text(server, tmp_path):
     page = Page((tmp_path / "html").read_text("utf-8"))
     assert page.texts >= {*users, feature}
     assert page.tags & {"img", "script", "svg", "rect"} == {"svg", "rect"}
+
+
+def test_only_an_earlier_report_is_replaced(server, tmp_path):
+    """A slip must not cost the license or a key."""
+    server.start()
+    key, report = tmp_path / "server.pem", tmp_path / "report"
+    key.write_text("a key")
+    for form in ("--csv", "--html", "--csv"):
+        assert server.command("report", form, report).returncode == 0
+        refused = server.command("report", form, key)
+        assert (refused.returncode, key.read_text()) == (2, "a key")
+        assert "not an earlier report" in refused.stderr
