@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import argparse
 import re
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from palclient.cli.arguments import file_name, integer
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.license.arguments import parse_expiry
-from palclient.cli.output import print_result
+from palclient.cli.output import print_message, print_result
 from palclient.errors import ConfigError, explain
 from palclient.formats.diagnostics import format_diagnostic
 from palclient.formats.license.feature_lines import format_date
@@ -140,6 +141,8 @@ def run(options: argparse.Namespace) -> int:
             path=options.file,
             advice="Name a file that does not exist.",
         ) from error
+    if options.expires and options.expires < datetime.now().astimezone().date():
+        print_message(f"Warning: {options.expires} is in the past, so this license has no seats.")
     print_result(f"{options.file} written, signed by {key.public.hex()}")
     print_result("Install the same file on all servers.")
     return ExitCode.OK
@@ -168,6 +171,10 @@ def _load_key(path: str | None) -> SigningKey:
     key = new_key()
     if path is not None:
         write_key(path, key)
+        print_message(
+            f"Warning: {path} did not exist, so it is a new key. Programs that were shipped with"
+            " another key refuse this license."
+        )
     return key
 
 

@@ -21,3 +21,16 @@ def test_a_mistyped_feature_is_found_among_many(tmp_path, monkeypatch, capsys):
     said = "".join(capsys.readouterr())
     assert "Did you mean mesher?" in said
     assert "Did you mean solver?" in said
+
+
+def test_a_new_key_and_a_past_day_are_named(tmp_path, monkeypatch, capsys):
+    """Either may be a slip that only the customer would notice."""
+    monkeypatch.chdir(tmp_path)
+    new = "license new --servers 27000@a --hostids ANY --feature F=1 --sign key.pem".split()
+    warnings = []
+    for more in (["a.dat"], ["b.dat"], ["c.dat", "--expires", "2020-01-01"]):
+        assert cli.main([*new, *more]) == 0
+        warnings.append(capsys.readouterr().err)
+    assert "key.pem did not exist" in warnings[0]
+    assert warnings[1] == ""
+    assert "2020-01-01 is in the past" in warnings[2]
