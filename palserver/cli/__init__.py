@@ -72,6 +72,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def _fail(error: PalError, code: int, argv: Sequence[str]) -> int:
     if "--json" in argv:
-        print(json.dumps({"error": error.message, "advice": error.advice, "exit_code": code}))
+        failure = {"error": error.message, "code": error.code, "advice": error.advice}
+        print(json.dumps(failure | {"exit_code": code}))
     print(error, file=sys.stderr)
     return code

@@ -178,6 +178,7 @@ def test_failures_have_the_exit_codes_and_json_of_palclient(words, code, tmp_pat
     assert server_cli.main([*words.split(), "--json", "--state-dir", str(tmp_path)]) == code
     said = json.loads(capsys.readouterr().out)
     assert (said["exit_code"], bool(said["error"]), bool(said["advice"])) == (code, True, True)
+    assert said.keys() == {"error", "code", "advice", "exit_code"}
 
 
 def test_commands_find_the_service_after_a_trial(server, tmp_path, monkeypatch, capsys):
