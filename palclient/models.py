@@ -214,7 +214,8 @@ class SeatHolder(Value):
     ``id`` is the number that ``lmstat`` reports; palclient's servers report none.
     ``since`` is RFC 3339, in UTC; without an offset, from a report of ``lmstat``, it is the local
     time there. A returned seat that lingers stays taken for another ``linger_s`` seconds, of
-    ``linger_total_s`` in all (0 if the server does not report it).
+    ``linger_total_s`` in all (0 if the server does not report it). So does a borrowed seat, which
+    also has ``borrowed_until`` if the server reports it.
     """
 
     id: str
@@ -224,6 +225,7 @@ class SeatHolder(Value):
     version: str = ""
     linger_s: float = 0.0
     linger_total_s: float = 0.0
+    borrowed_until: str = ""
 
 
 class Reservation(Value):

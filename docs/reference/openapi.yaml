@@ -829,6 +829,9 @@ components:
         linger_total_s:
           description: How long they stay taken in all, from the return or from the borrowing.
           $ref: "#/components/schemas/Duration"
+        borrowed_until:
+          description: Only for borrowed seats.
+          $ref: "#/components/schemas/Date"
 
     Problem:
       description: Problem details (RFC 9457). A client decides by `type` alone.

@@ -248,6 +248,8 @@ def _print_usage(usage: Iterable[FeatureUsage], *, is_in_parts: bool) -> None:
 
 
 def _format_linger(seat: SeatHolder) -> str:
+    if seat.borrowed_until:
+        return f"borrowed until {seat.borrowed_until}"
     total = f" of {seat.linger_total_s:.0f}" if seat.linger_total_s else ""
     return f"lingers for {seat.linger_s:.0f}{total} s"
 
@@ -341,4 +343,5 @@ def _encode_seat(seat: SeatHolder) -> dict[str, object]:
         "since": seat.since,
         "linger_s": seat.linger_s,
         "linger_total_s": seat.linger_total_s,
+        "borrowed_until": seat.borrowed_until,
     }

@@ -46,7 +46,7 @@ ADVICE = {
     "version-not-covered": (
         "The license covers older versions only: ask for one of them, or renew the license."
     ),
-    "expired": "Renew the license, and install the new license file on all three servers.",
+    "expired": "Renew the license, and install the new license file on each server.",
     "not-started": "Check the start date of the license, and the date on the servers.",
     "excluded": "The options file on the server excludes this user or computer.",
     "not-included": (

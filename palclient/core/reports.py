@@ -364,6 +364,7 @@ def _read_seat_holder(value: Any) -> SeatHolder:
         version=read_printable(seat, "version", ""),
         linger_s=read_seconds(seat, "linger_s", 0.0),
         linger_total_s=read_seconds(seat, "linger_total_s", 0.0),
+        borrowed_until=read_printable(seat, "borrowed_until", ""),
     )
 
 

@@ -46,7 +46,7 @@ def _warning(advice: str) -> Reason:
 
 
 _CORRECT_NAMES = "Correct SERVERNAME in the place that `palclient config` names."
-_NEW_LICENSE = "Install a new license file on all three servers."
+_NEW_LICENSE = "Install a new license file on each server."
 _OVERLOADED = "The master is overloaded. Check its load; the network works."
 
 CONFIGURATION = CheckKind(

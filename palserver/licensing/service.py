@@ -264,11 +264,11 @@ class LicenseService:
         dead = self._table.holding(REMOVED_PREFIX + request.id) or self._table.dead(request.id)
         if dead is not None:
             how = (
-                "returned or given up"
+                "returned or given up; use a new id"
                 if isinstance(dead, DeadId)
                 else "removed by the administrator"
             )
-            reply = problem("id-returned", f"This checkout was {how}; use a new id.")
+            reply = problem("id-returned", f"This checkout was {how}.")
             return Decision(reply=reply, needs_op=self._op_of(dead))
         held = self._table.holding(request.id)
         if held is not None:

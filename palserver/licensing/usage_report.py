@@ -120,6 +120,7 @@ class UsageReport:
             # As lmstat reports it: the seat lingers at the server.
             left_s = grant.borrowed_until - self.config.wall_epoch_s - now
             entry = _entry(grant.id, grant, grant.granted_at)
+            entry["borrowed_until"] = utc_text(grant.borrowed_until)
             return "lingering", entry | _linger(left_s, grant.borrowed_until - grant.granted_at)
         if not grant.id.startswith(LINGER_PREFIX):
             return "holders", _entry(grant.id, grant, grant.granted_at)

@@ -172,3 +172,13 @@ def test_a_year_passes(server):
     assert "early" in server.command("report").stdout
     server.execute(f"ahead_s += {45 * DAY_S}")
     assert "early" not in server.command("report").stdout
+
+
+def test_status_shows_which_seats_are_borrowed(server, capsys):
+    """Only these need --force."""
+    until = server.start().take(user="bob", for_s=3600).body["borrowed_until"]
+    server.take()
+    assert cli.main(["status", "--usage", "--servers", server.servername]) == 0
+    (line,) = [line for line in capsys.readouterr().out.splitlines() if "borrowed" in line]
+    assert "bob" in line
+    assert f"borrowed until {until}" in line
