@@ -86,15 +86,16 @@ class Lane:
             exchange.finish(end)
         return had_job
 
-    def _wait_for_job(self, wakeup: Wakeup) -> Job | None:
+    # A default, since some frozen programs clear the modules while idle threads are still ending.
+    def _wait_for_job(self, wakeup: Wakeup, now: Callable[[], float] = monotonic) -> Job | None:
         """Return the next call; None if the thread must end."""
-        idle_since = monotonic()
+        idle_since = now()
         while True:
             with self._lock:
                 job = self._take_job(wakeup)
                 if job is not None:
                     return job
-                left_s = idle_since + self._idle_s - monotonic()
+                left_s = idle_since + self._idle_s - now()
                 if left_s <= 0:
                     self._idle.remove(wakeup)
                     self._threads.discard(wakeup)

@@ -533,6 +533,7 @@ def test_a_failover_longer_than_a_lease_is_warned_of_once(
         Client(servername) as client,
     ):
         with client.checkout("X"), client.checkout("Y"):
+            wait_until(lambda: "too short" in caplog.text, "the warning")
             wait_until(
                 lambda: sum(target == "/v1/renewals" for _, _, target in canned.asked) >= 4,
                 "four renewals",
