@@ -170,7 +170,9 @@ def _check_ports(facts: Facts) -> Assessment:
         return _NO_SERVERS
     closed = [node for node in asked if not node.connected]
     findings = _list_unreached(facts, closed, _name_closed_port)
-    return f"{_count(asked, facts)} accept connections", findings
+    has_proxy = facts.config is not None and facts.config.proxy.choice != "none"
+    limit = ", or the proxy does for them" if has_proxy else ""
+    return f"{_count(asked, facts)} accept connections{limit}", findings
 
 
 def _name_closed_port(node: NodeStatus) -> str:
