@@ -14,6 +14,7 @@ from palserver.serving.master import Pending
 from palserver.serving.node import Node
 from palserver.site.files import Files, read_files
 from palserver.site.license_lock import LicenseLock
+from palserver.site.machine import place_of
 
 log = logging.getLogger("palserver")
 
@@ -41,7 +42,7 @@ class Administration:
         node = self._node
         async with self._rereading:
             try:
-                files = await asyncio.to_thread(read_files, node.settings)
+                files = await asyncio.to_thread(read_files, node.settings, node.files.server)
                 _check_place(node.files, files)
                 self._lock.hold(files.license, files.server)
             except PalError as error:
@@ -50,12 +51,12 @@ class Administration:
                 raise ConfigError(error.message, advice=f"{error.advice} {kept}".strip()) from error
             log.info("Reread %s", files.license.path)
             notes = []
-            if (files.server.host, files.server.port) != (
-                node.files.server.host,
-                node.files.server.port,
-            ):
+            if place_of(files.server) != place_of(node.files.server):
                 notes.append("The new host or port of the SERVER line applies after a restart.")
-                log.warning("%s", notes[0])
+            if node.settings.node not in {None, files.role.value}:
+                notes.append(f"The next start of this server needs --node {files.role.value}.")
+            for note in notes:
+                log.warning("%s", note)
             node.configure(files)
         return {
             "license": files.license.path,
@@ -108,7 +109,7 @@ def _similar(holders: Iterable[Mapping[str, Any]], user: str, host: str | None) 
 
 
 def _check_place(old: Files, new: Files) -> None:
-    has_moved = (old.server.host, old.server.port) != (new.server.host, new.server.port)
+    has_moved = place_of(old.server) != place_of(new.server)
     if old.license.is_triad != new.license.is_triad or (has_moved and old.role != new.role):
         raise ConfigError(
             f"{new.license.path} changes the number of servers, or the line of this one.",

@@ -68,8 +68,8 @@ class Files:
             yield "Answers are not signed, though the SERVER line has a KEY. Add --server-key."
 
 
-def read_files(settings: Settings) -> Files:
-    """Read all files. Blocks. Raises ConfigError with the cause and the remedy."""
+def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
+    """Read all files; see `own_line`. Blocks. Raises ConfigError with the cause and the remedy."""
     read = read_license_file(settings.license)
     _refuse_errors(read)
     if not read.servers or not read.features:
@@ -81,7 +81,7 @@ def read_files(settings: Settings) -> Files:
     if refused := licensing.objection(read, hostids):
         raise LicenseFileError(str(refused), advice=_REMEDIES.get(refused.code, ""))
     _check_etcd(read, settings)
-    role, server = own_line(read, hostids, settings.node)
+    role, server = own_line(read, hostids, settings.node, running)
     lines = licensed_lines(read, strict=True)
     features = {name: sum(line.seats for line in each) for name, each in lines.items()}
     for name, seats in features.items():

@@ -11,7 +11,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from hashlib import sha256
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from palclient.formats.license.model import LicenseFile
 from palclient.formats.license.server_lines import ServerLine
 from palclient.formats.license.signing import read_sign
 from palclient.platforms.files import try_lock
+from palserver.site.machine import place_of
 
 
 class LicenseLock:
@@ -31,7 +32,19 @@ class LicenseLock:
 
     def hold(self, license_file: LicenseFile, server: ServerLine) -> None:
         """Hold the locks of this license only. Raises ConfigError, and then changes nothing."""
-        wanted = _lock_names(license_file, server)
+        alike = [each for each in license_file.servers if _identity(each) == _identity(server)]
+        # Host and port are not signed, so a machine has as many slots as it has lines. A slot is
+        # not tied to the position of a line, which a new license may change.
+        choices = [_lock_names(license_file, server, slot) for slot in range(len(alike))]
+        choices.sort(key=lambda names: names.keys().isdisjoint(self._held))
+        twins = [each for each in alike if place_of(each) == place_of(server)]
+        line = _lock_names(license_file, server, (place_of(server), twins.index(server)))
+        for names in choices[:-1]:
+            with suppress(ConfigError):
+                return self._hold(names | line)
+        return self._hold(choices[-1] | (line if len(alike) > 1 else {}))
+
+    def _hold(self, wanted: dict[str, str]) -> None:
         with ExitStack() as undo:
             for name, feature in wanted.items():
                 if name not in self._held:
@@ -50,13 +63,12 @@ class LicenseLock:
         self._held.pop(name)()
 
 
-def _lock_names(license_file: LicenseFile, server: ServerLine) -> dict[str, str]:
+def _lock_names(license_file: LicenseFile, server: ServerLine, slot: object) -> dict[str, str]:
     """Return the features by the names of their locks."""
-    alike = [each for each in license_file.servers if _identity(each) == _identity(server)]
     names = {}
     for line in license_file.features:
         publisher, _ = read_sign(line.sign or "") or (b"", b"")
-        parts = _identity(server), alike.index(server), publisher, line.vendor, line.name
+        parts = _identity(server), slot, publisher, line.vendor, line.name
         names[f"palserver-{sha256(ascii(parts).encode()).hexdigest()[:32]}"] = line.name
     return names
 

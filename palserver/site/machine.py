@@ -27,6 +27,11 @@ def host_of(server: ServerLine) -> str:
     return socket.gethostname() if server.host.lower() == "this_host" else server.host.strip("[]")
 
 
+def place_of(server: ServerLine) -> tuple[str, int | None]:
+    """Return the host and the port of a SERVER line."""
+    return server.host.lower(), server.port
+
+
 def own_hostids(license_file: LicenseFile) -> list[str]:
     """Return the host IDs of this machine."""
     name = socket.gethostname()
@@ -38,15 +43,21 @@ def own_hostids(license_file: LicenseFile) -> list[str]:
 
 
 def own_line(
-    license_file: LicenseFile, hostids: Sequence[str], node: str | None
+    license_file: LicenseFile,
+    hostids: Sequence[str],
+    node: str | None,
+    running: ServerLine | None = None,
 ) -> tuple[Role, ServerLine]:
-    """Return the one SERVER line that fits ``hostids`` and ``--node``. Raises ConfigError."""
+    """Return the one SERVER line that fits ``hostids`` and ``--node``. Raises ConfigError.
+
+    A server that is ``running`` keeps its host and port, wherever a new license has them.
+    """
     lines = zip(Role, license_file.servers, strict=False)
-    fitting = [
-        (role, server)
-        for role, server in lines
-        if node in {None, role.value} and is_hostid_of(server.hostid, hostids)
-    ]
+    own = [(role, server) for role, server in lines if is_hostid_of(server.hostid, hostids)]
+    kept = [each for each in own if running and place_of(each[1]) == place_of(running)]
+    if len(kept) == 1:
+        return kept[0]
+    fitting = [each for each in own if node in {None, each[0].value}]
     if not fitting:
         raise ConfigError(
             f"{license_file.path} has no SERVER line for a {node} with this machine's host ID.",

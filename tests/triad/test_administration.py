@@ -89,6 +89,24 @@ def test_a_dead_machine_is_replaced_by_one_of_a_new_name(triad):
     assert_kept(triad, *grants)
 
 
+@pytest.mark.parametrize("asked", [0, 1])
+def test_the_survivors_keep_their_lines_when_these_move_up(triad, asked):
+    """Their --node now names the line of another server."""
+    triad.start()
+    grants = triad.take().body, triad.take(count=3, for_s=3600).body
+    triad.primary.kill()
+    triad.wait_until_serving()
+    triad.nodes = [*triad.nodes[1:], triad.new_server("tertiary")]
+    triad.write_license()
+    done = triad.nodes[asked].administer("reread")
+    roles = ["primary", "secondary"]
+    assert (done.returncode, f"needs --node {roles[asked]}" in done.stderr) == (0, True)
+    wait_until(lambda: [node.status()["role"] for node in triad.nodes[:2]] == roles, "new roles")
+    assert_kept(triad, *grants)
+    triad.start(triad.nodes[2])
+    assert_kept(triad, *grants)
+
+
 def test_a_master_that_is_replaced_while_it_runs_steps_down(triad):
     """No client of the new license would find it."""
     old = triad.start()
