@@ -16,8 +16,11 @@ from fakeserver.pytest_plugin import TriadCache
 # The tests start hundreds of programs, and each would compile palclient again without bytecode.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-WAITING = 3
-"""Number of workers beyond the number of cores; tests with processes wait half of the time."""
+WAITING = 1 if os.environ.get("CI") else 3
+"""Number of workers beyond the number of cores; tests with processes wait half of the time.
+
+CI has fewer: on its shared machines they would starve the heartbeats of the fake triads.
+"""
 
 YOUNG_OBJECTS = 20_000
 """New objects between two garbage collections; Python's default is 700 or 2,000."""
