@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import re
@@ -12,7 +13,7 @@ from difflib import unified_diff
 from itertools import product
 from pathlib import Path
 from threading import Event, get_ident
-from time import monotonic, sleep
+from time import sleep
 from unittest.mock import Mock
 
 import pytest
@@ -1410,9 +1411,8 @@ def test_only_jobs_that_wait_for_the_system_get_more_threads(*, computes: bool) 
         sleep(0.005)
         return task
 
-    pool: WorkerPool[str, str] = WorkerPool(
-        work, jobs=4, timeout_s=10, group_of=str, used_s=monotonic if computes else lambda: 0.0
-    )
+    used_s = itertools.count(step=3600 if computes else 0).__next__
+    pool: WorkerPool[str, str] = WorkerPool(work, jobs=4, timeout_s=10, group_of=str, used_s=used_s)
     for number in range(40):
         pool.add(str(number))
     assert len(list(pool.results())) == 40
