@@ -9,6 +9,7 @@ import re
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from difflib import unified_diff
 from itertools import product
 from pathlib import Path
@@ -1285,14 +1286,14 @@ def test_a_run_that_has_not_ended_is_left_alone(tmp_path: Path) -> None:
     """R5: its scratch files are in use, and undoing it would race with it."""
     ini(tmp_path)
     (change,) = plan_redirect(tmp_path, to=NEW).changes
-    journal = UndoJournal.create(choose_path("ab"), "ab", [change])
-    scratch = tmp_path / name_scratch(change, "ab")
-    scratch.write_bytes(b"half")
-    assert clean_up_killed_runs() == ()
-    with pytest.raises(ConfigError, match="this run has not ended yet"):
-        undo_redirect(choose_path("ab"))
-    assert scratch.exists()
-    journal.close()
+    path = choose_path("ab")  # named after the current second
+    with closing(UndoJournal.create(path, "ab", [change])):
+        scratch = tmp_path / name_scratch(change, "ab")
+        scratch.write_bytes(b"half")
+        assert clean_up_killed_runs() == ()
+        with pytest.raises(ConfigError, match="this run has not ended yet"):
+            undo_redirect(path)
+        assert scratch.exists()
 
 
 @pytest.mark.parametrize("splice", [[0, "", "AAAA"], [9, "MQ==", "Mg=="], [10_000, "MQ==", "Mg=="]])
