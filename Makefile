@@ -298,7 +298,7 @@ TESTS ?= tests
 # One test at a time: all programs under Wine share one process for their system calls.
 test-windows:
 	@PYTHON='$(PYTHON)' tools/wine.sh setup
-	tools/wine.sh python -m pytest -m 'not slow' $(TESTS)
+	tools/wine.sh python -m pytest -m 'not slow' --timeout 900 $(TESTS)
 
 # The tests that touch the operating system. None may depend on a heartbeat of 0.1 s.
 SYSTEM_TESTS := tests/palclient/platforms tests/palclient/redirect tests/palclient/test_config.py \

@@ -20,7 +20,7 @@ from tests.bench.null_node import reply, whole_request
 
 ACCEPTED_AT_MOST = 2000  # connections in one test
 PACE_S = 0.002  # between single bytes
-JOIN_S = 5.0
+JOIN_S = 45.0
 LINGER = "hh" if sys.platform == "win32" else "ii"  # two shorts on Windows, two ints elsewhere
 
 
@@ -105,7 +105,7 @@ class Server:
     ) -> None:
         self.is_over.set()
         with suppress(OSError):  # a connection wakes accept() on every system
-            socket.create_connection((self.host, self.port), timeout=1).close()
+            socket.create_connection((self.host, self.port), timeout=JOIN_S).close()
         self._threads[0].join(JOIN_S)
         self._listener.close()
         for visit in self.visits:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from fakeserver.http.ports import CAN_RESERVE, Port
 from tests.children import LIMIT_S, clean_environment, wait_until
+from tests.ports import free_ports
 
 HOST = "127.0.0.1"
 DAY_S = 86_400
@@ -121,7 +122,7 @@ class PalServer(Wire):
     """
 
     def __init__(self, folder):
-        self._reserved = Port(HOST, 0)
+        self._reserved = Port(HOST, 0 if CAN_RESERVE else free_ports(1)[0])
         super().__init__(self._reserved.address[1])
         if not CAN_RESERVE:
             self._reserved.close()

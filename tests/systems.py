@@ -16,6 +16,11 @@ def needs_posix(feature):
     return pytest.mark.skipif(IS_WINDOWS, reason=f"POSIX only: {feature}")
 
 
+def needs_linux(feature):
+    """Skip a test on other systems, which lack this feature."""
+    return pytest.mark.skipif(sys.platform != "linux", reason=f"Linux only: {feature}")
+
+
 def wine_gap(gap):
     """Skip a test under Wine. It runs on Windows."""
     return pytest.mark.skipif(IS_WINE, reason=f"gap of Wine: {gap}")

@@ -67,6 +67,8 @@ install_python() {
         wine wineboot --init &&
             wine winecfg -v win10 &&
             wine reg add 'HKCU\Software\Wine\Drivers' /v Graphics /d null /f && # needs no screen
+            wine reg add 'HKLM\System\CurrentControlSet\Control' /v ServicesPipeTimeout \
+                /d 120000 /f && # a service otherwise has 10 s for its imports
             wineserver --wait
     } </dev/null >"$home/log" 2>&1 || fail "Wine did not start: see $home/log"
     # micromamba writes the prefix into _tkinter.pyd, and a long one breaks that file.

@@ -14,6 +14,13 @@ from fakeserver import FakeTriad
 from tests.children import LIMIT_S, ROOT, Child, wait_until
 from tests.windows_events import ask_to_end
 
+# On a busy machine the first cell needs more than the example's timeout.
+PATIENT = f"""
+import palclient
+seat = palclient.seat
+palclient.seat = lambda *words, **more: seat(*words, **more | {{"timeout": {LIMIT_S}}})
+"""
+
 
 @pytest.fixture
 def triad() -> Iterator[FakeTriad]:
@@ -31,14 +38,14 @@ def in_use(triad: FakeTriad) -> int:
 def run_example(name: str, *arguments: str) -> Child:
     """Return a child process that runs an example."""
     start = f"import runpy; runpy.run_path({str(ROOT / 'examples' / name)!r}, run_name='__main__')"
-    return Child(start, *arguments)
+    return Child(PATIENT + start, *arguments)
 
 
 def test_the_service_answers_and_returns_its_seat(triad: FakeTriad) -> None:
     """It goes on through a failover, and ends in good order while a client is connected."""
     with run_example("asyncio_service.py", triad.servername) as child:
         port = int(child.wait_for("serving on port").split()[-1])
-        with socket.create_connection(("127.0.0.1", port), timeout=10) as client:
+        with socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S) as client:
             client.sendall(b"3\n")
             assert client.recv(100) == b"9.0\n"
             client.sendall(b"1e200\n")
@@ -50,7 +57,7 @@ def test_the_service_answers_and_returns_its_seat(triad: FakeTriad) -> None:
             ask_to_end(child.process)
             assert child.end() == 0
             assert child.complained == ""
-    assert in_use(triad) == 0
+    wait_until(lambda: in_use(triad) == 0, "the master has read the return")
 
 
 def test_all_cells_of_a_sheet_use_one_seat(triad: FakeTriad) -> None:
@@ -60,7 +67,7 @@ def test_all_cells_of_a_sheet_use_one_seat(triad: FakeTriad) -> None:
 
         def calculate(number: int) -> str:
             url = f"http://127.0.0.1:{port}/risk?value={number}"
-            with urllib.request.urlopen(url, timeout=20) as reply:
+            with urllib.request.urlopen(url, timeout=LIMIT_S) as reply:
                 return str(reply.read().decode())
 
         with ThreadPoolExecutor(20) as pool:

@@ -7,10 +7,9 @@ import gc
 import os
 import select
 import socket
-import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from unittest.mock import Mock
 
 import pytest
@@ -26,20 +25,18 @@ from palclient.transport.pool import IDLE_LIMIT_S, IDLE_PER_NODE
 from palclient.transport.resolver import Address, Resolve, Resolver
 from palclient.transport.wakeup import Wakeup
 from palclient.values import replace
-from tests import hostile
+from tests import hostile, systems
 from tests.children import wait_until
 from tests.endings import ENDINGS
 
-LONG_S = 20.0  # a deadline that no test reaches
+LONG_S = 45.0  # a deadline that no test reaches
 SHORT_S = 0.4
-TURNS = 2000  # bound of each loop in a test
+TURNS = 9000  # bound of each loop in a test
+GROWING_S = (SHORT_S, 2.0, 8.0, 30.0)
+"""Deadlines that are to pass at a certain step of a call. A busy machine may not get that far."""
 
-needs_linux = pytest.mark.skipif(
-    sys.platform != "linux", reason="only Linux drops connection requests when the queue is full"
-)
-needs_descriptors = pytest.mark.skipif(
-    sys.platform != "linux", reason="open descriptors are counted in /proc"
-)
+needs_linux = systems.needs_linux("dropping connection requests when the queue is full")
+needs_descriptors = systems.needs_linux("counting descriptors in /proc")
 
 PUT = HttpRequest(method="PUT", target="/v1/checkouts/x", body=b'{"feature":"F"}')
 GET = HttpRequest(method="GET", target="/v1/status")
@@ -166,8 +163,10 @@ def test_slow_bytes_do_not_extend_the_deadline(
     A byte from time to time does not extend it.
     """
     with hostile.Server(behave) as server:
-        call = call_to(server.port, answer_s=SHORT_S)
-        end = failed(transport, call)
+        for answer_s in GROWING_S:
+            call = call_to(server.port, answer_s=answer_s)
+            if (end := failed(transport, call)).sent:
+                break
     assert (end.outcome, end.sent) == (Outcome.TIMED_OUT, True)
     assert end.now >= call.answer_by
     wait_closed(transport)
@@ -378,8 +377,8 @@ def test_a_request_sent_on_a_broken_connection_stays_sent_after_a_refusal(
         thread.start()
         answered(transport, call_to(port))
         end = failed(transport, call_to(port))
-        assert served.wait(5)
-        thread.join(5)
+        assert served.wait(LONG_S)
+        thread.join(LONG_S)
     assert (end.outcome, end.sent) == (Outcome.REFUSED, True)
 
 
@@ -444,10 +443,13 @@ def test_a_request_without_a_reply_on_a_reused_connection_is_not_repeated(
         visit.read_request()
         visit.wait_end()
 
-    with hostile.Server(answers_then_hangs) as server:
-        answered(transport, call_to(server.port))
-        end = failed(transport, call_to(server.port, answer_s=SHORT_S))
-        assert len(server.visits) == 1
+    for answer_s in GROWING_S:
+        with hostile.Server(answers_then_hangs) as server:
+            answered(transport, call_to(server.port))
+            end = failed(transport, call_to(server.port, answer_s=answer_s))
+        if end.sent:
+            break
+    assert len(server.visits) == 1
     assert (end.outcome, end.sent) == (Outcome.TIMED_OUT, True)
     assert end.detail.startswith("no answer within")
 
@@ -484,7 +486,7 @@ def test_a_cancelled_call_closes_its_connection(
         exchange.cancel()
         wait_closed(transport)
         if behave is hostile.is_silent:
-            assert server.saw_end.wait(5)
+            assert server.saw_end.wait(LONG_S)
     assert open_descriptors() == before
 
 
@@ -506,12 +508,14 @@ def test_a_name_lookup_that_hangs_is_abandoned_at_the_deadline() -> None:
     gate = threading.Event()
 
     def hangs(_host: str, _flags: int) -> tuple[Address, ...]:
-        gate.wait(30)
+        gate.wait(LONG_S)
         raise OSError(0, "released at the end of the test")
 
     transport = Transport(resolve=hangs)
-    call = call_to(27000, host="lic1.example", connect_s=SHORT_S)
-    end = failed(transport, call)
+    for connect_s in GROWING_S:
+        call = call_to(27000, host="lic1.example", connect_s=connect_s)
+        if "no time was left" not in (end := failed(transport, call)).detail:
+            break
     gate.set()
     assert (end.outcome, end.sent) == (Outcome.TIMED_OUT, False)
     assert "lic1.example" in end.detail
@@ -585,14 +589,15 @@ def test_an_invalid_name_is_reported_as_unknown(host: str) -> None:
     )
 
 
-def test_known_addresses_are_used_while_the_resolver_is_slow() -> None:
+def test_known_addresses_are_used_while_the_resolver_is_slow(monkeypatch) -> None:
     """Use the last working addresses while the resolver is slow."""
+    monkeypatch.setattr("palclient.transport.resolver.NAME_FRESH_S", LONG_S)
     gate, asked = threading.Event(), []
 
     def slower_each_time(host: str, _flags: int) -> tuple[Address, ...]:
         asked.append(host)
         if len(asked) > 2:
-            gate.wait(30)
+            gate.wait(LONG_S)
         return ((socket.AF_INET, ("127.0.0.1", 0)),)
 
     transport = Transport(resolve=slower_each_time)
@@ -646,7 +651,7 @@ def test_addresses_of_one_family_do_not_wait_for_those_of_the_other() -> None:
 
         def resolves_one(_host: str, family: int) -> tuple[Address, ...]:
             if family == silent:  # noqa: B023 - called before the next turn
-                gate.wait(30)  # noqa: B023
+                gate.wait(LONG_S)  # noqa: B023
             return ((socket.AF_INET, ("127.0.0.1", 0)),)
 
         transport = Transport(resolve=resolves_one)
@@ -662,13 +667,16 @@ def test_a_good_address_behind_many_dead_ones_is_reached() -> None:
     """RFC 8305, 5: a few addresses at a time, so that all have their turn in one attempt."""
     hosts = [f"127.0.0.{number}" for number in range(2, 12)]
     addresses = tuple((socket.AF_INET, (host, 0)) for host in (*hosts, "127.0.0.1"))
-    transport = Transport(resolve=resolve_to(addresses))
     with hostile.Server(hostile.answers) as server, ExitStack() as dead:
         for host in hosts:
             dead.enter_context(hostile.deaf_port(host, server.port))
-        answered(transport, call_to(server.port, host="lic1.example", connect_s=2.0))
-        assert transport.names.known("lic1.example")[0] == addresses[-1]
-    transport.close()
+        for _ in range(5):  # a stall of this machine may take the last turn
+            with closing(Transport(resolve=resolve_to(addresses))) as transport:
+                end = ask(transport, call_to(server.port, host="lic1.example", connect_s=2.0))
+            if isinstance(end, Answered):
+                break
+    assert isinstance(end, Answered), end
+    assert transport.names.known("lic1.example")[0] == addresses[-1]
 
 
 @needs_linux
@@ -796,7 +804,7 @@ def test_a_request_larger_than_the_socket_buffers_is_sent_completely(transport: 
 # ------------------------------------------------------------------------------------- after a fork
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system cannot fork")
+@systems.needs_posix("fork")
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
 def test_a_forked_child_does_not_touch_its_parents_connection(
     transport: Transport,

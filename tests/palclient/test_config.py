@@ -366,9 +366,9 @@ def test_an_ini_file_is_found_beside_a_program_that_nuitka_compiled(
     assert is_frozen() == (mode != "accelerated")
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="a real registry may hold anything")
-def test_there_is_no_registry_off_windows() -> None:
+def test_there_is_no_registry_off_windows(monkeypatch) -> None:
     """I5."""
+    monkeypatch.setattr("palclient.platforms.registry.sys", SimpleNamespace(platform="linux"))
     assert get_environment().registry() == ()
 
 

@@ -3,15 +3,15 @@
 import re
 import shutil
 import sqlite3
-import sys
 from contextlib import closing
 
 import pytest
 
 from palclient import Client
-from tests.children import wait_until
+from tests.children import LIMIT_S, wait_until
 from tests.proof.kills import kill_under_load
 from tests.servers import new_id
+from tests.systems import needs_linux
 
 pytestmark = pytest.mark.real
 
@@ -45,7 +45,8 @@ def test_kills_under_load(server, kills):
     assert min(found["granted"], found["checked"]) >= kills
 
 
-@pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+@needs_linux("strace")
+@pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
 def test_a_grant_is_flushed_before_its_answer(server, tmp_path):
     """A kill cannot show this, and a power cut would."""
     trace, calls = tmp_path / "trace", "trace=pwrite64,fsync,fdatasync,write,writev,sendto"
@@ -57,12 +58,14 @@ def test_a_grant_is_flushed_before_its_answer(server, tmp_path):
     assert (used[0], used[-1].endswith("sync")) == ("pwrite64", True)
 
 
-def test_a_running_program_outlasts_a_restart(server):
-    """It keeps its seat and its seq."""
-    with Client(server.start("--ttl", 15).servername) as client, client.checkout("F") as lease:
+def test_a_running_program_outlasts_a_restart(server, monkeypatch):
+    """It keeps its seat and its seq. It renews often, so that the ttl can outlast any start."""
+    monkeypatch.setattr("palclient.core.lease_table.renewal_due_at", lambda at, *_: at + 0.5)
+    server.start()
+    with Client(server.servername, timeout=LIMIT_S) as client, client.checkout("F") as lease:
         first = lease.grant
         server.kill()
-        server.start("--ttl", 15)
+        server.start()
         wait_until(lambda: lease.term > first.term, "a renewal")
         assert (lease.valid, lease.grant.seq) == (True, first.seq)
 
@@ -76,7 +79,7 @@ def test_renewals_write_nothing(server):
     assert {path: path.read_bytes() for path in server.state.iterdir()} == before
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
+@needs_linux("prlimit")
 def test_a_full_disk_stops_grants_and_keeps_leases(server):
     """A limit on the size of files fails each write."""
     from resource import RLIM_INFINITY, RLIMIT_FSIZE, prlimit
@@ -159,7 +162,7 @@ def test_a_machine_that_is_reset_to_a_snapshot_serves_in_a_higher_term(server, t
     server.start().kill()
     shutil.copytree(server.state, tmp_path / "snapshot")
     server.start().kill()
-    with Client(server.start().servername) as client:
+    with Client(server.start().servername, timeout=LIMIT_S) as client:
         with client.checkout("F") as lease:
             last = lease.grant
         server.kill()

@@ -71,7 +71,7 @@ def start_solver(tmp_path):
         pytest.param("env -i {}; echo done", marks=needs_posix("env")),
         pytest.param(
             "(setsid {} &); sleep 45",
-            marks=pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
+            marks=pytest.mark.skipif(sys.platform != "linux", reason="Linux only: /proc"),
         ),
     ],
 )
@@ -88,7 +88,7 @@ def test_a_solver_that_goes_on_is_killed(start_solver, script):
 def test_a_solver_has_time_to_save_although_its_shell_has_ended(start_solver):
     """The grace period is that of the whole tree."""
     tree, _, said = start_solver("obeys")
-    end_tree(tree, 10)
+    end_tree(tree, LIMIT_S)
     assert said.read() == b"asked, saved"
 
 

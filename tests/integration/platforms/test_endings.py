@@ -6,7 +6,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests import windows_events as events
-from tests.children import LIMIT_S, Child
+from tests.children import LIMIT_S, Child, wait_until
 from tests.systems import windows_only
 
 pytestmark = pytest.mark.real
@@ -15,9 +15,16 @@ HOLD = """
 import hashlib, sys, threading, time, palclient
 palclient.install_signal_handlers()
 lease = palclient.checkout("X", servers=sys.argv[1], timeout=45)
+locked = threading.Lock()
+locked.acquire()
 {before}
+def announce(frame, line):
+    while frame.f_lineno != line:
+        time.sleep(0.01)
+    time.sleep(0.2)  # a call of C blocks already, and most often a wait of Python does then
+    print("ready")
 try:
-    threading.Timer(0.2, print, ["ready"]).start()
+    threading.Thread(target=announce, args=(sys._getframe(), sys._getframe().f_lineno + 2)).start()
     while True:
         {wait}
 except KeyboardInterrupt:
@@ -43,7 +50,12 @@ def in_use(triad):
     return triad.usage()["features"][0]["in_use"]
 
 
-def hold(triad, wait="threading.Event().wait()", before=""):
+def wait_returned(triad):
+    """Wait until the master has read what an ended program has sent. The ttl is much longer."""
+    wait_until(lambda: in_use(triad) == 0, "the seat is returned")
+
+
+def hold(triad, wait="locked.acquire()", before=""):
     """Start a program that holds the seat."""
     return Child(HOLD.format(wait=wait, before=before), triad.servername)
 
@@ -63,7 +75,7 @@ def test_ctrl_c_raises_in_a_wait_and_in_a_call_of_c(triad, wait):
         child.wait_for("ready")
         events.interrupt(child.process)
         assert (child.end(), child.said[-1], child.complained) == (0, "interrupted True", "")
-    assert in_use(triad) == 0
+    wait_returned(triad)
 
 
 @windows_only
@@ -74,7 +86,7 @@ def test_ctrl_c_ends_an_idle_event_loop(triad):
         child.wait_for("ready")
         events.interrupt(child.process)
         assert child.end() != 0
-    assert in_use(triad) == 0
+    wait_returned(triad)
 
 
 @windows_only
@@ -85,7 +97,7 @@ def test_ctrl_break_ends_a_wait_that_ctrl_c_cannot(triad):
         events.interrupt(child.process)
         events.send_console_event(child.pid, events.CTRL_BREAK)
         assert child.end() != 0
-    assert in_use(triad) == 0
+    wait_returned(triad)
 
 
 @windows_only
@@ -94,7 +106,7 @@ def test_ctrl_break_ends_a_wait_that_ctrl_c_cannot(triad):
 def test_the_seat_is_returned_before_windows_ends_the_process(triad, event, is_exec):
     """Windows does so as soon as the handlers have returned. A cancelled logoff changes nothing."""
     command = ["--", sys.executable, "-c", "import sys; print('ready'); sys.stdin.read()"]
-    own = ["exec", "X", "--servers", triad.servername, *command]
+    own = ["exec", "X", "--servers", triad.servername, "--timeout", "45", *command]
     with (
         Child("palclient", *own, module=True) if is_exec else hold(triad) as child,
         child.process.stdin,
@@ -107,4 +119,4 @@ def test_the_seat_is_returned_before_windows_ends_the_process(triad, event, is_e
         else:
             events.send_console_event(child.pid, event)
         child.process.kill()
-    assert in_use(triad) == 0
+    wait_returned(triad)

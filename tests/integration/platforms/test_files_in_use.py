@@ -1,11 +1,10 @@
 """Files that another program has opened without sharing, and who may read what we write."""
 
 import os
-import threading
 
 import pytest
 
-from palclient import Client, ConfigError, cli
+from palclient import Client, ConfigError, cli, file_in_use
 from palclient.formats.license.signing import new_key, write_key
 from tests.systems import is_private, windows_only
 from tests.windows_events import unshared
@@ -22,15 +21,14 @@ def ini(tmp_path, monkeypatch):
 
 
 @windows_only
-def test_a_file_is_waited_for(ini):
-    """By redirect and by the SDK."""
+def test_a_file_is_waited_for(ini, monkeypatch):
+    """By redirect and by the SDK. The other program closes it during their first pause."""
+    retry = file_in_use.retry_while_held
+    monkeypatch.setattr(file_in_use, "retry_while_held", lambda: retry(lambda _: close()))
     with unshared(ini) as close:
-        threading.Timer(0.5, close).start()
         assert cli.main(["redirect", "--to", "27000@new", str(ini)]) == 0
-    with unshared(ini) as close:
-        threading.Timer(0.5, close).start()
-        with Client(ini=ini) as client:
-            assert str(client.config.servername) == "27000@new"
+    with unshared(ini) as close, Client(ini=ini) as client:
+        assert str(client.config.servername) == "27000@new"
 
 
 @windows_only

@@ -11,13 +11,14 @@ from fakeserver import FakeTriad
 from palclient import Client
 from tests.children import LIMIT_S, clean_environment, wait_until
 from tests.hostile import LINGER
+from tests.ports import free_ports
 from tests.systems import windows_only
 
 pytestmark = [pytest.mark.real, windows_only]
 
 FREEZE_AND_DIE = """
-import os, fakeserver
-with fakeserver.FakeTriad(features={"X": 1}, heartbeat_s=1) as triad:
+import os, fakeserver, tests.ports
+with fakeserver.FakeTriad({"X": 1}, heartbeat_s=1, ports=tests.ports.free_ports(3)) as triad:
     triad.wait_until_serving(45)
     triad.primary.pause()
     print(triad.wait_for_master(45) is triad.secondary, triad.primary.port, flush=True)
@@ -28,7 +29,7 @@ with fakeserver.FakeTriad(features={"X": 1}, heartbeat_s=1) as triad:
 @pytest.fixture(scope="module")
 def triad():
     """A triad of processes with TLS."""
-    with FakeTriad(features={"X": 1}, tls=True, heartbeat_s=2) as triad:
+    with FakeTriad(features={"X": 1}, tls=True, heartbeat_s=2, ports=free_ports(3)) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 

@@ -48,4 +48,4 @@ def test_a_certificate_that_the_system_rejects_gets_our_advice(triad, fault):
         Client(f"{triad.tertiary.port}@localhost", tls=True) as client,
         pytest.raises(PalError, match="Compare the names in SERVERNAME"),
     ):
-        client.usage(timeout=8)
+        client.usage(timeout=LIMIT_S)

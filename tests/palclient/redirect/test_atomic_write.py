@@ -18,8 +18,9 @@ from palclient.file_in_use import PAUSES_S, is_held
 from palclient.redirect import atomic_write
 from palclient.redirect.atomic_write import create_file, refuse_unwritable, replace_file
 from tests.privileges import as_nobody, give_away, open_folder, room_for
+from tests.systems import needs_linux, needs_posix
 
-posix = pytest.mark.skipif(os.name != "posix", reason="links, modes and owners of POSIX")
+posix = needs_posix("symbolic links, modes and owners")
 
 
 def ini(folder: Path, name: str = "x.ini", content: bytes = b"old") -> Path:
@@ -96,7 +97,7 @@ def test_the_mode_is_carried_over(tmp_path: Path, mode: int) -> None:
 
 @posix
 @pytest.mark.skipif(
-    not hasattr(os, "geteuid") or os.geteuid() != 0, reason="only the superuser gives files away"
+    not hasattr(os, "geteuid") or os.geteuid() != 0, reason="POSIX only: chown, as root"
 )
 def test_the_owner_is_carried_over_with_the_set_user_bit(tmp_path: Path) -> None:
     """R1, R4: a change of owner clears the bit, so it comes first."""
@@ -108,7 +109,7 @@ def test_the_owner_is_carried_over_with_the_set_user_bit(tmp_path: Path) -> None
     assert (status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode)) == (65534, 65533, 0o4750)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="extended attributes of Linux")
+@needs_linux("extended attributes")
 def test_extended_attributes_are_carried_over(tmp_path: Path) -> None:
     """R1: access lists are kept as such attributes."""
     path = ini(tmp_path)
@@ -329,7 +330,7 @@ def test_a_file_that_may_not_be_written_is_not_replaced_by_a_rename(locked: str)
 
 @posix
 @pytest.mark.skipif(
-    sys.platform != "linux" or os.geteuid() != 0, reason="only the superuser gives files away"
+    sys.platform != "linux" or os.geteuid() != 0, reason="POSIX only: chown, as root"
 )
 def test_a_file_whose_owner_cannot_be_kept_is_unchanged() -> None:
     """R1: the owner must not change."""

@@ -16,7 +16,7 @@ from palclient.redirect.results import Status
 from tests.privileges import as_nobody, open_folder
 
 
-@pytest.mark.skipif(os.name != "posix", reason="rights of POSIX")
+@pytest.mark.skipif(os.name != "posix", reason="POSIX only: modes")
 @pytest.mark.parametrize("pattern", ["*/app/x.ini", "*/*/x.ini", "**/x.ini"])
 def test_a_pattern_reports_what_it_could_not_search(pattern: str) -> None:
     """R6: the failed path stands for the same files in the next run, and for no others."""

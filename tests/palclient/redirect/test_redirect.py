@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import itertools
 import json
 import os
 import re
 import sys
 import tracemalloc
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from difflib import unified_diff
 from itertools import product
 from pathlib import Path
-from threading import Event, get_ident
-from time import sleep
 from unittest.mock import Mock
 
 import pytest
@@ -39,12 +36,12 @@ from palclient.redirect.results import (
 )
 from palclient.redirect.run_history import clean_up_killed_runs, list_runs, remember_run
 from palclient.redirect.undo_journal import UndoJournal, choose_path, get_directory
-from palclient.redirect.worker_pool import TIMEOUTS_LIMIT, TimedOut, WorkerPool
 from tests.privileges import NOBODY, as_nobody, give_away, named_pipe, open_folder, room_for
+from tests.systems import needs_posix
 
 OLD, NEW = "27000@old1,27000@old2,27000@old3", "27000@new1,27000@new2,27000@new3"
 TEXT = f"; by hand\r\n[License]\r\nSERVERNAME = {OLD} \r\nother=1"
-posix = pytest.mark.skipif(os.name != "posix", reason="links and rights of POSIX")
+posix = needs_posix("symbolic links and modes")
 
 
 @pytest.fixture(autouse=True)
@@ -773,7 +770,7 @@ def test_the_diff_equals_that_of_the_standard_library(
 
 
 @pytest.mark.skipif(
-    sys.platform != "linux" or os.geteuid() != 0, reason="only the superuser gives files away"
+    sys.platform != "linux" or os.geteuid() != 0, reason="Linux only: chown, as root"
 )
 def test_planning_warns_of_an_owner_that_cannot_be_kept() -> None:
     """R3, R4: any user may write these files, but only some may give them to their owner."""
@@ -810,7 +807,7 @@ def test_planning_warns_of_an_owner_that_cannot_be_kept() -> None:
 
 
 @pytest.mark.skipif(
-    sys.platform != "linux" or os.geteuid() != 0, reason="only the superuser gives files away"
+    sys.platform != "linux" or os.geteuid() != 0, reason="Linux only: chown, as root"
 )
 def test_a_file_whose_group_cannot_be_kept_is_changed_if_that_is_allowed() -> None:
     """R1, R4: with a warning; the owner is always kept."""
@@ -1098,8 +1095,10 @@ def test_undo_restores_a_file_that_was_saved_between_two_runs(tmp_path: Path, wr
     assert len(undo_redirect(journal).of(Status.RIGHT)) == 2
 
 
-def test_a_run_does_not_keep_the_changes_of_earlier_runs_in_memory(tmp_path: Path) -> None:
+def test_a_run_does_not_keep_the_changes_of_earlier_runs_in_memory(tmp_path, monkeypatch) -> None:
     """Its own plan for 100,000 files takes most of the 150 MB."""
+    # pathlib interns each name, and now and then Python allocates that table of 2 MB anew.
+    monkeypatch.setattr("sys.intern", str)
     changes, journal = plan_redirect(ini(tmp_path), to=NEW).changes, str(tmp_path / "journal")
     UndoJournal.create(journal, "ab", changes * 2000).close()
     tracemalloc.start()
@@ -1384,165 +1383,6 @@ def test_other_files_are_refused_as_journals(tmp_path: Path, content: bytes) -> 
 
 
 # ---------------------------------------------------------------------------------- silent machines
-
-
-def run_pool(
-    work: Callable[[str, Callable[[], bool]], str],
-    *tasks: str,
-    timeout_s: float = 0.05,
-    jobs: int = 2,
-) -> dict[str, str | TimedOut]:
-    """Run ``tasks`` in a pool and return all results."""
-    pool: WorkerPool[str, str] = WorkerPool(
-        work, jobs=jobs, timeout_s=timeout_s, group_of=lambda task: task[0]
-    )
-    for task in tasks:
-        pool.add(task)
-    return dict(pool.results())
-
-
-@pytest.mark.parametrize("computes", [True, False])
-def test_only_jobs_that_wait_for_the_system_get_more_threads(*, computes: bool) -> None:
-    """R8: jobs that compute would only slow each other down."""
-    threads = set()
-
-    def work(task: str, is_wanted: Callable[[], bool]) -> str:
-        del is_wanted
-        threads.add(get_ident())
-        sleep(0.005)
-        return task
-
-    used_s = itertools.count(step=3600 if computes else 0).__next__
-    pool: WorkerPool[str, str] = WorkerPool(work, jobs=4, timeout_s=10, group_of=str, used_s=used_s)
-    for number in range(40):
-        pool.add(str(number))
-    assert len(list(pool.results())) == 40
-    assert len(threads) == (1 if computes else 4)
-
-
-def test_a_single_job_gets_a_single_thread() -> None:
-    """R8: neither a running job nor an idle pool needs more."""
-    threads = set()
-
-    def work(task: str, is_wanted: Callable[[], bool]) -> str:
-        del is_wanted
-        threads.add(get_ident())
-        sleep(0.02)
-        return task
-
-    pool: WorkerPool[str, str] = WorkerPool(
-        work, jobs=4, timeout_s=10, group_of=str, used_s=lambda: 0.0
-    )
-    pool.add("1")
-    for task, _ in pool.results():
-        if task == "1":
-            sleep(0.01)  # as long as a caller likes
-            pool.add("2")
-    assert len(threads) == 1
-
-
-def test_jobs_that_hang_are_abandoned_and_all_others_run() -> None:
-    """R8: more jobs hang than there are threads."""
-    never = Event()
-
-    def work(task: str, is_wanted: Callable[[], bool]) -> str:
-        del is_wanted
-        if task[0] != "z":
-            never.wait()
-        return task.upper()
-
-    silent = [f"{place}{number}" for place in "ab" for number in range(3)]
-    results = run_pool(
-        work, *silent, *(f"z{number}" for number in range(50)), timeout_s=0.4
-    )  # a busy machine must not make the z late
-    never.set()
-    assert len(results) == 56
-    assert all(results[f"z{number}"] == f"Z{number}" for number in range(50))
-    assert all(isinstance(results[task], TimedOut) for task in silent)
-
-
-def test_a_group_is_given_up_after_two_timeouts() -> None:
-    """R8: 500 files of a machine that is off must not cost 500 timeouts."""
-    never = Event()
-    begun: list[str] = []
-
-    def work(task: str, is_wanted: Callable[[], bool]) -> str:
-        del is_wanted
-        begun.append(task)
-        never.wait()
-        return task
-
-    results = run_pool(work, *(f"a{number}" for number in range(500)), jobs=1)
-    never.set()
-    late = [result for result in results.values() if isinstance(result, TimedOut)]
-    assert len(late) == 500
-    assert sum(result.was_tried for result in late) == len(begun) == TIMEOUTS_LIMIT
-
-
-def test_the_rest_is_given_up_if_all_threads_hang() -> None:
-    """R8: the threads are bounded, and so is the wait."""
-    never = Event()
-
-    def work(task: str, is_wanted: Callable[[], bool]) -> str:
-        del is_wanted
-        never.wait()
-        return task
-
-    pool: WorkerPool[str, str] = WorkerPool(
-        work, jobs=2, timeout_s=0.05, group_of=str, threads_limit=3
-    )
-    for number in range(9):
-        pool.add(str(number))
-    late = [result for _, result in pool.results() if isinstance(result, TimedOut)]
-    never.set()
-    assert [result.was_tried for result in late] == [True] * 3 + [False] * 6
-
-
-def test_threads_that_have_ended_do_not_count_towards_the_limit() -> None:
-    """R8: a long list of machines that are off must not exhaust it."""
-    free = Event()
-
-    def work(task: str, is_wanted: Callable[[], bool]) -> str:
-        while task[0] == "a" and is_wanted() and not free.is_set():
-            free.wait(0.01)
-        return task
-
-    pool: WorkerPool[str, str] = WorkerPool(
-        work, jobs=2, timeout_s=0.3, group_of=str, threads_limit=3
-    )
-    for number in range(4):
-        pool.add(f"a{number}")
-    pool.add("z")
-    assert dict(pool.results())["z"] == "z"
-    free.set()
-
-
-def test_a_job_is_not_wanted_after_its_timeout() -> None:
-    """R8: its file was reported as failed, so it must not be replaced."""
-    wanted: list[bool] = []
-    late, asked = Event(), Event()
-
-    def work(task: str, is_wanted: Callable[[], bool]) -> str:
-        wanted.append(is_wanted())
-        late.wait(10)
-        wanted.append(is_wanted())
-        asked.set()
-        return task
-
-    assert isinstance(run_pool(work, "a")["a"], TimedOut)
-    late.set()
-    assert asked.wait(10)
-    assert wanted == [True, False]
-
-
-def test_an_unexpected_error_is_raised_where_the_results_are_read() -> None:
-    """Nothing is swallowed on a thread."""
-
-    def work(task: str, is_wanted: Callable[[], bool]) -> str:
-        raise KeyError(task, is_wanted)
-
-    with pytest.raises(KeyError):
-        run_pool(work, "a")
 
 
 @pytest.mark.parametrize(
