@@ -18,7 +18,7 @@ from palclient.client.arguments import (
 )
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.lease_view import BaseLease
-from palclient.client.session import CHECKIN_S
+from palclient.client.returns import CHECKIN_S
 from palclient.core.flow import Flow, Step
 from palclient.errors import PalError
 from palclient.events import Listener

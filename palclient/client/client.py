@@ -21,7 +21,7 @@ from palclient.client.default_clients import (
 )
 from palclient.client.lease import Lease
 from palclient.client.lease_view import BaseLease
-from palclient.client.session import CHECKIN_S
+from palclient.client.returns import CHECKIN_S
 from palclient.events import Listener
 from palclient.models import FeatureUsage, TriadStatus
 from palclient.runtime.threads import run

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
@@ -16,15 +16,18 @@ from weakref import ref
 
 from palclient import logs
 from palclient.client.arguments import CheckoutArguments, describe_process, make_closed_error
+from palclient.client.listeners import Listeners, Tally
+from palclient.client.name_log import NameLog
+from palclient.client.returns import CHECKIN_S, Returns
 from palclient.core import checkout as flows
 from palclient.core import reports
 from palclient.core.flow import Flow, Result
-from palclient.core.identity import IdentityFinding, Mismatch, compare_answers, compare_identity
+from palclient.core.identity import compare_identity
 from palclient.core.lease_table import LeaseRecord, LeaseTable
-from palclient.core.protocol import MAX_IDS, CheckoutRequest
+from palclient.core.protocol import CheckoutRequest
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
-from palclient.core.topology import Knowledge, Topology, new_topology
+from palclient.core.topology import Knowledge, new_topology
 from palclient.errors import NoServerReachable, PalError, TriadUnavailable
 from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned
 from palclient.models import Counters, FeatureUsage, TriadStatus
@@ -47,31 +50,7 @@ if TYPE_CHECKING:
 MIN_TTL_S = 12.0
 # How long ``close_flow`` waits for the flows of callers to end, and how often it checks.
 STOP_S, STOP_POLL_S = 0.1, 0.001
-# The limit for returning seats; afterwards the renewal thread repeats the request.
-CHECKIN_S = 2.0
 NewLease = TypeVar("NewLease")
-
-
-class NameLog:
-    """Logs each wrong entry of SERVERNAME once."""
-
-    def __init__(self) -> None:
-        self._logged: set[str] = set()
-
-    def check(self, topology: Topology) -> None:
-        """Log the entries that lead to a wrong server."""
-        if not topology.is_in_order:
-            self._write(compare_answers(topology))
-
-    def check_silent(self, findings: Iterable[IdentityFinding]) -> None:
-        """Log the entries without an answer whose server has another name."""
-        self._write(each for each in findings if each.mismatch is Mismatch.OTHER_NAME)
-
-    def _write(self, findings: Iterable[IdentityFinding]) -> None:
-        for finding in findings:
-            if finding.message not in self._logged:
-                self._logged.add(finding.message)
-                logs.write("warning", "SERVERNAME: %s", finding.message)
 
 
 class Session:
@@ -92,23 +71,13 @@ class Session:
         self.verifier: Verifier | None = getattr(transport, "verifier", None)
         self.pid = os.getpid()
         self.holder = describe_process()
-        self._changing_dispatcher = new_lock()
-        self._new_dispatcher = new_dispatcher
-        self._dispatcher: AnyDispatcher | None = None  # until there is a listener
-        self._on_event = None if on_event is None else self._get_dispatcher().bind_client(on_event)
-        # The listeners of leases, by lease id.
-        self._listeners: dict[str, Listener] = {}
+        self._listeners = Listeners(on_event, new_dispatcher)
+        self._tally = Tally()
         self.is_closed = False
-        # The deadline for returning seats, set by the first ``close_flow``.
-        self._returns_until = 0.0
         # True once closing has finished: an interrupted checkout must then return its own seats.
         self._has_ended = False
         # The running flows of callers; ``close_flow`` stops them.
         self.runs: set[Stoppable] = set()
-        # The ids of running checkouts: a master may have granted them already.
-        self._requested: set[str] = set()
-        self._counting = new_lock()
-        self._checkouts, self._failovers, self._spent_s = 0, 0, 0.0
         self.changing = new_lock()
         self.changed = threading.Condition(self.changing)
         # Called at every event; they must not block.
@@ -120,6 +89,7 @@ class Session:
         )
         self.leases = LeaseTable(new_lock(), _random, self._report, self._wake)
         self.context = RequestContext(knowledge=self.knowledge, policy=policy, random=_random)
+        self._returns = Returns(self.leases, self.context, self._report, self._keep_returning)
         has_parent = (lambda: True) if keeps_orphans else new_parent_check()
         self.renewal_thread = RenewalThread(
             self.transport, self.leases, self.context, self._report, has_parent
@@ -137,11 +107,11 @@ class Session:
     def counters(self) -> Counters:
         """The current counts."""
         return Counters(
-            checkouts=self._checkouts,
+            checkouts=self._tally.checkouts,
             renewals=self.leases.renewals,
-            failovers=self._failovers,
-            spent_s=self._spent_s,
-            events_dropped=0 if self._dispatcher is None else self._dispatcher.dropped,
+            failovers=self._tally.failovers,
+            spent_s=self._tally.spent_s,
+            events_dropped=self._listeners.dropped,
         )
 
     def context_for(self, policy: RetryPolicy) -> RequestContext:
@@ -180,7 +150,7 @@ class Session:
         request, progress = arguments.request, flows.CheckoutProgress()
         last_sent = self.transport.last_sent
         try:
-            self._register(request.id, self._bind(on_event))
+            self._register(request.id, self._listeners.bind(on_event))
             if arguments.offline == "prefer":
                 lease = self._use_borrowed(request, new_lease, [])
                 if lease is not None:
@@ -189,7 +159,7 @@ class Session:
             flow = flows.checkout(
                 request, context, arguments.limits, progress, now=now, on_waiting=self._report
             )
-            result = yield from self._time_flow(self._explain_errors(flow))
+            result = yield from self._tally.time_flow(self._explain_errors(flow))
             return self.start_lease(request, result, new_lease, reacquire=arguments.reacquire)
         except BaseException as error:
             # An interrupted checkout assumes a grant, but there is none if nothing was sent.
@@ -200,12 +170,12 @@ class Session:
                 if lease is not None:
                     if progress.may_be_taken:
                         # Return the seat that the master may have granted anyway.
-                        self._give_up(request.id)
+                        self._returns.give_up(request.id)
                     return lease
                 error.advice = "\n".join([*reasons, error.advice])
             self._abandon(request.id, progress)
             if self._has_ended and progress.may_be_taken and not isinstance(error, GeneratorExit):
-                yield from self._send_return(request.id)
+                yield from self._tally.time_flow(self._returns.send(request.id))
                 self.transport.close()
             if self.is_closed and isinstance(error, PalError):
                 # The master refused the checkout because ``close_flow`` had returned its id.
@@ -215,11 +185,11 @@ class Session:
     def _register(self, lease_id: str, on_event: Listener | None) -> None:
         """Register a new checkout and its listener. Raises ClientClosed."""
         # Before the check, so that a concurrent ``close_flow`` either is noticed or sees the id.
-        self._requested.add(lease_id)
+        self._returns.requested.add(lease_id)
         if self.is_closed:
             raise make_closed_error()
         if on_event is not None:
-            self._listeners[lease_id] = on_event
+            self._listeners.add(lease_id, on_event)
 
     def start_lease(
         self,
@@ -234,11 +204,11 @@ class Session:
         # Add, discard, then check: a concurrent ``close_flow`` finds the id in one of the two
         # collections, or this thread sees that the session is closed.
         self.leases.add(record)
-        self._requested.discard(request.id)
+        self._returns.requested.discard(request.id)
         if self.is_closed:
             raise make_closed_error()
         self.renewal_thread.start()
-        self._count(checkouts=1)
+        self._tally.add(checkouts=1)
         lease = new_lease(record)
         self._report(Acquired(lease_id=request.id, grant=record.grant, lease_ref=ref(lease)))
         return lease
@@ -260,11 +230,11 @@ class Session:
             if self.is_closed:
                 self._end_borrowed(request.id)
             elif lease is not None and use is not None:
-                self._requested.discard(request.id)
+                self._returns.requested.discard(request.id)
                 # The thread only reports expiry; ``valid`` and ``wait_lost`` work without it.
                 with suppress(PalError):
                     self.renewal_thread.start()
-                self._count(checkouts=1)
+                self._tally.add(checkouts=1)
                 grant = use.record.grant
                 self._report(Acquired(lease_id=request.id, grant=grant, lease_ref=ref(lease)))
                 return lease
@@ -287,47 +257,34 @@ class Session:
 
     def _abandon(self, lease_id: str, progress: flows.CheckoutProgress) -> None:
         """End a checkout that failed, and return the seats that a master may have granted."""
-        self._listeners.pop(lease_id, None)
+        self._listeners.remove(lease_id)
         if self.leases.remove(lease_id) is not None or progress.may_be_taken:
-            self._give_up(lease_id)
-        self._requested.discard(lease_id)
+            self._returns.give_up(lease_id)
+        self._returns.requested.discard(lease_id)
 
     def return_flow(self, lease_id: str) -> Flow[None]:
         """Return one lease in at most 2 s; then the renewal thread repeats the request."""
-        self._bind(None)
+        self._listeners.bind()
         try:
             if self.leases.remove(lease_id) is not None:
                 # Wake the callers of ``wait_lost``.
                 self._wake_waiters()
-                result = yield from self._send_return(lease_id)
-                self._finish_return(lease_id, result.ids)
+                result = yield from self._tally.time_flow(self._returns.send(lease_id))
+                self._returns.finish(lease_id, is_confirmed=lease_id in result.ids)
             else:
                 self._end_borrowed(lease_id)
         except BaseException:
             # KeyboardInterrupt, at any point. To return a seat twice is harmless.
-            self._finish_return(lease_id, frozenset())
+            self._returns.finish(lease_id)
             raise
 
     def return_later(self, lease_id: str) -> None:
         """Have the renewal thread return a lease. Does not block."""
         if self.leases.remove(lease_id) is not None:
             self._wake_waiters()
-            self._finish_return(lease_id, frozenset())
+            self._returns.finish(lease_id)
         else:
             self._end_borrowed(lease_id)
-
-    def _send_return(self, lease_id: str) -> Flow[flows.ReturnResult]:
-        return self._time_flow(
-            flows.give_back((lease_id,), self.context, now=monotonic(), timeout_s=CHECKIN_S)
-        )
-
-    def _time_flow(self, flow: Flow[Result]) -> Flow[Result]:
-        """Run the flow, and add its duration to the counters."""
-        began = monotonic()
-        try:
-            return (yield from flow)
-        finally:
-            self._count(spent_s=monotonic() - began)
 
     def _explain_errors(self, flow: Flow[Result]) -> Flow[Result]:
         """Run the flow, and add to its error what is wrong with SERVERNAME."""
@@ -340,16 +297,7 @@ class Session:
                 error.advice += f" {self.config.proxy.hint}"
             raise
 
-    def _finish_return(self, lease_id: str, confirmed: frozenset[str]) -> None:
-        """Report the return of a lease; if no master confirmed it, have it repeated."""
-        is_confirmed = lease_id in confirmed
-        if not is_confirmed:
-            self._give_up(lease_id)
-        self._report(Returned(lease_id=lease_id, confirmed=is_confirmed))
-
-    def _give_up(self, lease_id: str) -> None:
-        """Have the renewal thread return the seats until a master confirms it or they expire."""
-        self.leases.give_up(lease_id, now=monotonic())
+    def _keep_returning(self) -> None:
         if not self.is_closed:
             # If the system has no thread left, the next start or the exit returns the seats.
             with suppress(PalError):
@@ -357,7 +305,7 @@ class Session:
 
     def status_flow(self, timeout_s: float) -> Flow[TriadStatus]:
         """Return the state of every node."""
-        self._bind(None)
+        self._listeners.bind()
         context = self._isolate_context(self.context)
         return self._check_names(
             reports.fetch_status(context, now=monotonic(), timeout_s=timeout_s)
@@ -371,7 +319,7 @@ class Session:
 
     def usage_flow(self, policy: RetryPolicy, timeout_s: float) -> Flow[tuple[FeatureUsage, ...]]:
         """Return the usage report of the master."""
-        self._bind(None)
+        self._listeners.bind()
         context = self._isolate_context(self.context_for(policy))
         flow = reports.fetch_usage(context, now=monotonic(), timeout_s=timeout_s)
         return self._explain_errors(flow)
@@ -382,7 +330,7 @@ class Session:
         """Borrow seats, and keep them in a file."""
         from palclient.client import borrowing
 
-        self._bind(None)
+        self._listeners.bind()
         return self._explain_errors(borrowing.borrow_flow(self, arguments, policy, for_s))
 
     def return_borrowed_flow(
@@ -391,12 +339,12 @@ class Session:
         """Return the borrowed seats of a feature before they end."""
         from palclient.client import borrowing
 
-        self._bind(None)
+        self._listeners.bind()
         return self._explain_errors(borrowing.return_flow(self, feature, policy, timeout_s))
 
     def usage_page_flow(self, policy: RetryPolicy, timeout_s: float, after: int) -> Flow[UsagePage]:
         """Return a page of the usage report of the master."""
-        self._bind(None)
+        self._listeners.bind()
         context, now = self._isolate_context(self.context_for(policy)), monotonic()
         return reports.fetch_usage_page(
             context, after=after, now=now, deadline=now + timeout_s, once=timeout_s <= 0
@@ -412,8 +360,8 @@ class Session:
         now = began = monotonic()
         if not self.is_closed:
             # Set before collecting the ids, so that no checkout can start unnoticed.
-            self.is_closed, self._returns_until = True, began + CHECKIN_S
-        self._bind(None)
+            self.is_closed, self._returns.until = True, began + CHECKIN_S
+        self._listeners.bind()
         # Stop first, so that no seat is renewed or claimed while it is being returned.
         self.renewal_thread.stop()
         for lease_id in tuple(self.leases.borrowed):
@@ -424,43 +372,16 @@ class Session:
             while self.runs and now < began + min(STOP_S, timeout_s):
                 # The seats of the stopped flows are returned together with the others.
                 now = yield from flows.sleep(now, now + STOP_POLL_S)
-            yield from self._return_all(min(began + timeout_s, self._returns_until))
+            yield from self._returns.send_all(began + timeout_s)
         finally:
-            self._has_ended = not (is_followed and self._has_pending_returns)
+            self._has_ended = not (is_followed and self._returns.are_pending)
             # Stop the dispatcher after the returns: it must still accept their events.
-            if self._dispatcher is not None:
-                self._dispatcher.stop()
+            self._listeners.stop()
             self.transport.close()
-
-    def _return_all(self, until: float) -> Flow[None]:
-        """Return all leases and the running checkouts, which masters refuse from then on."""
-        ids = tuple({**dict.fromkeys(tuple(self._requested)), **dict.fromkeys(self.leases.ids())})
-        # Only these leases still need a ``Returned`` event.
-        removed = [lease_id for lease_id in ids if self.leases.remove(lease_id) is not None]
-        for lease_id in removed:
-            # Queue the return before sending it, so that ``close_later`` finds it after a timeout.
-            self.leases.give_up(lease_id, now=monotonic())
-        confirmed = frozenset[str]()
-        while ids and (now := monotonic()) < until:
-            batch, ids = ids[:MAX_IDS], ids[MAX_IDS:]
-            result = yield from flows.give_back(batch, self.context, now=now, timeout_s=until - now)
-            self.leases.confirm_returns(result.ids)
-            confirmed |= result.ids
-        for lease_id in removed:
-            self._report(Returned(lease_id=lease_id, confirmed=lease_id in confirmed))
-
-    @property
-    def _has_pending_returns(self) -> bool:
-        """Whether ``close_later`` has something to return, and the time for it.
-
-        That includes what a master may have granted to checkouts that are just being stopped.
-        """
-        is_left = bool(self._requested or self.leases.returns)
-        return is_left and monotonic() < self._returns_until
 
     def close_later(self) -> None:
         """Return what ``close_flow`` had no time for, on a thread. Does not block."""
-        if self._has_pending_returns:
+        if self._returns.are_pending:
             # If the system has no thread left, the exit of the process returns the seats.
             with suppress(RuntimeError):
                 start_thread(
@@ -479,36 +400,12 @@ class Session:
         for run in active:
             run.forget()
 
-    def _count(self, *, checkouts: int = 0, failovers: int = 0, spent_s: float = 0.0) -> None:
-        with self._counting:
-            self._checkouts += checkouts
-            self._failovers += failovers
-            self._spent_s += spent_s
-
-    def _get_dispatcher(self) -> AnyDispatcher:
-        """Return the dispatcher, created with the first listener."""
-        with self._changing_dispatcher:
-            if self._dispatcher is None:
-                self._dispatcher = self._new_dispatcher()
-            return self._dispatcher
-
-    def _bind(self, listener: Listener | None) -> Listener | None:
-        """Return the listener to notify for this one. Called on the caller's thread or loop."""
-        if listener is None and self._dispatcher is None:
-            return None
-        return self._get_dispatcher().bind(listener)
-
     def _report(self, event: Event) -> None:
         logs.write("warning" if isinstance(event, Lost) else "info", "%r", event)
         self._wake_waiters()
-        if self._dispatcher is not None:
-            lease_id = getattr(event, "lease_id", None)
-            own = self._listeners.values() if lease_id is None else [self._listeners.get(lease_id)]
-            self._dispatcher.deliver([self._on_event, *own], event)
-        if isinstance(event, Returned):
-            self._listeners.pop(event.lease_id, None)
-        elif isinstance(event, MasterChanged):
-            self._count(failovers=1)
+        self._listeners.deliver(event)
+        if isinstance(event, MasterChanged):
+            self._tally.add(failovers=1)
 
     def _wake_waiters(self) -> None:
         # Acquired directly: KeyboardInterrupt in a method of Condition would leave it locked.

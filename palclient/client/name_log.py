@@ -1,0 +1,31 @@
+"""Tell the administrator which entries of SERVERNAME are wrong."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from palclient import logs
+from palclient.core.identity import IdentityFinding, Mismatch, compare_answers
+from palclient.core.topology import Topology
+
+
+class NameLog:
+    """Logs each wrong entry of SERVERNAME once."""
+
+    def __init__(self) -> None:
+        self._logged: set[str] = set()
+
+    def check(self, topology: Topology) -> None:
+        """Log the entries that lead to a wrong server."""
+        if not topology.is_in_order:
+            self._write(compare_answers(topology))
+
+    def check_silent(self, findings: Iterable[IdentityFinding]) -> None:
+        """Log the entries without an answer whose server has another name."""
+        self._write(each for each in findings if each.mismatch is Mismatch.OTHER_NAME)
+
+    def _write(self, findings: Iterable[IdentityFinding]) -> None:
+        for finding in findings:
+            if finding.message not in self._logged:
+                self._logged.add(finding.message)
+                logs.write("warning", "SERVERNAME: %s", finding.message)

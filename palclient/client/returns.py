@@ -1,0 +1,80 @@
+"""Give the seats of a session back: one lease, or all of them when the session closes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from palclient.core.checkout import ReturnResult, give_back
+from palclient.core.flow import Flow
+from palclient.core.lease_table import LeaseTable
+from palclient.core.protocol import MAX_IDS
+from palclient.core.server_selection import RequestContext
+from palclient.events import Event, Returned
+from palclient.transport.system import monotonic
+
+# The limit for returning seats; afterwards the renewal thread repeats the request.
+CHECKIN_S = 2.0
+
+
+class Returns:
+    """Sends the returns of one session, and reports them.
+
+    ``keep_trying`` has the returns that no master confirmed repeated in the background.
+    """
+
+    def __init__(
+        self,
+        leases: LeaseTable,
+        context: RequestContext,
+        report: Callable[[Event], None],
+        keep_trying: Callable[[], None],
+    ) -> None:
+        self._leases = leases
+        self._context = context
+        self._report = report
+        self._keep_trying = keep_trying
+        # The ids of running checkouts: a master may have granted them already.
+        self.requested: set[str] = set()
+        # The deadline for returning all seats, set when the session begins to close.
+        self.until = 0.0
+
+    @property
+    def are_pending(self) -> bool:
+        """Whether a closing session has something to return, and the time for it.
+
+        That includes what a master may have granted to checkouts that are just being stopped.
+        """
+        return bool(self.requested or self._leases.returns) and monotonic() < self.until
+
+    def send(self, lease_id: str) -> Flow[ReturnResult]:
+        """Ask the master to take one lease back, for at most ``CHECKIN_S``."""
+        return give_back((lease_id,), self._context, now=monotonic(), timeout_s=CHECKIN_S)
+
+    def finish(self, lease_id: str, *, is_confirmed: bool = False) -> None:
+        """Report the return of a lease; if no master confirmed it, have it repeated."""
+        if not is_confirmed:
+            self.give_up(lease_id)
+        self._report(Returned(lease_id=lease_id, confirmed=is_confirmed))
+
+    def give_up(self, lease_id: str) -> None:
+        """Have the seats returned in the background, until a master confirms it or they expire."""
+        self._leases.give_up(lease_id, now=monotonic())
+        self._keep_trying()
+
+    def send_all(self, until: float) -> Flow[None]:
+        """Return all leases and the running checkouts, which masters refuse from then on."""
+        until, leases = min(until, self.until), self._leases
+        ids = tuple({**dict.fromkeys(tuple(self.requested)), **dict.fromkeys(leases.ids())})
+        # Only these leases still need a ``Returned`` event.
+        removed = [lease_id for lease_id in ids if leases.remove(lease_id) is not None]
+        for lease_id in removed:
+            # Queue the return before sending it, so that it is still pending after a timeout.
+            leases.give_up(lease_id, now=monotonic())
+        confirmed = frozenset[str]()
+        while ids and (now := monotonic()) < until:
+            batch, ids = ids[:MAX_IDS], ids[MAX_IDS:]
+            result = yield from give_back(batch, self._context, now=now, timeout_s=until - now)
+            leases.confirm_returns(result.ids)
+            confirmed |= result.ids
+        for lease_id in removed:
+            self._report(Returned(lease_id=lease_id, confirmed=lease_id in confirmed))
