@@ -14,10 +14,10 @@ BACKLOG = 2048  # connections that may wait to be accepted; the kernel's limit m
 
 KEEP_ALIVE = [
     (getattr(socket, name), seconds)
-    for name, seconds in (("TCP_KEEPIDLE", 60), ("TCP_KEEPINTVL", 15))
+    for name, seconds in (("TCP_KEEPIDLE", 60), ("TCP_KEEPALIVE", 60), ("TCP_KEEPINTVL", 15))
     if hasattr(socket, name)
 ]
-"""Probes of idle connections, in seconds.
+"""Probes of idle connections, in seconds. TCP_KEEPALIVE is the name of the first on macOS.
 
 A node does not notice otherwise that a client is gone behind a firewall that forgot the connection.
 """

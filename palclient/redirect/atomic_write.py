@@ -188,7 +188,7 @@ def check_owner(target: str, options: WriteOptions) -> str:
     """Return why a new file will probably not get the owner of ``target``; empty if it will.
 
     Only trying tells for certain: some users may give files away, and on some mounted shares all
-    files have one owner. On Windows ``ReplaceFileW`` keeps the owner.
+    files have one owner. On Windows the access list decides, and is kept; the owner may change.
     """
     if sys.platform != "win32" and os.geteuid() != 0:
         wanted, folder = os.stat(target), os.stat(os.path.dirname(target) or ".")

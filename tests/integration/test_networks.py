@@ -12,6 +12,7 @@ import pytest
 import truststore
 
 import fakeserver
+from fakeserver.http import ports
 from palclient import Client, ConfigError, NoServerReachable, doctor, find_servername
 from palclient.formats.proxy import Proxy
 from palclient.transport import Transport, monotonic, system
@@ -253,3 +254,4 @@ def test_macos_probes_idle_connections(monkeypatch):
     """The option has another name there."""
     monkeypatch.setattr(socket, "TCP_KEEPALIVE", 0x10, raising=False)
     assert (socket.IPPROTO_TCP, 0x10, 60) in runpy.run_path(system.__file__)["SOCKET_OPTIONS"]
+    assert (0x10, 60) in runpy.run_path(ports.__file__)["KEEP_ALIVE"]

@@ -34,7 +34,7 @@ def quote_for_batch(word: str) -> str:
     """Return an argument in which cmd.exe finds no operator, separator or variable."""
     if re.search(r"[\r\n]", word):
         raise OSError(errno.EINVAL, f"a batch file cannot take a line break, as in {word!r}")
-    if re.fullmatch(r"[\w#$*+./:?@\\~-]+", word):
+    if re.fullmatch(r"[\w#$*+./:?@\\~-]+", word) and not word.endswith("\\"):
         return word
     # Backslashes before a quote are doubled for the program to which the batch file passes it.
     word = re.sub(r'(\\+)(?="|\Z)', r"\1\1", word).replace('"', '""')

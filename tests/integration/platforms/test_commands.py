@@ -163,6 +163,11 @@ def test_quotes_do_not_suffice_for_percent_signs_and_line_breaks():
         quote_for_batch("a\nb")
 
 
+def test_a_last_backslash_does_not_escape_the_quote_that_a_batch_file_adds():
+    """Otherwise ``solver "%~1" %2`` would get one argument."""
+    assert quote_for_batch("C:\\data\\") == r'"C:\data\\"'
+
+
 @pytest.mark.parametrize("words", [["--print-completion", "bash"], ["license", "hostid", "--json"]])
 def test_a_closed_pipe_ends_a_command_in_silence(words):
     """Windows reports it as an invalid argument."""
