@@ -9,6 +9,8 @@ from typing import Any, NoReturn, TypeVar
 
 import pytest
 
+from tests.systems import needs_posix
+
 Result = TypeVar("Result")
 NewLoop = Callable[[], asyncio.AbstractEventLoop]
 
@@ -59,7 +61,10 @@ KINDS = [
     pytest.param(
         uvloop_loop,
         id="uvloop",
-        marks=pytest.mark.skipif(not has_module("uvloop"), reason="uvloop is not installed"),
+        marks=[
+            needs_posix("uvloop"),
+            pytest.mark.skipif(not has_module("uvloop"), reason="uvloop is not installed"),
+        ],
     ),
     pytest.param(
         qt_loop,

@@ -13,6 +13,7 @@ from palserver import cli
 from tests.children import LIMIT_S, wait_until
 from tests.integration.test_wheel import install, wheel  # noqa: F401
 from tests.servers import HOST, Wire
+from tests.systems import needs_posix
 from tools.markdown import ROOT, run_blocks
 
 INSTALL = 'pip install ".[server]"'
@@ -103,7 +104,8 @@ def test_ship_a_licensed_application(reader):
 
 
 @pytest.mark.real
-@pytest.mark.skipif(not shutil.which("curl", path=os.defpath), reason="needs curl")
+@pytest.mark.skipif(not shutil.which("curl", path=os.defpath), reason="curl is not installed")
+@needs_posix("the shell of the page")
 def test_run_a_license_server(reader):
     """The test is the publisher, and the stuck user."""
 

@@ -20,7 +20,7 @@ from tests.engines.recipes import FEATURE, TRIAD, check_ending, in_use, start
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.skipif(sys.platform != "linux", reason="batch systems run on Linux"),
+    pytest.mark.skipif(sys.platform != "linux", reason="Linux only: the scripts of batch systems"),
     TRIAD,
 ]
 

@@ -21,9 +21,9 @@ from tests.children import ROOT, Child, wait_until
 from tests.loops import has_module
 from tools.markdown import blocks
 
-needs_qt = pytest.mark.skipif(not has_module("PySide6"), reason="PySide6 is not installed")
+needs_qt = pytest.mark.skipif(not has_module("PySide6"), reason="needs PySide6: make test-desktop")
 needs_qt_asyncio = pytest.mark.skipif(
-    not has_module("PySide6.QtAsyncio"), reason="PySide6-Addons is not installed"
+    not has_module("PySide6.QtAsyncio"), reason="needs PySide6-Addons: make test-desktop"
 )
 
 # Both programs print each state of their window, and press the buttons whose names they read.

@@ -29,7 +29,7 @@ from tests.children import clean_environment
 ROOT = Path(__file__).resolve().parents[2]
 OLD, NEW = "27000@old1,27000@old2,27000@old3", "27000@new1,27000@new2,27000@new3"
 TEXT = f"[License]\nSERVERNAME={OLD}\n"
-posix = pytest.mark.skipif(os.name != "posix", reason="make and terminals of POSIX")
+posix = pytest.mark.skipif(os.name != "posix", reason="POSIX only: make and terminals")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -562,7 +562,7 @@ def test_ctrl_c_gives_one_json_document_from_the_first_import_on(
         assert (said.returncode, document["changed"]) == (0, 1)
 
 
-@pytest.mark.skipif(not Path("/dev/full").exists(), reason="a device of Linux")
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="Linux only: /dev/full")
 def test_a_full_disk_for_the_report_does_not_hide_the_summary(tool: Tool) -> None:
     """R6: the files have been changed, and can be restored."""
     path = tool.ini()

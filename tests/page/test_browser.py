@@ -21,7 +21,7 @@ from palclient.events import Lost, Reacquired
 from palclient.models import Holder
 from tests.children import LIMIT_S, ROOT, wait_until
 
-playwright = pytest.importorskip("playwright.sync_api", reason="Playwright is not installed")
+playwright = pytest.importorskip("playwright.sync_api", reason="needs Playwright: make test-page")
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome") or shutil.which("chrome")
 if CHROMIUM is None:
     pytest.skip("Chromium is not installed", allow_module_level=True)

@@ -275,7 +275,7 @@ def test_palclient_triad_prints_an_ini_runs_typed_commands_and_quits(leaves: str
     assert err.endswith(f"{help_text()}\n")
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="the system opens its browser")
+@pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: a script of sh as BROWSER")
 @pytest.mark.parametrize("browser", [None, "missing", "browser"])
 def test_palclient_triad_opens_its_page_where_there_is_a_browser(
     browser: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -411,7 +411,7 @@ def test_an_invalid_value_is_a_usage_error(
 
 @pytest.mark.skipif(
     shutil.which("curl") is None or shutil.which("sh") is None,
-    reason="the page is for those who have curl and a shell",
+    reason="POSIX only: sh, with curl",
 )
 def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
     """Run every command of docs/howto/failover-with-curl.md in order."""

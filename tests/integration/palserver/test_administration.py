@@ -46,7 +46,7 @@ def test_reread_keeps_holders_and_refuses_bad_files(server):
     assert [server.take().status, server.take().status] == [201, 409]
 
 
-@pytest.mark.skipif(not hasattr(signal, "SIGHUP"), reason="needs SIGHUP")
+@pytest.mark.skipif(not hasattr(signal, "SIGHUP"), reason="POSIX only: SIGHUP")
 def test_sighup_rereads(server):
     """A file that is still being copied is refused."""
     server.start().license.write_text("")

@@ -51,7 +51,7 @@ def test_heads_bodies_and_pipelines_are_bounded(server):
         wait_until(lambda: is_closed(connection, STATUS * 1000), "the end")
 
 
-@pytest.mark.skipif(os.name != "posix", reason="needs ulimit")
+@pytest.mark.skipif(os.name != "posix", reason="POSIX only: ulimit")
 def test_idle_connections_make_room_for_a_new_client(server):
     """There are more of them than the server has descriptors."""
     server.start(through=["sh", "-c", 'ulimit -n 128; exec "$@"', "-"])

@@ -45,8 +45,8 @@ def test_kills_under_load(server, kills):
     assert min(found["granted"], found["checked"]) >= kills
 
 
-@needs_linux("strace")
 @pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
+@needs_linux("strace")
 def test_a_grant_is_flushed_before_its_answer(server, tmp_path):
     """A kill cannot show this, and a power cut would."""
     trace, calls = tmp_path / "trace", "trace=pwrite64,fsync,fdatasync,write,writev,sendto"

@@ -11,6 +11,7 @@ import pytest
 
 from palclient import cli
 from palclient.cli.completion import SHELLS
+from tests.systems import needs_posix
 from tools.man_page import ROOT, man_page
 
 BASH = """
@@ -47,7 +48,8 @@ def output(*command: str) -> list[str]:
     return done.stdout.split("\n")[:-1]
 
 
-@pytest.mark.skipif(shutil.which("bash") is None, reason="needs bash")
+@pytest.mark.skipif(shutil.which("bash") is None, reason="bash is not installed")
+@needs_posix("the shell bash")
 @pytest.mark.parametrize(
     "words, wanted", COMPLETED, ids=[" ".join(words) for words, _ in COMPLETED]
 )
@@ -60,7 +62,8 @@ def test_bash_completes(
     ] == wanted
 
 
-@pytest.mark.skipif(shutil.which("fish") is None, reason="needs fish")
+@pytest.mark.skipif(shutil.which("fish") is None, reason="fish is not installed")
+@needs_posix("the shell fish")
 def test_fish_completes(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     """It shows what each word means."""
     path = script("fish", capsys, tmp_path)
@@ -69,7 +72,7 @@ def test_fish_completes(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> N
         assert found.partition("\t")[0] == wanted
 
 
-@pytest.mark.skipif(shutil.which("pwsh") is None, reason="needs PowerShell")
+@pytest.mark.skipif(shutil.which("pwsh") is None, reason="needs PowerShell: make test-powershell")
 def test_powershell_completes(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     """What was typed is no pattern."""
     path = script("powershell", capsys, tmp_path)
@@ -83,7 +86,8 @@ def test_powershell_completes(capsys: pytest.CaptureFixture[str], tmp_path: Path
     assert [line.split() for line in said] == [wanted for _, wanted in cases]
 
 
-@pytest.mark.skipif(shutil.which("zsh") is None, reason="needs zsh")
+@pytest.mark.skipif(shutil.which("zsh") is None, reason="zsh is not installed")
+@needs_posix("the shell zsh")
 def test_zsh_reads_its_script(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     """Completing needs a terminal."""
     assert output("zsh", "-n", script("zsh", capsys, tmp_path)) == []
@@ -107,7 +111,8 @@ def test_the_manual_page_is_up_to_date() -> None:
     assert path.read_text("utf-8") == man_page()
 
 
-@pytest.mark.skipif(shutil.which("groff") is None, reason="needs groff")
+@pytest.mark.skipif(shutil.which("groff") is None, reason="groff is not installed")
+@needs_posix("manual pages")
 def test_the_manual_page_is_valid() -> None:
     """Without any warning."""
     assert output("groff", "-man", "-ww", "-z", str(ROOT / "docs" / "palclient.1")) == []

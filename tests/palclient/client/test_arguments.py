@@ -88,7 +88,7 @@ def test_invalid_names_from_the_environment_are_adapted(
     assert (holder.user, holder.host, holder.app) == ("ann?", "unknown", "two?lines")
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="Windows always sets USERNAME")
+@pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: the password database")
 def test_a_service_has_the_name_of_its_account(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -163,7 +163,7 @@ def test_an_invalid_ttl_is_refused(seconds: Any) -> None:
     assert check_ttl(MAX_TTL_S) == MAX_TTL_S
 
 
-@pytest.mark.skipif(not Path("/dev/full").exists(), reason="a device of Linux")
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="Linux only: /dev/full")
 def test_an_output_that_cannot_be_written_is_an_error_without_a_traceback() -> None:
     """Users of the command line see no traceback."""
     with open("/dev/full", "wb") as full:

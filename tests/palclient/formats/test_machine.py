@@ -124,7 +124,7 @@ def test_the_command_prints_them_one_a_line(
     assert shown == [{"hostid": each, "interface": "eth0", "lasting": lasts} for each, lasts in own]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads the interfaces of Linux")
+@pytest.mark.skipif(sys.platform != "linux", reason="Linux only: /sys/class/net")
 def test_this_machine_has_addresses_of_the_right_form() -> None:
     """Whatever machine runs the test."""
     assert machine.NETWORK.is_dir()

@@ -15,7 +15,7 @@ pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(
         sys.platform == "win32",
-        reason="this system cannot freeze processes or poll pipes",
+        reason="POSIX only: SIGSTOP, and polling pipes",
     ),
 ]
 

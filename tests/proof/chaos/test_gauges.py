@@ -36,7 +36,7 @@ def test_threads_and_memory_are_measured_too() -> None:
     assert Gauges().most() == Reading(0, 0, 0)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="the kernel's own count")
+@pytest.mark.skipif(sys.platform != "linux", reason="Linux only: counts in /proc")
 def test_a_running_process_can_be_measured_and_an_ended_one_cannot() -> None:
     """No exception: a process may end between two readings."""
     now = reading(os.getpid())
@@ -57,7 +57,7 @@ ended.set(), sys.stdin.read()
 """
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="the kernel's own count")
+@pytest.mark.skipif(sys.platform != "linux", reason="Linux only: counts in /proc")
 def test_threads_that_stay_at_rest_are_a_leak_and_those_that_end_are_not() -> None:
     """One too many is enough."""
     command, pipe = [sys.executable, "-c", THREE_THREADS], subprocess.PIPE
