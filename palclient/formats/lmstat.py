@@ -16,6 +16,7 @@ from palclient.formats.diagnostics import DIAGNOSTICS_LIMIT
 from palclient.formats.excerpt import clip
 from palclient.formats.lmstat_features import Feature
 from palclient.formats.lmstat_lines import LINE_LIMIT, Line, read_lines
+from palclient.formats.lmstat_section import LEFT_OUT, Section
 from palclient.formats.lmstat_servers import Servers
 from palclient.formats.source import CHUNK_BYTES, FileKind, Source, read_source
 from palclient.formats.text import count_line_ends, decode, error_at, split_text
@@ -151,8 +152,7 @@ class _Reader:
         self._blocks: dict[tuple[str, ...], _Block] = {}
         self._server_count = 0
         self._replaced_at = 0
-        self._feature: Feature | None = None
-        self._indent = 0  # of its heading
+        self._section: Section | None = None
         self._is_certain = False  # that no other feature has begun since
         self._warnings: list[LmstatWarning] = []
         self._warning_count = 0
@@ -163,7 +163,11 @@ class _Reader:
             self._add_unknown(line)
         elif line.kind in {"user", "reservation", "pool", "feature"}:
             self._add_usage(line, line.found)
-        elif line.kind != "filler":
+        elif line.kind == "type" and self._section:
+            self._section.add_type()
+        elif line.kind == "omission" and self._section:
+            self._section.add_omission()
+        elif line.kind not in {"filler", "type", "omission"}:
             self._add_status(line, line.found)
             if self._server_count + len(self._block.servers.nodes) > SERVERS_LIMIT:
                 raise error_at(self._name, line.number, f"more than {SERVERS_LIMIT:,} servers")
@@ -190,18 +194,25 @@ class _Reader:
         return report
 
     def _warn(self, line: Line, what: str) -> None:
+        self._warn_at(line.number, what, line.text)
+
+    def _warn_at(self, number: int, what: str, text: str) -> None:
         self._warning_count += 1
         if len(self._warnings) <= DIAGNOSTICS_LIMIT:
-            self._warnings.append(LmstatWarning(line.number, f"{what}: {clip(line.text)}"))
+            self._warnings.append(LmstatWarning(number, f"{what}: {clip(text)}"))
+
+    def _end_section(self) -> None:
+        for warning in self._section.close() if self._section else ():
+            self._warn_at(*warning)
+        self._section = None
 
     def _add_unknown(self, line: Line) -> None:
         self._warn(line, "not understood")
-        if (
-            len(line.text) > LINE_LIMIT
-            or _is_like_heading(line.text)
-            or not (line.indent > self._indent or _is_like_user(line.text))
-        ):
+        if len(line.text) > LINE_LIMIT or _is_like_heading(line.text):
             self._is_certain = False
+        elif self._section and not _is_like_user(line.text):
+            self._section.add_stray_line()
+            self._is_certain &= line.indent > self._section.indent
 
     def _add_usage(self, line: Line, found: re.Match[str]) -> None:
         if not line.is_whole:
@@ -210,23 +221,25 @@ class _Reader:
             self._select_feature(line, found.groupdict())
             if "vendor" not in found.re.groupindex:
                 return
-        if self._feature is not None and self._is_certain:
-            self._feature.add(line.kind, found, self._block.at.date() if self._block.at else None)
+        if self._section is not None and self._is_certain:
+            self._section.add(line, found, self._block.at.date() if self._block.at else None)
         else:
-            self._warn(line, "left out, since its feature is not known")
+            self._warn(line, LEFT_OUT)
 
     def _select_feature(self, line: Line, head: dict[str, str]) -> None:
-        block, last, name = self._block, self._feature, head["name"]
+        block, name = self._block, head["name"]
+        last = self._section.feature if self._section else None
         self._is_certain, block.section = True, "features"
         if last is not None and last.name.lower() == name.lower():
             is_part = "vendor" in head and not last.is_one_license
             if is_part or line.kind == "pool":
                 return
+        self._end_section()
         if line.kind == "pool":
             self._warn(line, "this feature has no heading with its seats")
         block.names[name] += 1
-        self._feature = block.features[name, block.names[name]] = Feature(head)
-        self._indent = line.indent
+        feature = block.features[name, block.names[name]] = Feature(head)
+        self._section = Section(feature, line.indent)
 
     def _add_status(self, line: Line, found: re.Match[str]) -> None:
         block = self._block
@@ -237,7 +250,8 @@ class _Reader:
                 self._begin_block(line.number, block.at)
             self._block.servers.add_list(found[1])
         elif line.kind == "vendors":
-            block.section, self._feature = "vendors", None
+            block.section = "vendors"
+            self._end_section()
         elif line.kind == "state":
             self._add_state(line, found["name"], found["says"])
         elif block.section != "servers":
@@ -255,7 +269,7 @@ class _Reader:
         # The next vendor daemon follows the features of the one before.
         elif block.section == "vendors" or says.startswith("UP") or "vendor daemon" in says:
             block.servers.add_daemon(name, says)
-            self._feature = None
+            self._end_section()
         else:
             self._add_unknown(line)
 
@@ -270,7 +284,8 @@ class _Reader:
             return None
 
     def _begin_block(self, line: int, at: datetime | None) -> None:
-        block, self._block, self._feature = self._block, _Block(line, at), None
+        self._end_section()
+        block, self._block = self._block, _Block(line, at)
         if not (block.servers.nodes or block.features):
             return
         key = tuple(block.servers.listed)

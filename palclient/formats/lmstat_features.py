@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import date
 
@@ -35,16 +35,44 @@ class Feature:
         self._seats: list[SeatHolder] = []
         self._queue: list[SeatHolder] = []
 
-    def add(self, kind: str, found: re.Match[str], today: date | None) -> None:
-        """Add a line about a user, a reservation or a license."""
+    def add(
+        self, kind: str, found: re.Match[str], today: date | None
+    ) -> SeatHolder | Reservation | None:
+        """Add a line about a user, a reservation or a license; return the first two."""
         if kind == "user":
-            (self._queue if found["queued"] else self._seats).append(_read_user(found, today))
-        elif kind == "reservation":
-            self._reservations.append(
-                Reservation(type=found[2], name=printable(found[3]), count=int(found[1]))
-            )
-        else:
-            self._licenses.append(found.groupdict())
+            seat = _read_user(found, today)
+            (self._queue if found["queued"] else self._seats).append(seat)
+            return seat
+        if kind == "reservation":
+            kept = Reservation(type=found[2], name=printable(found[3]), count=int(found[1]))
+            self._reservations.append(kept)
+            return kept
+        self._licenses.append(found.groupdict())
+        return None
+
+    def remove(self, entries: Iterable[SeatHolder | Reservation]) -> None:
+        """Take out what `add` returned."""
+        gone = set(map(id, entries))
+        self._seats = [one for one in self._seats if id(one) not in gone]
+        self._queue = [one for one in self._queue if id(one) not in gone]
+        self._reservations = [one for one in self._reservations if id(one) not in gone]
+
+    def adds_up(self) -> bool:
+        """Whether the lines have just the seats that the heading counts as in use."""
+        used = self._head.get("used")
+        return used is not None and int(used) == self._count_listed()
+
+    def is_overfull(self) -> bool:
+        """Whether the lines have more seats than the heading allows. An error allows none."""
+        if most := self._head.get("used") or self._head.get("total"):
+            return self._count_listed() > int(most)
+        return not self._licenses and "uncounted" not in (self._head.get("note") or "").lower()
+
+    def _count_listed(self) -> int:
+        # A line that is repeated counts once.
+        held = {(one.id, one.holder.user): one.count for one in self._seats}
+        reserved = () if self.is_one_license else self._reservations
+        return sum(held.values()) + sum(one.count for one in reserved)
 
     def finish(self) -> FeatureUsage:
         """Return the usage. ``lmstat`` counts free seats that are reserved as in use."""

@@ -54,8 +54,10 @@ _WHOLE = (
     ("vendors", r"Vendor daemon status(?: \(on \S+\))?:"),
     ("failure", rf"{_FAILURE}(.*{_CODE})"),
     ("state", rf"{_NAME}(?P<says>(?:license server )?UP(?: \(MASTER\))?(?: v\S+)?|.*{_CODE})"),
+    ("omission", r"--"),  # of `grep -A`
+    ("type", r"floating license"),
     ("filler", r"-+|Feature usage info:|\[Detecting lmgrd processes\.*\]"),
-    ("filler", r"floating license|Users of features served by \S+"),
+    ("filler", r"Users of features served by \S+"),
     ("filler", r"\(Total of 0 users queued; Total of 0 licenses reserved\)"),
 )
 # Lines whose start is understood.
@@ -69,7 +71,8 @@ _OPEN = (
     ("vendors", r"Vendor daemon status.*"),
     ("failure", rf"{_FAILURE}(.+)"),
     ("filler", r"lm(?:util|stat)\S* - .*|License file\(s\) on .*|(?:[A-Za-z]:\\|/).*:"),
-    ("filler", r"vendor_string:.*|(?:uncounted )?(?:floating|node-?locked) license\b.*"),
+    ("filler", r"vendor_string:.*"),
+    ("type", r"(?:uncounted )?(?:floating|node-?locked) license\b.*"),
     ("state", rf"{_NAME}(?P<says>.+)"),
 )
 _PATTERNS = [
@@ -85,7 +88,10 @@ _is_start = re.compile(r'Users\b|Feature\b|"[^"]+" v|License server status').mat
 
 
 class Line(NamedTuple):
-    """A line with single blanks. ``kind`` is empty and ``found`` None if it is not recognized."""
+    """A line with single blanks. ``kind`` is empty and ``found`` None if it is not recognized.
+
+    ``is_apart``: more empty rows are above it than above some earlier line.
+    """
 
     number: int
     indent: int
@@ -93,18 +99,22 @@ class Line(NamedTuple):
     kind: str = ""
     found: re.Match[str] | None = None
     is_whole: bool = False
+    is_apart: bool = False
 
 
 def read_lines(rows: Sequence[str]) -> Iterator[Line]:
     """Yield the lines that are not empty. Rows are joined only if that gives a whole line."""
     width = max(map(len, rows), default=0)
     is_console = _is_from_console(rows, width)
-    at = 0
+    at, end, spacing = 0, 0, len(rows)
     while at < len(rows):
         line, taken = _classify(at + 1, rows[at]), 1
         if line.text:
             line, taken = _unwrap(line, rows[at : at + _PIECES], width, is_console=is_console)
-            yield line
+            if end:
+                spacing = min(spacing, at - end)
+            yield line._replace(is_apart=True) if at - end > spacing else line
+            end = at + taken
         at += taken
 
 
@@ -130,7 +140,7 @@ def _classify(number: int, row: str) -> Line:
 def _match(text: str) -> tuple[str, re.Match[str] | None, bool]:
     for kind, match, is_whole in _PATTERNS:
         if found := match(text):
-            if kind in {"filler", "state"} and _has_another(text):
+            if kind in {"filler", "type", "state"} and _has_another(text):
                 break
             return kind, found, is_whole
     return "", None, False
