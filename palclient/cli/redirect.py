@@ -287,15 +287,16 @@ def _apply(plan: SpooledPlan, options: argparse.Namespace) -> SpooledReport:
     if options.dry_run or options.check:
         return SpooledReport.collect(predict(plan.results))
     is_undo = options.undo is not None
-    journal = options.journal or choose_path(plan.run)
+    journal = options.journal
     if plan.changes and not is_undo:
+        journal = journal or choose_path(plan.run)
         # Printed before the first file is changed: the run may be killed.
         print_message(f"Journal: {journal}")
         if options.journal:
             remember_run(journal, plan.run)
     with (
         progress_bar("restoring" if is_undo else "writing") as on_progress,
-        _unchanged_if_interrupted(options.undo or journal),
+        _unchanged_if_interrupted(options.undo or journal or ""),
     ):
         limits = Limits(jobs=options.jobs, path_timeout=options.path_timeout)
         report = plan.apply(journal, limits, on_progress)

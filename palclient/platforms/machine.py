@@ -31,7 +31,10 @@ def read_user_id() -> str:
     if sys.platform == "win32":
         import getpass
 
-        return getpass.getuser().lower()
+        try:
+            return getpass.getuser().lower()
+        except (OSError, ImportError):  # started without USERNAME
+            return os.getlogin().lower()
     return str(os.getuid())
 
 

@@ -59,16 +59,16 @@ class PastRun:
 
 def remember_run(journal: str, run: str) -> None:
     """Let `list_runs` find a journal outside the user's state directory."""
-    pointer = f"{os.path.splitext(choose_path(run))[0]}.path"
     # A run must not fail because of this.
-    with suppress(OSError, ValueError):
+    with suppress(OSError, ValueError, ConfigError):
+        pointer = f"{os.path.splitext(choose_path(run))[0]}.path"
         make_private_directory(os.path.dirname(pointer))
         with open(pointer, "xb") as file:
             file.write(os.fsencode(os.path.abspath(journal)))
 
 
 def list_runs() -> tuple[PastRun, ...]:
-    """Return the runs whose journals still exist, the newest first. May raise OSError."""
+    """Return the runs that still have a journal, newest first. Raises OSError or ConfigError."""
     runs = []
     for path in _list_journals():
         with suppress(ConfigError):
@@ -85,7 +85,8 @@ def clean_up_killed_runs() -> tuple[PastRun, ...]:
     # A journal may be on a share that is off now.
     pool: WorkerPool[str, bool] = _CLEANING.pool(lambda path, _: _is_settled(path), str)
     # The folder may belong to somebody else: `sudo` with the user's HOME creates it so.
-    with suppress(OSError):
+    # A user without a home has none.
+    with suppress(OSError, ConfigError):
         pool.add_all(_list_journals())
     killed = []
     for path in sorted(path for path, is_settled in pool.results() if is_settled is False):

@@ -179,8 +179,9 @@ def _open_journal(path: str) -> tuple[BinaryIO, bool]:
     """Open a journal and lock it; return whether it is new, too."""
     flags = os.O_RDWR | getattr(os, "O_BINARY", 0)
     try:
-        if Path(path).parent == get_directory():
-            make_private_directory(get_directory())
+        with suppress(ConfigError):  # without a home, the journal is elsewhere
+            if Path(path).parent == get_directory():
+                make_private_directory(get_directory())
         # Another folder is not private: the site's INI may come into it.
         os.makedirs(os.path.dirname(path) or ".", exist_ok=True)
         try:
@@ -281,15 +282,26 @@ def get_directory() -> Path:
     """Return the directory of the journals.
 
     Not from platformdirs, which obeys other variables on Windows and macOS: stored journals would
-    not be found there.
+    not be found there. Raises ConfigError if the user has no home.
     """
     if sys.platform == "win32":
-        parent = Path(os.environ.get("LOCALAPPDATA") or Path.home() / "AppData" / "Local")
+        parent = Path(os.environ.get("LOCALAPPDATA") or _find_home() / "AppData" / "Local")
     elif sys.platform == "darwin":
-        parent = Path.home() / "Library" / "Application Support"
+        parent = _find_home() / "Library" / "Application Support"
     else:
-        parent = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
+        parent = Path(os.environ.get("XDG_STATE_HOME") or _find_home() / ".local" / "state")
     return parent / "palclient" / "redirect"
+
+
+def _find_home() -> Path:
+    try:
+        return Path.home()
+    except RuntimeError as error:
+        variable = "LOCALAPPDATA" if sys.platform == "win32" else "HOME"
+        raise ConfigError(
+            "There is no folder for journals, because this user has no home directory.",
+            advice=f"Set {variable}, or name the journal of each run with --journal FILE.",
+        ) from error
 
 
 def _explain_unwritable(path: str, error: OSError | ValueError) -> ConfigError:

@@ -8,6 +8,7 @@ import re
 import sys
 from dataclasses import replace
 
+from palclient.errors import ConfigError
 from palserver.cli import run
 from palserver.site import systemd
 from palserver.site.state_folder import SERVICE_FOLDER
@@ -51,6 +52,14 @@ def execute(arguments: argparse.Namespace) -> None:
         _execute_for_systemd(arguments)
 
 
+def _own_account() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError) as error:  # OSError since Python 3.13
+        advice = "Name the account of the service: --user ACCOUNT"
+        raise ConfigError("This user has no name.", advice=advice) from error
+
+
 def _execute_for_systemd(arguments: argparse.Namespace) -> None:
     if arguments.uninstall:
         print(f"Removed {systemd.uninstall(arguments.name)}. The state folder stays.")
@@ -62,7 +71,7 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
     if arguments.user and not arguments.state_dir:
         settings = replace(settings, state_dir=SERVICE_FOLDER.with_name(arguments.name))
     command = [sys.executable, "-m", "palserver", "run", *run.flags_of(settings)]
-    unit = systemd.unit(command, settings.state_dir, arguments.user or getpass.getuser())
+    unit = systemd.unit(command, settings.state_dir, arguments.user or _own_account())
     if not arguments.install:
         print(unit, end="")
         return
