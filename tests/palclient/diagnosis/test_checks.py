@@ -166,3 +166,18 @@ def test_codes_are_in_order() -> None:
     """The codes are stable: new checks get new numbers, and the order is that of the causes."""
     codes = [kind.code for kind, _ in CHECKS]
     assert codes == sorted(set(codes))
+
+
+@pytest.mark.parametrize("proxy, has_remark", [("none", False), ("http://gate:3128", True)])
+def test_through_a_proxy_an_open_port_may_be_that_of_the_proxy(proxy, has_remark):
+    config = find_servername(servers="1@a,2@b,3@c", proxy=proxy)
+    (ports,) = (each for each in run_checks(facts(config=config)) if each.code == "PAL-D04")
+    assert ports.verdict is Verdict.OK
+    assert ports.found.endswith("accept connections, or the proxy does for them") == has_remark
+
+
+def test_a_configuration_that_is_not_read_in_time_blames_its_drive():
+    check = found(Facts(at=NOW))[0]
+    assert (check.code, check.verdict) == ("PAL-D01", Verdict.FAILURE)
+    assert "could not be read in time. Check the drive with the INI file" in check.found
+    assert "SERVERNAME" not in check.advice
