@@ -85,6 +85,7 @@ paths:
                       status: {type: integer, enum: [403]}
                       type:
                         enum:
+                          - urn:palclient:problem:not-served
                           - urn:palclient:problem:version-not-covered
                           - urn:palclient:problem:expired
                           - urn:palclient:problem:not-started
@@ -195,6 +196,7 @@ paths:
                       status: {type: integer, enum: [403]}
                       type:
                         enum:
+                          - urn:palclient:problem:not-served
                           - urn:palclient:problem:version-not-covered
                           - urn:palclient:problem:expired
                           - urn:palclient:problem:not-started

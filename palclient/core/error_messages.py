@@ -43,6 +43,7 @@ ADVICE = {
         "The server's license file has no line for this feature. Check its spelling; palclient"
         " status --usage lists the features."
     ),
+    "not-served": "Ask the administrator of the server, who may need a new license file.",
     "version-not-covered": (
         "The license covers older versions only: ask for one of them, or renew the license."
     ),

@@ -25,7 +25,7 @@ def execute(arguments: argparse.Namespace) -> None:
         print(json.dumps(result))
         return
     print(f"In force: {' and '.join(filter(None, (result['license'], result['options'])))}")
-    for feature, seats in result["features"].items():
-        print(f"{feature}: {seats} seat{'s' * (seats != 1)}")
+    for seats in result["summary"]:
+        print(seats)
     for warning in result["warnings"]:
         print(f"Warning: {warning}", file=sys.stderr)

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from palserver.licensing.option_rules import OptionRules
 
 _NO_LINE = LicensedLine(version="0", seats=0)
+_SEE_LOG = "the server's log says why."
 
 
 def licensed_spans(
@@ -45,13 +46,12 @@ def eligible_seats(
     """
     feature, lines = request.feature, config.lines.get(request.feature)
     if feature not in config.features:
-        detail = f"No license names the feature {feature!r}."
-        return problem("feature-unknown", detail, feature=feature)
+        return _refuse_feature(feature, config)
     if request.count < 1:
         return problem("bad-request", f"count must be at least 1, got {request.count}.")
     refused = rules.refusal(feature, request.client) if rules else None
     if refused is None and lines:
-        refused = license_lines.refusal(feature, lines, request.version, wall_s)
+        refused = _refuse_lines(request, config, wall_s)
     if refused is None and request.for_s:
         refused = borrow_refusal(request, config, rules)
     if refused is not None:
@@ -68,6 +68,22 @@ def eligible_seats(
         limit = f"one checkout takes at most {min(total, SEATS_LIMIT)}"
     detail = f"{request.count} seats of {feature!r} were requested; {limit}."
     return problem("too-many-asked", detail, feature=feature, total=total)
+
+
+def _refuse_feature(feature: str, config: NodeConfig) -> ProblemReply:
+    if feature in config.unserved:
+        detail = f"The license has a line for {feature!r} that the server does not serve; "
+        return problem("not-served", detail + _SEE_LOG, feature=feature)
+    return problem("feature-unknown", f"No license names the feature {feature!r}.", feature=feature)
+
+
+def _refuse_lines(request: Checkout, config: NodeConfig, wall_s: float) -> ProblemReply | None:
+    feature = request.feature
+    refused = license_lines.refusal(feature, config.lines[feature], request.version, wall_s)
+    if refused is None or feature not in config.unserved:
+        return refused
+    detail = f"{refused.body['detail']} Another line of it is not served; {_SEE_LOG}"
+    return ProblemReply(status=refused.status, body={**refused.body, "detail": detail})
 
 
 def _is_usable(line: LicensedLine, request: Checkout) -> bool:

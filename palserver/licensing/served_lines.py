@@ -79,6 +79,14 @@ def not_served(license_file: LicenseFile, *, strict: bool = False) -> Iterator[t
             )
 
 
+def unserved_features(license_file: LicenseFile) -> frozenset[str]:
+    """The features and components of the lines that palserver does not serve."""
+    unserved = {line for line, _ in not_served(license_file, strict=True)}
+    names = {line.name for line in license_file.features if line.line in unserved}
+    names.update(each.name for each in entitlements(license_file) if each.line.line in unserved)
+    return frozenset(names)
+
+
 def not_enforced(license_file: LicenseFile | None, options: OptionsFile | None) -> list[str]:
     """What the files say and no server enforces, beyond their ``problems``: for the log."""
     found = []

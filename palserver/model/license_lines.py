@@ -88,6 +88,17 @@ def count_seats(spans: Iterable[Span]) -> int:
     return sum([len(span.seats) for span in spans])
 
 
+def describe_seats(lines: Sequence[LicensedLine], wall_s: float) -> str:
+    """The seats that are valid now, and the others: ``3 seats (2 expired)``."""
+    valid = count_seats(valid_spans(lines, wall_s))
+    others = {
+        "expired": sum(line.seats for line in lines if line.until_s <= wall_s),
+        "not started": sum(line.seats for line in lines if wall_s < min(line.from_s, line.until_s)),
+    }
+    rest = ", ".join(f"{seats} {why}" for why, seats in others.items() if seats)
+    return f"{valid} seat{'s' * (valid != 1)}" + (f" ({rest})" if rest else "")
+
+
 def lines_at(spans: Iterable[Span], indexes: Sequence[int]) -> list[LicensedLine]:
     """The lines that have one of these seats, which must be sorted."""
     return [

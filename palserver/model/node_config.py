@@ -33,6 +33,7 @@ class NodeConfig:
         features: The seats of each pool.
         wall_epoch_s: The wall clock (seconds since 1970) when the monotonic clock was 0.
         lines: The license lines behind a pool. A pool without any covers all versions forever.
+        unserved: The features with a license line that is not served.
         server_lines: What the SERVER lines of its own license file say, to compare with others.
         options: The options file (G7).
         grants: ``REPLICATED`` or ``FLEXNET`` (E9).
@@ -50,6 +51,7 @@ class NodeConfig:
     wall_epoch_s: float = 0.0
     software: str = "fakeserver"
     lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)
+    unserved: frozenset[str] = frozenset()
     server_lines: str = ""
     options: OptionsFile | None = None
     grants: str = REPLICATED

@@ -37,6 +37,7 @@ PROBLEMS: Mapping[str, Problem] = {
         ("seats-taken", 409, -4, "All seats are taken"),
         ("too-many-asked", 409, -26, "The pool has fewer seats than were requested"),
         ("feature-unknown", 404, -5, "There is no such feature"),
+        ("not-served", 403, -18, "The server does not serve this license line"),
         ("over-max", 409, -87, "The options file allows no more seats"),
         ("reserved", 409, -101, "The free seats are reserved for others"),
         ("version-not-covered", 403, -21, "The license is for older versions"),

@@ -10,6 +10,7 @@ from typing import Any
 
 from palclient.errors import ConfigError, PalError
 from palclient.formats.excerpt import as_word
+from palserver.model.license_lines import count_seats, describe_seats, valid_spans
 from palserver.serving.master import Pending
 from palserver.serving.node import Node
 from palserver.site.files import Files, read_files
@@ -58,10 +59,12 @@ class Administration:
             for note in notes:
                 log.warning("%s", note)
             node.configure(files)
+        pools, wall_s = files.lines.items(), time.time()
         return {
             "license": files.license.path,
             "options": files.options and files.options.path,
-            "features": files.features,
+            "features": {name: count_seats(valid_spans(each, wall_s)) for name, each in pools},
+            "summary": [f"{name}: {describe_seats(each, wall_s)}" for name, each in pools],
             "warnings": [*notes, *files.remarks(), *(alert.text for alert in node.alerts())],
         }
 

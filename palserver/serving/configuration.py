@@ -7,6 +7,7 @@ import time
 
 from palclient import __version__
 from palclient.formats.lexical import comparable_host
+from palserver.licensing.served_lines import unserved_features
 from palserver.model.addresses import named
 from palserver.model.node_config import NodeConfig
 from palserver.site.files import Files
@@ -35,6 +36,7 @@ def node_config(settings: Settings, files: Files) -> NodeConfig:
         wall_epoch_s=wall_epoch_s(),
         software=f"palserver/{__version__}",
         lines=files.lines,
+        unserved=unserved_features(files.license),
         options=files.options,
     )
 

@@ -16,6 +16,7 @@ from palserver.licensing.usage_log import UsageEvent
 from palserver.model.addresses import named
 from palserver.model.alerts import Alert, certificate_alerts, license_alerts
 from palserver.model.digests import digest_configuration, digests_by_part
+from palserver.model.license_lines import describe_seats
 from palserver.model.parking import MasterHint, ParkedRequests
 from palserver.model.problems import ProblemReply, utc_text
 from palserver.model.requests import ClientCall, Status
@@ -86,8 +87,8 @@ class Node:
         self._warned_at.clear()
         for remark in files.remarks():
             log.warning("%s", remark)
-        for feature, seats in files.features.items():
-            log.info("%s: %d seat%s", feature, seats, "s" * (seats != 1))
+        for feature, lines in files.lines.items():
+            log.info("%s: %s", feature, describe_seats(lines, time.time()))
         log.info("Options file: %s", files.options.path if files.options else "none")
         self._warn()
 

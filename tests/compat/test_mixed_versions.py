@@ -9,7 +9,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client
-from tests.compat.releases import TODAY, home, released
+from tests.compat.releases import RELEASES, TODAY, home, released
 from tests.servers import PalServer
 
 pytestmark = pytest.mark.real
@@ -74,6 +74,17 @@ def test_a_released_application_works_with_palserver(commit, is_signed, tmp_path
             server.kill()
             server.start(*flags)
             assert application.wait(120) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", RELEASES)
+def test_a_released_client_shows_that_a_line_is_not_served(commit, tmp_path):
+    """It does not know this problem."""
+    with PalServer(tmp_path) as server:
+        server.write_license(F="permanent 3 USER_BASED")
+        said = released(commit).run("denied", server.start().servername, "F")
+    assert "does not serve" in said
+    assert "log says why" in said
 
 
 def test_the_id_in_the_usage_report_cannot_return_or_renew_a_seat():

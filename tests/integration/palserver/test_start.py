@@ -127,11 +127,38 @@ def test_a_license_runs_once_on_a_machine(server, tmp_path):
 def test_a_restriction_that_is_not_enforced_is_not_served(server):
     """Also: a denial does not show where the files are."""
     server.write_license(F="permanent 3", G="permanent 3 USER_BASED=2", OLD="1-jan-2020 1")
-    assert server.start().take(feature="G").problem == "feature-unknown"
+    unserved = server.start().take(feature="G")
+    assert unserved.problem == "not-served"
+    assert "the server's log says why" in unserved.body["detail"]
+    assert server.take(feature="H").problem == "feature-unknown"
     assert re.search("line 4 is not served: .*USER_BASED", server.log)
     denials = [server.take(version="2.0"), server.take(feature="OLD")]
     assert [each.problem for each in denials] == ["version-not-covered", "expired"]
-    assert server.license.parent.name not in str([denials, server.status()])
+    assert server.license.parent.name not in str([unserved, denials, server.status()])
+
+
+def test_a_denial_tells_of_a_line_that_is_not_served(server):
+    """The renewal of an expired line has a restriction, and so has a package."""
+    server.write_license(OLD="1-jan-2020 1", SUITE="permanent 1 HOST_BASED")
+    with server.license.open("a") as file:
+        print(f"INCREMENT OLD {server.vendor} 1.0 permanent 1 USER_BASED SIGN=01", file=file)
+        print(f"PACKAGE SUITE {server.vendor} 1.0 COMPONENTS=PART SIGN=02", file=file)
+    expired = server.start().take(feature="OLD")
+    assert expired.problem == "expired"
+    assert "Another line of it is not served" in expired.body["detail"]
+    assert server.take(feature="PART").problem == "not-served"
+
+
+def test_the_log_and_reread_count_the_seats_that_are_valid_today(server):
+    """The others are named."""
+    server.write_license(F="permanent 3", OLD="1-jan-2020 4", NEW="permanent 5 START=1-jan-2999")
+    with server.license.open("a") as file:
+        print(f"INCREMENT F {server.vendor} 1.0 1-jan-2021 2 SIGN=01", file=file)
+    counts = "F: 3 seats (2 expired)", "OLD: 0 seats (4 expired)", "NEW: 0 seats (5 not started)"
+    for text in (server.start().log, server.command("reread").stdout):
+        assert all(f"{count}\n" in text for count in counts)
+    result = json.loads(server.command("reread", "--json").stdout)
+    assert result["features"] == {"F": 3, "OLD": 0, "NEW": 0}
 
 
 def test_signed_answers_over_tls_and_a_new_certificate(server, tmp_path, capsys):
