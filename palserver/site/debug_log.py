@@ -15,6 +15,7 @@ from pathlib import Path
 from palclient.errors import PalError
 from palclient.formats.excerpt import printable
 from palclient.platforms.files import open_private
+from palserver.site.console import Console
 
 LIMIT_BYTES = 10 * 1024 * 1024
 OLD_FILES = 9
@@ -27,6 +28,7 @@ class DebugLog(RotatingFileHandler):
     def __init__(self, folder: Path, vendor: str) -> None:
         super().__init__(folder / "debug.log", maxBytes=LIMIT_BYTES, backupCount=OLD_FILES)
         self._vendor = vendor
+        self._console = Console(sys.stderr)
         self._hour: tuple[int, ...] = ()
 
     @contextmanager
@@ -44,6 +46,7 @@ class DebugLog(RotatingFileHandler):
             raise
         finally:
             logging.root.removeHandler(self)
+            self._console.close()
             with suppress(OSError):
                 self.close()
 
@@ -57,9 +60,7 @@ class DebugLog(RotatingFileHandler):
         """Write printable lines in one piece. The date is in a TIMESTAMP line of each hour."""
         text = self._dated(lines)
         self._append(text)
-        # A Windows service has no standard error.
-        with suppress(OSError, AttributeError):
-            sys.stderr.write(text)
+        self._console.write(text)
 
     def _dated(self, lines: Iterable[str]) -> str:
         at = time.localtime(time.time())
