@@ -204,9 +204,9 @@ def _lock(_pid: int) -> threading.Lock:
 
 @cache
 def _has_pidfd() -> bool:
-    """Whether the system has pidfds (Linux 5.3 or later)."""
-    if sys.platform == "linux":
-        with suppress(OSError):
+    """Whether the system has pidfds (Linux 5.3 or later). A Python from conda may lack them."""
+    if sys.platform == "linux" and hasattr(signal, "pidfd_send_signal"):
+        with suppress(OSError, AttributeError):
             os.close(os.pidfd_open(os.getpid()))
             return True
     return False

@@ -385,3 +385,26 @@ def test_a_command_to_a_dead_node_raises_no_broken_pipe() -> None:
         triad.primary.kill()
         triad.primary.restart()
         triad.wait_until_serving(LIMIT_S)
+
+
+@pytest.mark.parametrize("missing", ["os.pidfd_open", "signal.pidfd_send_signal"])
+def test_a_python_without_pidfds_runs_a_triad(missing):
+    """It was built for an older Linux, as those of conda are."""
+    program = f"""
+import os, signal
+del {missing}
+from fakeserver import FakeTriad
+from palclient import checkout
+with FakeTriad(features={{"X": 1}}) as triad:
+    triad.primary.kill()
+    with checkout("X", servers=triad.servername, timeout={LIMIT_S}) as lease:
+        print(lease.feature)
+"""
+    done = subprocess.run(
+        [sys.executable, "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=2 * LIMIT_S,
+        check=False,
+    )
+    assert done.stdout == "X\n", done.stderr
