@@ -154,10 +154,10 @@ class SeatFile(Value):
 
     def after_return(self, ended: Served | Unanswered) -> SeatFile | None:
         """Return what is left of the seat after a request to return it; None if nothing is."""
-        if (
-            isinstance(ended, Served)
-            and isinstance(ended.reply, ReturnReply)
-            and self.is_from(ended.reply.sender)
+        reply = ended.reply if isinstance(ended, Served) else None
+        # A triad has another cluster id once it is merged with an older server.
+        if isinstance(reply, ReturnReply) and (
+            self.is_from(reply.sender) or reply.results.get(self.id)
         ):
             return None
         # Others may have the seat already.
