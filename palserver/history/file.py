@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import secrets
 import sqlite3
 import time
 from collections.abc import Sequence
@@ -31,6 +32,7 @@ CREATE TABLE IF NOT EXISTS days (
     checkouts INTEGER, denials INTEGER, no_seat INTEGER, queued INTEGER,
     PRIMARY KEY (day, feature, user)
 ) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS identity (id TEXT);
 PRAGMA user_version = {SCHEMA_VERSION};
 """
 
@@ -55,12 +57,17 @@ log = logging.getLogger("palserver")
 
 
 class HistoryFile:
-    """Adds rows to the history of a state folder. Seats are served even if that fails."""
+    """Adds rows to the history of a state folder. Seats are served even if that fails.
+
+    Attributes:
+        id: Tells this file from one that has replaced it. Empty until `create` has succeeded.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / NAME
         self._db: sqlite3.Connection | None = None
         self._unwritten: list[Row] = []
+        self.id = ""
 
     @property
     def is_failing(self) -> bool:
@@ -87,8 +94,12 @@ class HistoryFile:
 
     def create(self) -> None:
         """Make the file now, for a server that may never be master. `add` reports any failure."""
-        with suppress(OSError, sqlite3.Error):
-            self._open()
+        with suppress(OSError, sqlite3.Error), self._open() as db:
+            new = secrets.token_hex(8)
+            db.execute(
+                "INSERT INTO identity SELECT ? WHERE NOT EXISTS (SELECT * FROM identity)", [new]
+            )
+            (self.id,) = db.execute("SELECT id FROM identity").fetchone()
         self.close()
 
     def close(self) -> None:

@@ -47,7 +47,7 @@ class MasterHint:
             return problem("no-quorum", detail, master=None, retry_after_s=self.retry_s)
         known = self.master.value if self.master else None
         detail = f"No master follows the {known} yet." if known else "No master is elected yet."
-        return problem("electing", detail, master=known, retry_after_s=self.retry_s)
+        return problem("electing", self.cause or detail, master=known, retry_after_s=self.retry_s)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -34,7 +34,7 @@ class Term:
 class View:
     """What a store knows of its cluster now: the members of the status reply.
 
-    ``cause`` says why there is no quorum, unless that is just the absence of the other servers.
+    ``cause`` says why nobody serves, unless that is just the absence of the other servers.
     """
 
     cluster: str

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
 from palclient.errors import ConfigError, PalError
-from palserver.history.file import read_rows
+from palserver.history.file import RETENTION, read_rows
+from palserver.history.tally import local_day
 from palserver.serving.administration import Administration
 from palserver.site.admin_channel import result_of
 from palserver.site.license_lock import LicenseLock
@@ -16,6 +19,8 @@ from palserver.triad.node import TriadNode
 from palserver.triad.relay import POLL_S, Relay
 
 SETTLE_S = 2.0
+
+log = logging.getLogger("palserver")
 
 
 class TriadAdministration(Administration):
@@ -41,11 +46,31 @@ class TriadAdministration(Administration):
         if command == "reread":
             return await self._reread_others(own)
         if command == "history":
-            for name, outcome in (await self._ask_others(command, arguments)).items():
+            return await self._add_histories(own, arguments)
+        return own
+
+    async def _add_histories(
+        self, own: dict[str, Any], arguments: Mapping[str, Any]
+    ) -> Mapping[str, object]:
+        found, silent = {self._node.history.file.id}, set()
+        for name, outcome in (await self._ask_others("history", arguments)).items():
+            if result := outcome.get("result"):
+                found.add(result["id"])
+                own["rows"] += result["rows"]
+                own["missing"] += result["missing"]
+            else:
+                silent.add(name)
                 why = outcome.get("error", "It does not answer.")
-                missing = [f"The history of {name} is missing. {why}"]
-                for part, more in outcome.get("result", {"missing": missing}).items():
-                    own[part] += more
+                own["missing"].append(f"The history of {name} is missing. {why}")
+        now_s = time.time()
+        since = max(arguments.get("since", ""), (local_day(now_s) - RETENTION).isoformat())
+        for history, (name, until_s) in self._node.store.roster.head.meta.masters.items():
+            last_day = local_day(until_s or now_s).isoformat()
+            if history not in found and name not in silent and last_day >= since:
+                own["missing"].append(
+                    f"The history of {name} is missing up to {last_day}: that machine or its"
+                    " history was replaced. If its state folder survives, --state-dir reads it."
+                )
         return own
 
     async def _reread_others(self, own: dict[str, Any]) -> Mapping[str, object]:
@@ -62,9 +87,18 @@ class TriadAdministration(Administration):
                     await asyncio.sleep(POLL_S)
         warnings = [text for text in own["warnings"] if text not in stale]
         warnings += [alert.text for alert in node.alerts()]
-        warnings += [
-            f"{name} does not answer, and has not reread." for name, o in outcomes.items() if not o
-        ]
+        # One that has never run, such as the successor of a dead machine, has no old files.
+        store = node.store
+        new = node.names.keys() - store.roster.joined if store.view().quorum else ()
+        silent = [name for name, outcome in outcomes.items() if not outcome]
+        if behind := [name for name in silent if name not in map(node.names.get, new)]:
+            failures = [f"{name} does not answer, and has not reread." for name in behind]
+            log.warning("%s", " ".join(failures))
+            raise PalError(
+                "\n".join([*failures, *(f"Warning: {text}" for text in warnings)]),
+                advice="This server has reread. A stopped one reads its files when it starts."
+                " If it runs, see `palclient doctor`, and repeat this command.",
+            )
         return own | {"warnings": warnings}
 
     async def _ask_others(
@@ -83,6 +117,7 @@ class TriadAdministration(Administration):
         if command == "reread":
             result["digests"] = self._node.digests
         elif command == "history":
+            result["id"] = self._node.history.file.id
             folder = self._node.settings.state_dir
             result["rows"] = await asyncio.to_thread(read_rows, folder, arguments.get("since", ""))
         return result

@@ -49,6 +49,9 @@ class Meta:
         forgotten: The highest term that was dropped from ``history``.
         servers: Those in the license of the last master.
         repaired_s: When a server last brought back what etcd had lost.
+        merged_s: When the table of a single server was last added to that of a triad.
+        masters: By the id of its usage history, the name of each server that has served, and
+            until when; 0 for the latest.
     """
 
     schema: int = SCHEMA
@@ -58,6 +61,8 @@ class Meta:
     forgotten: int = -1
     servers: list[str] = field(default_factory=list)
     repaired_s: float = 0.0
+    merged_s: float = 0.0
+    masters: Mapping[str, tuple[str, float]] = field(default_factory=dict)
 
 
 class Head(NamedTuple):
@@ -105,21 +110,32 @@ class Head(NamedTuple):
             meta = replace(meta, cluster=first.cluster, founded_s=first.founded_s)
         return Head(Mark(term=term, token=secrets.token_hex(6)), meta)
 
+    def served_by(self, history: str, name: str, wall_s: float) -> Head:
+        """Return the head with a new master, whose usage history has this id."""
+        masters = sorted(self.meta.masters.items(), key=lambda item: item[1][1] or wall_s)
+        ended = {key: (who, until_s or wall_s) for key, (who, until_s) in masters[-HISTORY_TERMS:]}
+        return self._replace(meta=replace(self.meta, masters=ended | {history: (name, 0.0)}))
+
     def merged(self, other: Head, wall_s: float) -> Meta:
         """Return the description of this table once it has all that ``other`` has."""
         history = dict(self.meta.history)
         for token, end in Head._history(other).items():
             history[token] = max(end, history.get(token, end))
+        both = [*self.meta.masters.items(), *other.meta.masters.items()]
+        masters = dict(sorted(both, key=lambda item: item[1][1] or wall_s))
         older = min(self.meta, other.meta, key=lambda meta: meta.founded_s)
         # The table of a single server was never in etcd, so nothing was lost.
         was_lost = bool(other.meta.servers)
+        is_late = not was_lost and self.meta.cluster != other.meta.cluster
         return replace(
             self.meta,
             cluster=older.cluster,
             founded_s=older.founded_s,
             history=history,
+            masters=masters,
             forgotten=max(self.meta.forgotten, other.meta.forgotten),
             repaired_s=wall_s if was_lost else self.meta.repaired_s,
+            merged_s=wall_s if is_late else max(self.meta.merged_s, other.meta.merged_s),
         )
 
     def _history(self) -> dict[str, list[int]]:

@@ -46,6 +46,7 @@ class TriadNode(Node):
         self._connected: set[str] = set()
         super().__init__(settings, files, store, debug_log, port=port)
         self.history.file.create()
+        store.own = replace(store.own, history=self.history.file.id)
         store.on_change = self.follow_roster
 
     def configure(self, files: Files) -> None:
@@ -57,7 +58,10 @@ class TriadNode(Node):
         compared = replace(self.config, triad=tuple(own.servers), heartbeat_s=store.lease_s)
         self.digests = digest_configuration(compared, files.options)
         self.names = dict(zip(own.servers, self.config.triad, strict=True))
-        store.own = replace(own, digests=self.digests)
+        store.names |= self.names
+        store.lookout.lines = dict(zip(own.servers, files.license.servers, strict=True))
+        store.lookout.features, store.lookout.has_tls = files.features, files.tls is not None
+        store.own = replace(own, digests=self.digests, history=self.history.file.id)
         store.wake()
         safe_s = configuration.safe_ttl_s(files.license)
         if self.config.ttl_s < safe_s:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import asdict, dataclass, field, fields
 
 from palserver.model.digests import PARTS, differing_parts
@@ -20,8 +20,10 @@ class Presence:
         name: Its ``port@host``, with the port that it has taken (T13).
         servers: The three lines of its license, in order.
         alphabetical: The same, by host.
+        history: The id of its usage history.
         is_ready: It has loaded the table.
         brings: Term and writes of its local copy, if etcd lacks them.
+        awaits: Before the first election, the servers that it has seen with a seat table.
     """
 
     server: str
@@ -30,8 +32,10 @@ class Presence:
     alphabetical: list[str]
     primary_is_master: bool = False
     digests: str = ""
+    history: str = ""
     is_ready: bool = False
     brings: list[int] = field(default_factory=list)
+    awaits: list[str] = field(default_factory=list)
 
     def encode(self) -> bytes:
         """Return the stored value."""
@@ -46,11 +50,17 @@ class Presence:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Roster:
-    """What the server ``own`` has read from etcd. ``master`` is who holds the master key."""
+    """What the server ``own`` has read from etcd.
+
+    Attributes:
+        master: Who holds the master key.
+        joined: All that have ever been present.
+    """
 
     own: Presence
     others: Mapping[str, Presence] = field(default_factory=dict)
     master: str = ""
+    joined: Collection[str] = ()
     head: Head = field(default_factory=Head)
 
     @property
@@ -58,6 +68,19 @@ class Roster:
         """The present servers that name this one, and it them. One of them makes a quorum."""
         named = [each for each in self.others.values() if each.server in self.own.servers]
         return [each for each in named if self.own.server in each.servers]
+
+    @property
+    def absent(self) -> list[str]:
+        """The other servers of this license that are not present."""
+        return [each for each in self.own.servers if each not in {self.own.server, *self.others}]
+
+    @property
+    def awaited(self) -> list[str]:
+        """The servers whose seats a new triad must have before it elects its first master."""
+        if self.head.mark.token or self.repairer:
+            return []
+        awaits = {server for each in (self.own, *self.peers) for server in each.awaits}
+        return [each for each in self.own.servers if each in awaits]
 
     @property
     def is_outsider(self) -> bool:

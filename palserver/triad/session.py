@@ -13,6 +13,9 @@ from palserver.triad.roster import Presence, Roster
 
 LIVE = "live/"
 SERVERS = LIVE + "servers/"
+JOINED = LIVE + "joined/"
+"""A key without a lease for each server that has ever been present."""
+
 MASTER = LIVE + "master"
 RELEASED = LIVE + "released"
 """Has the token of the last master, once that has said that it serves no more."""
@@ -89,6 +92,7 @@ class Session:
             own=own,
             others={each.server: each for each in present if each.server != own.server},
             master=entries[MASTER].value.decode() if MASTER in entries else "",
+            joined={key.removeprefix(JOINED) for key in entries if key.startswith(JOINED)},
             head=head_of(entries),
         )
 
@@ -100,7 +104,9 @@ class Session:
         if not self.has_twin and (
             found is None or (found.value, found.lease) != (value, self.lease)
         ):
-            await self._etcd.transact([self._etcd.put(key, value, self.lease)])
+            etcd = self._etcd
+            joined = etcd.put(JOINED + own.server, b"1")
+            await etcd.transact([etcd.put(key, value, self.lease), joined])
             self._is_announced = True
 
     # --- the master key ---------------------------------------------------------------------------

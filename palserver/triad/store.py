@@ -15,16 +15,17 @@ from dataclasses import replace
 
 from palclient.errors import ConfigError
 from palserver.model.alerts import Alert
-from palserver.model.problems import utc_text
 from palserver.model.roles import Role
 from palserver.model.seats import Record
-from palserver.model.timing import HOUR_S, LONG_AGO, NEVER
+from palserver.model.timing import LONG_AGO, NEVER
 from palserver.store.base import StoreError, Term, View
+from palserver.triad.alerts import growth_alerts, repair_alerts, waiting_cause
 from palserver.triad.configuration import NEW_LEADER_S
 from palserver.triad.etcd import Etcd, EtcdError, Json
 from palserver.triad.head import Head, Mark
 from palserver.triad.health import Health
 from palserver.triad.local_copy import LocalCopy
+from palserver.triad.lookout import Lookout
 from palserver.triad.replica import Replica
 from palserver.triad.roster import Presence, Roster
 from palserver.triad.session import LIVE, Session
@@ -36,15 +37,19 @@ ROUND_LIMIT_S = 0.75
 PRIMARY_FIRST_S = 3.0
 """How long the secondary leaves an election to the primary (T3)."""
 
-REPAIR_SHOWN_S = 24 * HOUR_S
+THIRD_FIRST_S = 5.0
+"""How long two servers leave the first election for the third, which may bring seats."""
+
+LOOK_S = 3.0
 
 
 class EtcdStore:
     """See `Store`. It works while `run` does.
 
     Attributes:
-        own: The server sets it, and ``lease_s``, when its files change.
+        own: The server sets it, ``lease_s`` and ``lookout`` when its files change.
         roster: As of the last round that etcd answered. ``on_read`` is called after each.
+        names: The ``port@host`` of each server that a license has named since the start.
     """
 
     def __init__(
@@ -55,12 +60,15 @@ class EtcdStore:
         self.own, self.lease_s = own, lease_s
         self.roster = Roster(own=own)
         self.etcd, self.session = etcd, Session(etcd)
+        self.lookout = Lookout()
+        self.names: dict[str, str] = {}
         self._copy, self._health = copy, Health(etcd)
         self._replica = Replica(etcd, copy, dead_s)
         self._wake = asyncio.Event()
         self._table_watch = Watch(lambda: self._replica.follow(self._note_progress))
         self._roster_watch = Watch(self._watch_roster)
         self._health_watch = Watch(self._check_health)
+        self._absence_watch = Watch(self._look_out)
         self._watched_url = etcd.url
         self._behind = Mark(), NEVER
         self._joined_as = own.server, lease_s
@@ -114,7 +122,7 @@ class EtcdStore:
             self._repair.cancel()
         with suppress(EtcdError):
             await self.session.leave()
-        for watch in self._table_watch, self._roster_watch, self._health_watch:
+        for watch in self._table_watch, self._roster_watch, self._health_watch, self._absence_watch:
             await watch.stop()
         await self.etcd.close()
         self._copy.close()
@@ -185,7 +193,9 @@ class EtcdStore:
         self._health.note_answer(time.monotonic() - asked_at)
         brings = [] if roster.head.contains(known) else [known.term, known.writes]
         is_ready = self._replica.stored is not None and not brings
-        roster = replace(roster, own=replace(roster.own, is_ready=is_ready, brings=brings))
+        awaits = [] if roster.head.mark.token else sorted(self.lookout.with_table)
+        own = replace(roster.own, is_ready=is_ready, brings=brings, awaits=awaits)
+        roster = replace(roster, own=own)
         self.roster, self._valid_until = roster, self.session.valid_until
         is_held = self.session.holds_key and roster.peers and not roster.repairer
         if not is_held or self._must_yield or self._is_read_only != self._health.is_full:
@@ -214,10 +224,19 @@ class EtcdStore:
         if roster.repairer:
             return True
         self._eligible_since = min(self._eligible_since, now)
+        if not token and not self._may_found(now - self._eligible_since):
+            return False
         is_second = roster.role is Role.SECONDARY and (roster.is_primary_ready or not token)
         if is_second and not session.holds_key and now < self._eligible_since + PRIMARY_FIRST_S:
             return False
         return self._replica.stored is not None and self._replica.head.mark == roster.head.mark
+
+    def _may_found(self, waited_s: float) -> bool:
+        """Whether the triad may begin with an empty table."""
+        roster, lookout = self.roster, self.lookout
+        if roster.awaited or not lookout.with_table.isdisjoint(self.own.servers):
+            return False
+        return not roster.absent or (lookout.has_looked and waited_s >= THIRD_FIRST_S)
 
     async def _stand(self) -> None:
         """Begin a term, or a repair."""
@@ -229,6 +248,9 @@ class EtcdStore:
         await self._table_watch.stop()
         term = max(found.mark.term, replica.head.mark.term) + 1
         head = found.elected(term, self.own.servers, time.time(), replica.head.meta)
+        # Who only repairs has no history, unless it was a single server.
+        if self.own.history and not (self.roster.repairer and replica.head.meta.servers):
+            head = head.served_by(self.own.history, self.own.name, time.time())
         if not await session.elect(self.own.server, found, head):
             self.wake()
         elif self.roster.repairer:
@@ -260,6 +282,7 @@ class EtcdStore:
             if self._replica.stored:
                 await self._table_watch.stop()
         self._roster_watch.ensure()
+        self._absence_watch.ensure()
         if self._fence is None and self._repair is None:
             self._table_watch.ensure()
 
@@ -272,6 +295,10 @@ class EtcdStore:
         await asyncio.sleep(self._round_s)
         await self._health.check(may_clean=self.session.holds_key or not self.view().master)
         self._publish()
+
+    async def _look_out(self) -> None:
+        await self.lookout.look(self.roster.absent)
+        await asyncio.sleep(LOOK_S)
 
     def _note_progress(self) -> None:
         if self.roster.master in {"", self.own.server} or not self.roster.own.is_ready:
@@ -294,7 +321,7 @@ class EtcdStore:
             term=head.mark.term,
             master=None if master is Role.TERTIARY else master,
             quorum=bool(present),
-            cause=self._health.cause,
+            cause=self._health.cause or waiting_cause(roster, self.names),
             hears=tuple(role for role in Role if role in present),
             failover_s=max(self.lease_s, self.session.lease_s) + NEW_LEADER_S,
             heartbeat_interval_s=(self.lease_s + 1) / 4,
@@ -302,15 +329,10 @@ class EtcdStore:
         )
 
     def _alerts(self, head: Head) -> tuple[Alert, ...]:
-        etcd, triad = list(self._health.problems()), list(self.roster.differences())
-        if self.roster.repairer:
-            etcd.append("etcd lacks seats: it is new or restored. A server is writing its copy.")
-        if time.time() < head.meta.repaired_s + REPAIR_SHOWN_S:
-            etcd.append(
-                "etcd was restored from a snapshot, or has lost data. At"
-                f" {utc_text(head.meta.repaired_s)} the seats were brought back from a server's"
-                " copy. Seats that were granted while that server was away are not counted."
-            )
+        roster, wall_s = self.roster, time.time()
+        etcd = [*self._health.problems(), *repair_alerts(roster, head.meta, wall_s)]
+        triad = list(roster.differences())
+        triad += growth_alerts(roster, self.names, self.lookout.singles, wall_s)
         if self.session.has_twin:
             triad.append("Another process runs with the same SERVER line. Stop one of them.")
         texts = {"etcd": etcd, "triad": triad, "store": filter(None, [self._copy.problem])}

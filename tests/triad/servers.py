@@ -6,7 +6,7 @@ import uuid
 from http.client import HTTPException
 
 from palserver.model.roles import ROLES
-from tests.children import wait_until
+from tests.children import Child, wait_until
 from tests.proof.chaos.members import Stuck
 from tests.servers import Wire, new_id, palserver
 from tests.triad.members import HOST, Program, free_port
@@ -152,3 +152,25 @@ class Triad:
             if time.monotonic() > deadline:
                 raise Stuck(f"no master: {states}\n" + "\n".join(n.said[-1500:] for n in nodes))
             time.sleep(0.1)
+
+
+def assert_kept(triad, *grants):
+    """Each grant is known with its number, in the same cluster and a later term."""
+    for grant in grants:
+        borrowed = {"for_s": 3600} if "borrowed_until" in grant else {}
+        again = triad.take(grant["id"], count=grant["count"], **borrowed).body
+        assert (again["seq"], again["cluster"]) == (grant["seq"], grant["cluster"])
+        assert again["term"] > grant["term"]
+
+
+def assert_doctor_says(triad, words, node=None):
+    """Wait until a server, by default the primary, knows the cause."""
+    wait_until(lambda: words in (node or triad.primary).warnings(), words)
+
+    def is_said():
+        flags = "--timeout=15", "--servers", triad.servername
+        with Child("palclient", "doctor", *flags, module=True) as doctor:
+            doctor.end()
+        return words in " ".join(" ".join(doctor.said).split())
+
+    wait_until(is_said, f"doctor says that {words}", LIMIT_S)

@@ -10,16 +10,7 @@ import pytest
 from tests.children import wait_until
 from tests.servers import palserver
 from tests.triad.members import ETCD, Program, free_port
-from tests.triad.servers import Triad
-
-
-def assert_kept(triad, *grants):
-    """Each grant is known with its number, in the same cluster and a later term."""
-    for grant in grants:
-        borrowed = {"for_s": 3600} if "borrowed_until" in grant else {}
-        again = triad.take(grant["id"], count=grant["count"], **borrowed).body
-        assert (again["seq"], again["cluster"]) == (grant["seq"], grant["cluster"])
-        assert again["term"] > grant["term"]
+from tests.triad.servers import Triad, assert_kept
 
 
 def test_reread_at_one_server_reaches_all(triad):
@@ -38,6 +29,27 @@ def test_reread_at_one_server_reaches_all(triad):
     assert (done.returncode, triad.pool()["total"]) == (0, 9)
     assert "differ" not in done.stderr
     assert triad.renews(held["id"])
+
+
+def test_a_reread_fails_unless_it_reaches_all(triad):
+    """A server that has never run is no reason: it cannot have old files."""
+    primary, secondary, tertiary = triad.nodes
+    triad.start(primary, secondary)
+    done = primary.administer("reread")
+    assert (done.returncode, f"{tertiary.servername} has never" in done.stderr) == (0, True)
+    triad.start(tertiary)
+    tertiary.pause()
+    triad.write_license(F="permanent 9")
+    failed = primary.administer("reread", "--json")
+    assert failed.returncode == json.loads(failed.stdout)["exit_code"] == 1
+    assert f"{tertiary.servername} does not answer, and has not reread" in failed.stderr
+    assert triad.pool()["total"] == 9
+    tertiary.resume()
+    triad.wait_until_serving()
+    wait_until(lambda: "tertiary" in primary.status()["hears"], "it is back")
+    assert primary.administer("reread").returncode == 0
+    triad.etcd.members[0].kill()
+    assert primary.administer("reread").returncode == 1
 
 
 def test_remove_and_report_work_at_any_server(triad):
@@ -63,6 +75,37 @@ def test_remove_and_report_work_at_any_server(triad):
     assert report() == ({"bob", "eve"}, [])
     tertiary.stop()
     assert "other two servers" in report()[1][0]
+
+
+@pytest.mark.parametrize("lost", ["machine", "disk"])
+def test_the_report_names_a_history_that_is_gone(triad, lost):
+    """But not for later days, nor for a server that was never master, nor once it is back."""
+    first, secondary, tertiary = triad.nodes
+    triad.start(first, tertiary)
+    triad.take(user="bob")
+
+    def missing(*flags):
+        return json.loads(secondary.administer("report", "--json", *flags).stdout)["missing"]
+
+    first.stop()
+    triad.start(secondary)
+    saved = first.state.rename(first.folder / "saved")
+    if lost == "machine":
+        triad.nodes[0] = triad.new_server("primary")
+        triad.write_license()
+        assert secondary.administer("reread").returncode == 0
+    triad.start(triad.primary)
+    tertiary.stop()
+    shutil.rmtree(tertiary.state)
+    triad.start(tertiary)
+    (sentence,) = missing()
+    assert sentence.startswith(f"The history of {first.servername} is missing up to 20")
+    assert missing("--since", "2999-01-01") == []
+    tertiary.stop()
+    shutil.rmtree(tertiary.state)
+    saved.rename(tertiary.state)
+    triad.start(tertiary)
+    assert missing() == []
 
 
 def test_a_dead_machine_is_replaced_by_one_of_a_new_name(triad):
@@ -116,38 +159,6 @@ def test_a_master_that_is_replaced_while_it_runs_steps_down(triad):
     assert triad.nodes[2].administer("reread").returncode == 0
     assert_kept(triad, grant)
     assert old.status()["state"] == "no_quorum"
-
-
-@pytest.mark.parametrize("is_last", [False, True])
-def test_one_server_grows_to_three_and_back(triad, is_last):
-    """Also if the two new machines have begun without it."""
-    first = triad.primary
-    command, lines = first.command, first.license.read_text().splitlines(keepends=True)
-
-    def run_alone():
-        first.command = command[: command.index("--etcd")]
-        first.license.write_text("".join([lines[0], *lines[3:]]))
-        return triad.start(first)
-
-    run_alone()
-    grants = run_alone().take().body, first.take(count=2, for_s=3600).body
-    first.kill()
-    first.command = command
-    triad.write_license()
-    if is_last:
-        triad.start(*triad.nodes[1:])
-        triad.take(for_s=3600)
-    triad.start(*([first] if is_last else []))
-    wait_until(lambda: triad.wait_until_serving().status()["cluster"] == grants[0]["cluster"], "id")
-    assert_kept(triad, *grants)
-    assert triad.pool()["in_use"] == 3 + is_last
-    assert "restored" not in first.warnings()
-    triad.give_back(grants[0]["id"])
-    triad.start(first)
-    assert triad.pool()["in_use"] == 2 + is_last
-    triad.close()
-    run_alone()
-    assert_kept(triad, grants[1])
 
 
 def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp_path):

@@ -14,24 +14,11 @@ from palserver.triad.local_copy import LocalCopy
 from palserver.triad.replica import Replica
 from palserver.triad.rows import StoredTable
 from palserver.triad.session import MASTER, Session
-from tests.children import Child, wait_until
+from tests.children import wait_until
 from tests.servers import new_id
 from tests.triad.members import Cluster, encoded
 from tests.triad.relays import Relays
-from tests.triad.servers import LIMIT_S, Triad
-
-
-def assert_doctor_says(triad, words):
-    """Wait until the primary knows the cause."""
-    wait_until(lambda: words in triad.primary.warnings(), words)
-
-    def is_said():
-        flags = "--timeout=15", "--servers", triad.servername
-        with Child("palclient", "doctor", *flags, module=True) as doctor:
-            doctor.end()
-        return words in " ".join(" ".join(doctor.said).split())
-
-    wait_until(is_said, f"doctor says that {words}", LIMIT_S)
+from tests.triad.servers import Triad, assert_doctor_says
 
 
 def assert_serves_again(triad, free):

@@ -1,0 +1,59 @@
+"""What a triad warns of when seats may be uncounted, or were. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+
+from palserver.model.problems import utc_text
+from palserver.model.timing import HOUR_S
+from palserver.triad.head import Meta
+from palserver.triad.roster import Roster
+
+SHOWN_S = 24 * HOUR_S
+
+_JOIN = "Start it with the license for three, --etcd and its old state folder."
+
+
+def repair_alerts(roster: Roster, meta: Meta, wall_s: float) -> Iterator[str]:
+    """Say that etcd lacks seats, or has lacked them."""
+    if roster.repairer:
+        yield "etcd lacks seats: it is new or restored. A server is writing its copy."
+    if wall_s < meta.repaired_s + SHOWN_S:
+        yield (
+            "etcd was restored from a snapshot, or has lost data. At"
+            f" {utc_text(meta.repaired_s)} the seats were brought back from a server's"
+            " copy. Seats that were granted while that server was away are not counted."
+        )
+
+
+def waiting_cause(roster: Roster, names: Mapping[str, str]) -> str:
+    """Say for whom the first election waits; empty for nobody."""
+    if not roster.awaited:
+        return ""
+    return (
+        f"The new triad waits for {' and '.join(names[each] for each in roster.awaited)}, which"
+        f" has granted seats before. {_JOIN} To give those seats up instead, stop it, and restart"
+        " the other servers."
+    )
+
+
+def growth_alerts(
+    roster: Roster, names: Mapping[str, str], singles: Collection[str], wall_s: float
+) -> Iterator[str]:
+    """Warn of seats that a single server may have granted. ``singles`` run as such now."""
+    if cause := waiting_cause(roster, names):
+        yield cause
+    for server in roster.absent if roster.head.mark.token else ():
+        if server in singles:
+            yield f"{names[server]} runs as a single server, so seats are granted twice. {_JOIN}"
+        elif server not in roster.joined:
+            yield (
+                f"{names[server]} has never joined this triad. If it was a single server before,"
+                " its held and borrowed seats are not counted until it joins with its state folder."
+            )
+    if wall_s < (merged_s := roster.head.meta.merged_s) + SHOWN_S:
+        yield (
+            "This triad and an earlier server have granted seats without knowing of each other."
+            f" Since {utc_text(merged_s)} all are counted. Where more are in use than licensed,"
+            " none is granted until enough are back; see `palclient status`."
+        )

@@ -1,0 +1,92 @@
+"""Ask the servers that are absent from etcd for their status: one may have seats of its own.
+
+An answer can only cause a warning, or delay the first election. So it needs no proof of its sender.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import httpx
+
+from palclient.formats.license.server_lines import ServerLine
+from palserver.model.addresses import DEFAULT_PORTS
+from palserver.site.machine import host_of
+from palserver.wire.guard import CLIENT_HEADER
+
+ANSWER_S = 5.0
+ANSWER_LIMIT_BYTES = 8_000_000
+
+# With the first, a server answers to any of its names.
+_HEADERS = {CLIENT_HEADER: b"1", b"accept-encoding": b"identity"}
+_NO_ANSWER = (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError, LookupError, TypeError)
+
+
+class Lookout:
+    """Servers are named as in `Presence`.
+
+    Attributes:
+        lines: The SERVER lines. The server sets them, ``features`` and ``has_tls`` from its files.
+        singles: Those that ran as single servers at the last look.
+        with_table: Those that have ever shown a term, and so have a seat table.
+    """
+
+    def __init__(self) -> None:
+        self.lines: Mapping[str, ServerLine] = {}
+        self.features: Collection[str] = ()
+        self.has_tls = False
+        self.singles: set[str] = set()
+        self.with_table: set[str] = set()
+        self.has_looked = False
+        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self._tls.check_hostname, self._tls.verify_mode = False, ssl.CERT_NONE
+
+    async def look(self, servers: Sequence[str]) -> None:
+        """Ask these servers once."""
+        singles: set[str] = set()
+
+        async def look_at(server: str, line: ServerLine, port: int) -> None:
+            with suppress(*_NO_ANSWER):
+                async with asyncio.timeout(ANSWER_S):
+                    status = await self._status(line, port)
+                if status["term"] > 0:
+                    self.with_table.add(server)
+                    singles.update([server] if len(status["triad"]) == 1 else [])
+
+        async with asyncio.TaskGroup() as group:
+            for server, line in self.lines.items():
+                ports = [line.port] if line.port else DEFAULT_PORTS
+                for port in ports if server in servers else ():
+                    group.create_task(look_at(server, line, port))
+        self.singles, self.has_looked = singles, True
+
+    async def _status(self, line: ServerLine, port: int) -> Any:
+        url = httpx.URL(scheme="https" if self.has_tls else "http", host=host_of(line), port=port)
+        try:
+            status = await self._get(url, "/v1/status")
+        except _NO_ANSWER:
+            url = url.copy_with(scheme="http" if self.has_tls else "https", port=port)
+            status = await self._get(url, "/v1/status")
+        # The default ports are shared with the servers of other vendors.
+        if not line.port:
+            pools = (await self._get(url, "/v1/usage"))["features"]
+            if not any(pool["feature"] in self.features for pool in pools):
+                raise LookupError("it serves other features")
+        return status
+
+    async def _get(self, url: httpx.URL, path: str) -> Any:
+        async with (
+            httpx.AsyncClient(verify=self._tls, trust_env=False, timeout=ANSWER_S) as http,
+            http.stream("GET", url.join(path), headers=_HEADERS) as response,
+        ):
+            content = bytearray()
+            async for part in response.raise_for_status().aiter_raw():
+                content += part
+                if len(content) > ANSWER_LIMIT_BYTES:
+                    raise ValueError("the answer is too long")
+        return json.loads(content)

@@ -1,0 +1,46 @@
+"""What a server of a triad learns about one that is absent. No etcd is needed."""
+
+import asyncio
+
+import pytest
+import trustme
+
+from palclient.formats.license.server_lines import ServerLine
+from palserver.triad import lookout
+from tests.servers import HOST
+
+
+def looked(port, *, features=("F",), has_tls=False):
+    """Return a lookout that has asked the server ``old``."""
+    made = lookout.Lookout()
+    made.lines = {"old": ServerLine(host=HOST, hostid="ANY", port=port)}
+    made.features, made.has_tls = features, has_tls
+    asyncio.run(made.look(["old"]))
+    return made
+
+
+@pytest.fixture(autouse=True)
+def _patient(monkeypatch):
+    monkeypatch.setattr(lookout, "ANSWER_S", 30)
+
+
+@pytest.mark.parametrize("had_tls", [False, True])
+def test_a_single_server_is_found_with_and_without_tls(server, tmp_path, had_tls):
+    """Its seats are remembered when it stops."""
+    pem = tmp_path / "server.pem"
+    trustme.CA().issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(pem)
+    server.start(*(["--tls-cert", pem] if had_tls else []))
+    assert looked(server.port, has_tls=had_tls).singles == {"old"}
+    found = looked(server.port, has_tls=not had_tls)
+    assert found.singles == {"old"}
+    server.kill()
+    asyncio.run(found.look(["old"]))
+    assert (found.singles, found.with_table) == (set(), {"old"})
+
+
+def test_on_a_default_port_it_must_serve_one_of_our_features(server, monkeypatch):
+    """Another vendor's server must not hold up a new triad."""
+    monkeypatch.setattr(lookout, "DEFAULT_PORTS", [server.port])
+    server.start()
+    assert looked(None).singles == {"old"}
+    assert looked(None, features=["G"]).with_table == set()

@@ -1,0 +1,160 @@
+"""One server grows to three, in each order in which they can start."""
+
+import socket
+
+import pytest
+
+from palclient import Client
+from tests.children import wait_until
+from tests.triad.servers import LIMIT_S, assert_doctor_says, assert_kept
+
+
+class Single:
+    """The server of a triad that has run alone before, and the two ``new`` ones."""
+
+    def __init__(self, triad, line=0):
+        self.triad, self.node, self._line = triad, triad.nodes[line], line
+        self.new = [node for node in triad.nodes if node is not self.node]
+        self._command, self._license = self.node.command, self.node.license.read_text()
+
+    def run_alone(self):
+        """Start or restart it with a license for one."""
+        node, lines = self.node, self._license.splitlines(keepends=True)
+        node.kill()
+        node.command = self._command[: self._command.index("--node")]
+        # With the host ID of the others it would need the lock that one of them has.
+        own = lines[self._line].replace("ANY", f"HOSTNAME={socket.gethostname()}")
+        node.license.write_text("".join([own, *lines[3:]]))
+        node.restart()
+        wait_until(lambda: node.seen().get("state") == "master", "it serves", LIMIT_S)
+
+    def lend(self):
+        """Return two grants of three seats. It has had several terms."""
+        self.run_alone()
+        self.run_alone()
+        return self.node.take().body, self.node.take(count=2, for_s=3600).body
+
+    def join(self):
+        """Restart it with the license for three."""
+        self.node.kill()
+        self.node.command = self._command
+        self.node.license.write_text(self._license)
+        self.node.restart()
+
+    def wait_until_counted(self, grant):
+        """Wait until all three are in the cluster of this grant."""
+
+        def is_counted():
+            return all(node.seen().get("cluster") == grant["cluster"] for node in self.triad.nodes)
+
+        wait_until(is_counted, "the triad has the old cluster id", LIMIT_S)
+        self.triad.wait_until_serving()
+
+
+def wait_for_warning(node, words):
+    """Wait until the status and the log have it."""
+    wait_until(lambda: words in node.warnings() and words in node.said, words, LIMIT_S)
+
+
+def assert_waits(node, awaited):
+    """A checkout is refused with the cause, after longer than any election takes."""
+    wait_until(lambda: node.seen().get("quorum"), "two servers run", LIMIT_S)
+    refused = node.take(headers={"Prefer": "wait=9"})
+    assert refused.status == 503
+    assert f"waits for {awaited.servername}" in refused.body["detail"]
+
+
+def test_the_old_server_starts_first_and_ends_alone_again(triad):
+    """It brings its seats, its cluster id and its term, and nobody is warned."""
+    old = Single(triad)
+    grants = old.lend()
+    old.join()
+    wait_until(lambda: old.node.seen().get("state") == "no_quorum", "it waits", LIMIT_S)
+    triad.start(*old.new)
+    assert_kept(triad, *grants)
+    assert triad.pool()["in_use"] == 3
+    wait_until(lambda: not any(node.warnings() for node in triad.nodes), "no warning is left")
+    triad.give_back(grants[0]["id"])
+    triad.start(old.node)
+    assert triad.pool()["in_use"] == 2
+    triad.close()
+    old.run_alone()
+    assert_kept(triad, grants[1])
+
+
+@pytest.mark.parametrize("line", [0, 2])
+def test_the_new_servers_wait_for_one_that_they_have_seen_serve(triad, line):
+    """Also while it restarts, and if only one of them has seen it."""
+    old = Single(triad, line)
+    grants = old.lend()
+    later, witness = old.new
+    witness.restart()
+    wait_for_warning(witness, f"waits for {old.node.servername}")
+    old.node.stop()
+    later.restart()
+    assert_waits(later, old.node)
+    assert_doctor_says(triad, f"waits for {old.node.servername}", later)
+    old.join()
+    old.wait_until_counted(grants[0])
+    assert_kept(triad, *grants)
+    assert triad.take(count=3).problem == "seats-taken"
+    wait_until(lambda: not any(node.warnings() for node in triad.nodes), "no warning is left")
+
+
+def test_they_wait_for_its_state_folder_until_they_are_restarted(triad):
+    """That is how an administrator gives its seats up."""
+    old = Single(triad)
+    old.lend()
+    for node in old.new:
+        node.restart()
+        wait_for_warning(node, "waits for")
+    old.node.stop()
+    old.node.state.rename(old.node.folder / "forgotten")
+    old.join()
+    assert_waits(old.node, old.node)
+    triad.start(*old.new)
+    assert triad.pool()["in_use"] == 0
+
+
+def test_they_wait_for_an_old_server_that_cannot_reach_etcd(triad):
+    """It is no single server any more, but its status shows that it has had terms."""
+    old = Single(triad)
+    old.lend()
+    old.join()
+    old.node.command = [*old.node.command, "--etcd-prefix", "/mistyped"]
+    old.node.restart()
+    wait_until(lambda: old.node.seen().get("term"), "it answers", LIMIT_S)
+    for node in old.new:
+        node.restart()
+    assert_waits(old.new[0], old.node)
+
+
+def test_an_old_server_that_was_down_joins_late(triad, tmp_path, monkeypatch):
+    """Each step is warned of. All seats are counted, and all can be returned."""
+    for name in "HOME", "XDG_STATE_HOME":
+        monkeypatch.setenv(name, str(tmp_path))
+    old = Single(triad)
+    old.run_alone()
+    with Client(old.node.servername, timeout=30) as client:
+        client.borrow("F", count=3, for_s=3600)
+    held = old.node.take().body
+    old.node.stop()
+    master = triad.start(*old.new)
+    wait_for_warning(master, f"{old.node.servername} has never joined")
+    with Client(triad.servername, timeout=30) as client:
+        client.borrow("F", count=2, for_s=3600)
+    other = triad.take().body
+
+    old.run_alone()
+    wait_for_warning(master, f"{old.node.servername} runs as a single server")
+    old.join()
+    old.wait_until_counted(held)
+    assert_doctor_says(triad, "granted seats without knowing of each other")
+    assert_kept(triad, held)
+    assert triad.renews(other["id"])
+    assert (triad.pool()["in_use"], triad.take().problem) == (7, "seats-taken")
+    with Client(triad.servername, timeout=30) as client:
+        assert sorted(seat.count for seat in client.return_borrowed("F")) == [2, 3]
+    assert triad.pool()["in_use"] == 2
+    assert "joined" not in master.warnings()
+    assert "single server" not in master.warnings()
