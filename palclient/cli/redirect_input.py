@@ -13,6 +13,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING
 
+from palclient.cli.redirect_limits import ONE_A_LINE, PATH_LIMIT, check_lengths, error_long_path
 from palclient.cli.redirect_reports import LINE_LIMIT, find_rows, not_a_report
 from palclient.formats.excerpt import clip
 from palclient.formats.source import STDIN, read_chunks
@@ -20,6 +21,7 @@ from palclient.formats.text import (
     SAVE_AS_UTF8,
     WIDE_OR_BINARY,
     decode,
+    decode_unchecked,
     error_at,
     split_lines,
 )
@@ -29,9 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 LIST_LIMIT_BYTES = 256 << 20  # the JSON of a dry run of 100,000 files has 150 MB in UTF-16
-PATH_LIMIT = 32_767  # characters, as on Windows
 
-_ONE_A_LINE = "Write one path a line; in PowerShell, with Select-Object -ExpandProperty FullName."
 _INVISIBLE = r"\x00-\x1f\u200b\u200e\u200f\u202a-\u202e\ufeff"
 # What shows that a line is not a path.
 _MISREAD = {
@@ -69,13 +69,17 @@ def read_path_list(name: str, *, only_failed: bool = False, creates: bool = Fals
             or is not a report.
     """
     raw: Iterable[bytes] = read_chunks(None if name == "-" else name, "list", LIST_LIMIT_BYTES)
+    again: Iterable[bytes]
     # The size of a pipe shows only at its end, and reading is far quicker than checking.
     if name == "-" or not os.path.isfile(name):  # noqa: PTH113 - Path.is_file may raise
-        raw = list(raw)
+        raw = again = list(raw)
+    else:
+        again = read_chunks(name, "list", LIST_LIMIT_BYTES)
     name = STDIN if name == "-" else name
     # Except on Windows, any bytes may be the name of a file.
     narrow = sys.getfilesystemencoding(), sys.getfilesystemencodeerrors()
-    text = decode(raw, name, narrow=narrow, allow_nul=True)
+    check_lengths(decode_unchecked(raw, narrow[0]), name)
+    text = decode(again, name, narrow=narrow, allow_nul=True)
     entries = _find_entries(text, name, only_failed=only_failed)
     return Spool(_check(path, name, line, creates=creates) for line, path in entries)
 
@@ -110,7 +114,7 @@ def _read_lines(text: Iterable[str], name: str) -> Iterator[tuple[int, str]]:
             continue
         for pattern, why in _MISREAD.items():
             if pattern.search(path) and not os.path.lexists(path):
-                raise error_at(name, number, f"'{clip(path)}' {why}", _ONE_A_LINE)
+                raise error_at(name, number, f"'{clip(path)}' {why}", ONE_A_LINE)
         if path:
             yield number, path
 
@@ -141,7 +145,7 @@ def _split_at_nul(text: Iterable[str]) -> Iterator[str]:
 
 def _check(path: str, name: str, line: int, *, creates: bool) -> str:
     if len(path) > PATH_LIMIT:
-        raise error_at(name, line, f"a path has at most {PATH_LIMIT:,} characters", _ONE_A_LINE)
+        raise error_long_path(name, line)
     if creates and path and not _may_create(path) and not os.path.lexists(path):
         what = f"'{clip(path)}' does not exist, and looks like a heading or a garbled name"
         advice = "Write one path a line, in UTF-8. To create this file, name it as an argument."

@@ -36,6 +36,14 @@ _WIDE = re.compile(r"\0[^\0]\0")
 _ESCAPED_BYTE = re.compile(r"\\u(dc[89a-f][0-9a-f])")
 
 
+class Heading(NamedTuple):
+    """The first heading of a table, and the number of lines ``above`` it."""
+
+    above: int
+    delimiter: str
+    columns: list[str]
+
+
 class _Row(NamedTuple):
     line: int
     path: str
@@ -56,15 +64,27 @@ def find_rows(
 
     ``head`` is its start. A row that is not understood raises ``ConfigError`` when it is reached.
     """
-    if _JSON.match(head):
+    if is_json(head):
         return _select(_read_json(text, name), name, only_failed=only_failed)
-    for above, line in enumerate(
-        islice(split_lines([head], name, limit=LINE_LIMIT), _TITLES_LIMIT)
-    ):
-        if delimiter := _find_delimiter(line):
-            return _select(_read_csv(text, name, above, delimiter), name, only_failed=only_failed)
+    if heading := find_heading(head, name):
+        rows = _read_csv(text, name, heading.above, heading.delimiter)
+        return _select(rows, name, only_failed=only_failed)
     if head.startswith("#TYPE "):
         raise not_a_report(name, 2, "it has no column Path or FullName")
+    return None
+
+
+def is_json(head: str) -> bool:
+    """Whether a text that begins with ``head`` is meant as JSON."""
+    return _JSON.match(head) is not None
+
+
+def find_heading(head: str, name: str) -> Heading | None:
+    """Return the heading of the table that begins with ``head``, if it is one."""
+    lines = islice(split_lines([head], name, limit=LINE_LIMIT), _TITLES_LIMIT)
+    for above, line in enumerate(lines):
+        if delimiter := _find_delimiter(line):
+            return Heading(above, delimiter, _read_heading(line.split(delimiter)))
     return None
 
 

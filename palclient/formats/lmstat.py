@@ -38,6 +38,7 @@ _LMSTAT = FileKind(
 _PLAIN = {0xDC00 + byte: chr(byte) for byte in range(128, 256)} | {0x200B: ""}
 _CURLY_NAME = re.compile("^(\\s*)[\u201c\u201e](\\S+)[\u201c\u201d](?= v\\S*, vendor)")
 _COLOR = re.compile(r"\x1b\[[0-9;]*[mK]")
+_SERVER_LIST = re.compile(rf"License server status: (\S{{1,{LINE_LIMIT}}})")
 _MAIL_QUOTE = re.compile("^[> ]*> ?")
 _is_like_heading = re.compile(r"(?i)users of|feature|issued|in use|vendor:|: \(").search
 _is_like_user = re.compile(r"\(v\d|, start |RESERVATION|users queued").search
@@ -90,8 +91,8 @@ def read_lmstat(source: Source) -> LmstatReport:
     """
     raw, path, _ = read_source(source, _LMSTAT)
     name = path or _LMSTAT.content
-    reader = _Reader(name)
-    for line in read_lines(_read_rows(raw, name)):
+    rows, reader = _read_rows(raw, name), _Reader(name)
+    for line in read_lines(rows):
         reader.add(line)
     report = reader.finish()
     if not (report.status.nodes or (report.usage and reader.has_heading)):
@@ -114,8 +115,22 @@ def _read_rows(raw: bytes, name: str) -> list[str]:
         raise error_at(name, LINES_LIMIT + 1, f"more than {LINES_LIMIT:,} lines", _LMSTAT.save_as)
     whole = "".join(text)
     text.clear()
+    _count_servers(whole, name)
     is_plain = whole.isascii() and ">" not in whole and "\x1b" not in whole
     return split_text(whole) if is_plain else list(map(_clean, split_text(whole)))
+
+
+def _count_servers(text: str, name: str) -> None:
+    """Refuse too many servers at once. `_Reader` also counts those of wrapped lines."""
+    servers: set[str] = set()
+    for found in _SERVER_LIST.finditer(text):
+        servers.update(found[1].rstrip(",").lower().split(","))
+        if len(servers) > SERVERS_LIMIT:
+            raise _error_servers(name, count_line_ends(text[: found.start()]) + 1)
+
+
+def _error_servers(name: str, line: int) -> ConfigError:
+    return error_at(name, line, f"more than {SERVERS_LIMIT:,} servers")
 
 
 def _clean(row: str) -> str:
@@ -170,7 +185,7 @@ class _Reader:
         elif line.kind not in {"filler", "type", "omission"}:
             self._add_status(line, line.found)
             if self._server_count + len(self._block.servers.nodes) > SERVERS_LIMIT:
-                raise error_at(self._name, line.number, f"more than {SERVERS_LIMIT:,} servers")
+                raise _error_servers(self._name, line.number)
 
         # Where a line end was lost, the heading of the next feature may be in the rest.
         if not line.is_whole and " Users of " in line.text:

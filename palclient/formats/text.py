@@ -38,6 +38,12 @@ def error_at(name: str, line: int, what: str, advice: str = "") -> ConfigError:
     return ConfigError(f"{name}, line {line}: {what}.", path=name, line=line, advice=advice)
 
 
+def error_too_long(name: str, line: int, limit: int) -> ConfigError:
+    """Return the error for a line of more than ``limit`` characters."""
+    what = f"longer than {limit:,} characters"
+    return error_at(name, line, what, "Check that this is the right file.")
+
+
 def decode(
     chunks: Iterable[bytes],
     name: str,
@@ -79,6 +85,15 @@ def decode(
         tail = window[-_OVERLAP:]
         if text:
             yield text
+
+
+def decode_unchecked(chunks: Iterable[bytes], narrow: str) -> Iterator[str]:
+    """As `decode`, for a first look: much faster, and what is not valid is replaced."""
+    rest = filter(None, chunks)
+    head = next(rest, b"")
+    wide = _detect_wide(head)
+    head = head.removeprefix("\ufeff".encode(wide or "utf-8"))
+    return codecs.iterdecode(chain([head], rest), wide or narrow, "replace")
 
 
 def _detect_wide(head: bytes) -> str:
@@ -131,7 +146,6 @@ def split_lines(chunks: Iterable[str], name: str, *, limit: int) -> Iterator[str
         begun.append(part)
         size += len(part)
         if size > limit:
-            what = f"longer than {limit:,} characters"
-            raise error_at(name, number, what, "Check that this is the right file.")
+            raise error_too_long(name, number, limit)
     if begun:
         yield "".join(begun).strip(_SEAMS)

@@ -15,6 +15,7 @@ from typing import Any, BinaryIO
 
 from palclient.errors import ConfigError, explain
 from palclient.formats.registry_names import is_value_path
+from palclient.formats.text import error_at
 from palclient.redirect.registry_edit import make_change
 from palclient.redirect.results import FileChange, Splice, intern
 from palclient.redirect.spool import Items, Spool, View
@@ -105,7 +106,7 @@ def read_journal(path: str, *, with_changes: bool = True) -> JournalContent:
     number = 0
     try:
         with open(path, "rb") as file:
-            for number, raw in enumerate(_read_lines(file), start=1):
+            for number, raw in enumerate(_read_lines(file, path), start=1):
                 line = json.loads(raw)
                 if number == 1:
                     header = _check_header(line, path)
@@ -153,11 +154,14 @@ def _note_never_begun(event: Mapping[str, Any], states: bytearray) -> None:
                 states[number] = ChangeState.UNTOUCHED
 
 
-def _read_lines(file: BinaryIO) -> Iterator[bytes]:
+def _read_lines(file: BinaryIO, path: str) -> Iterator[bytes]:
+    number = 1
     while (raw := file.readline(LINE_LIMIT_BYTES)).endswith(b"\n"):
         yield raw
+        number += 1
     if len(raw) == LINE_LIMIT_BYTES:
-        raise ValueError("a line is too long")
+        what = f"longer than {LINE_LIMIT_BYTES >> 20} MiB; this is not a journal"
+        raise error_at(path, number, what, "Name the file that the run printed.")
 
 
 def _check_header(line: Any, path: str) -> Any:

@@ -110,3 +110,49 @@ def test_a_list_has_a_size_limit():
     os.truncate(save(""), LIST_LIMIT_BYTES + 1)
     with pytest.raises(ConfigError, match="larger than 256 MiB"):
         read_path_list("list")
+
+
+LONG_PATH, LONG_LINE = "é" * 32_768, "x" * ((4 << 20) + 1)
+
+
+@pytest.mark.parametrize("codec", ["utf-8", "utf-16"])
+@pytest.mark.parametrize(
+    "head, row, last, limit",
+    [
+        ("--------\n", "x.ini\n", LONG_PATH, "32,767"),
+        ("--------\r\n", "x.ini\r\n", f'"{LONG_PATH}"\r\nx.ini', "32,767"),
+        ("--------\r", "x.ini\r", f"#{LONG_LINE}\r", "4,194,304"),
+        ("status;path\n", "bad;x.ini\n", f'failed;"{LONG_PATH}"\n', "32,767"),
+        ("status,path\n", "bad,x.ini\n", f"failed,x.ini,{LONG_LINE}", "4,194,304"),
+        ('{"files": [\n', "{},\n", f'{{"path": "{LONG_PATH}"}}', "32,767"),
+    ],
+    ids=range(6),
+)
+def test_a_limit_is_checked_before_any_line_is_parsed(head, row, last, limit, codec):
+    """Parsing a large list takes long. It would stop at the fault near the start."""
+    with pytest.raises(ConfigError, match=f"line 20002: .*{limit}"):
+        read_path_list(save((head + row * 20_000 + last).encode(codec)))
+
+
+def test_so_is_the_length_of_a_path_between_nul_bytes():
+    with pytest.raises(ConfigError, match="32,767"):
+        read_path_list(save("a.ini\0b\n\0" + "x.ini\0" * 20_000 + LONG_PATH))
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        f"#{LONG_PATH}\nx.ini{' ' * 40_000}\n",
+        f'path,status,old\nx.ini,failed,"{LONG_PATH}\n{LONG_PATH}\n"\n',
+        f'{{"diff": "{LONG_LINE}", "files": [{{"path": "x.ini", "status": "failed"}}]}}',
+    ],
+    ids=["list", "CSV", "JSON"],
+)
+def test_a_long_line_need_not_be_a_long_path(content):
+    assert list(read_path_list(save(content))) == ["x.ini"]
+
+
+def test_a_long_line_of_a_journal_is_named_with_the_limit(capsys):
+    journal = save('{"palclient_redirect": 1, "run": "a"}\n' + "x" * (8 << 20))
+    assert cli.main(["redirect", "--dry-run", "--undo", journal]) == 2
+    assert "line 2: longer than 8 MiB" in capsys.readouterr().err

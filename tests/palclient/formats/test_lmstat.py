@@ -303,3 +303,12 @@ def test_a_date_of_thousands_of_digits_is_ignored() -> None:
     """``int`` raises ValueError for such a number."""
     report = b"status on Mon " + b"1" * 5000 + b"/1/2030\nlic1: license server UP (MASTER)\n"
     assert read_lmstat(report).status.master is not None
+
+
+def test_servers_are_counted_before_any_line_is_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Appended reports name the same servers again."""
+    monkeypatch.setattr(lmstat, "SERVERS_LIMIT", 6)
+    assert read_lmstat(TRIAD.encode() * 9).status.master
+    monkeypatch.delattr(lmstat, "read_lines")
+    with pytest.raises(ConfigError, match="line 21: more than 6 servers"):
+        read_lmstat(f"{TRIAD}License server status: 1@a,1@b,1@c,1@d\n".encode())
