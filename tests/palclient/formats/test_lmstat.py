@@ -310,5 +310,5 @@ def test_servers_are_counted_before_any_line_is_parsed(monkeypatch: pytest.Monke
     monkeypatch.setattr(lmstat, "SERVERS_LIMIT", 6)
     assert read_lmstat(TRIAD.encode() * 9).status.master
     monkeypatch.delattr(lmstat, "read_lines")
-    with pytest.raises(ConfigError, match="line 21: more than 6 servers"):
+    with pytest.raises(ConfigError, match="line 19: more than 6 servers"):
         read_lmstat(f"{TRIAD}License server status: 1@a,1@b,1@c,1@d\n".encode())
