@@ -36,6 +36,7 @@ _INVISIBLE = r"\x00-\x1f\u200b\u200e\u200f\u202a-\u202e\ufeff"
 # What shows that a line is not a path.
 _MISREAD = {
     re.compile(r"^(?:[-=]{2}[-=+| ]*|\|.*)$|^\w+ +: "): "is part of a table",
+    re.compile(r"^(?:[\u2500-\u257f]|[`+]--)"): "is part of a drawn tree",
     re.compile(r"(?:\.\.\.|\u2026)$"): "is cut off",
     re.compile(r'(?i)\.ini(?:[,;|:]|\s+[#;]|\s\s)|\t|"[,; ]'): "has more than a path",
     re.compile(r'^["\u201c\u201e]|"$|^\'.*\'$'): "has a quote that does not belong to a path",
@@ -45,6 +46,8 @@ _MISREAD = {
 _GARBLED = re.compile(
     rf'(?i)[{_INVISIBLE}\xa0\ud800-\udfff\ufffd"|<>:;,]|\.ini[^.a-z]|\s\s|^\s|\s$'
 )
+# A name behind a bullet or a number, or a title that happens to have a dot.
+_PROSE = re.compile(r"(?i)^(?:\W+|\d+[.):]?) | (?!.*\.ini$)")
 # Lines of a list, rather than a name with a line feed in it.
 _LINES = re.compile(r"(?i)\r|^\n|\n$|\.ini\n")
 _EXTENSION = re.compile(r"\.[A-Za-z][A-Za-z0-9]*$")
@@ -161,4 +164,6 @@ def _may_create(path: str) -> bool:
     if _GARBLED.search(file) or file.lower().count(".ini") > 1:
         return False
     # A pattern creates nothing.
-    return bool(folder or _EXTENSION.search(file) or set(file) & set("*?["))
+    if folder or set(file) & set("*?["):
+        return True
+    return bool(_EXTENSION.search(file)) and not _PROSE.search(file)

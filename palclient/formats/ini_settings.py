@@ -104,7 +104,7 @@ def _explain(line: str, *, may_guess: bool) -> tuple[str, str] | None:
         return (found[1].upper(), "it is on the line of a section's name") if found else None
     name, sign, value = line.partition("=")
     if not sign or ":" in name.lower().removeprefix("$env:"):
-        word = re.match(r"(?a)\W*[\w-]*\W*", name)
+        word = re.match(r"(?a)[^\w\uff21-\uff5a]*[\w\uff21-\uff5a-]*\W*", name)
         name, sign = word[0] if word else "", ""
     letters = fold_name(name)
     is_ours = may_guess or letters in KEYS or "PALCLIENT" in letters

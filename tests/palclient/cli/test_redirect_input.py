@@ -82,6 +82,13 @@ REFUSED = [
     ('{"files": [{"path": null, "status": "failed"}]}', 1, "no path"),
     (bytes(99), 1, "not text"),
     ("x" * 40_000, 1, "32,767"),
+    ("x.ini\n- y.ini\n", 2, "garbled"),
+    ("1. x.ini\n", 1, "garbled"),
+    ("\u2022 x.ini\n", 1, "garbled"),
+    ("4096 x.ini\n", 1, "garbled"),
+    ("Clients of v8.x\nx.ini\n", 1, "heading"),
+    (".\n\u2514\u2500\u2500 x.ini\n", 2, "tree"),
+    (".\n`-- x.ini\n", 2, "tree"),
 ]
 
 
@@ -103,6 +110,11 @@ def test_odd_names_that_exist_are_paths(end):
     for name in names:
         Path(name).touch()
     assert list(read_path_list(save(end.join([".", *names, ""])), creates=True)) == [".", *names]
+
+
+def test_a_new_file_may_have_blanks_and_digits_in_its_name():
+    names = ["Risk 8 client.ini", "2026.ini", "-x.ini", "site.cfg"]
+    assert list(read_path_list(save("\n".join(names)), creates=True)) == names
 
 
 def test_a_list_has_a_size_limit():

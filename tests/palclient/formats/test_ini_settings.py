@@ -126,3 +126,10 @@ def test_the_library_the_command_and_the_doctor_say_it(ini, caplog, capsys, monk
     with pytest.warns(RuntimeWarning, match=said), Client(ini=ini) as client:
         config = client.config
     assert said in run_checks(Facts(at=datetime.now(UTC), config=config))[0].found
+
+
+@pytest.mark.parametrize("sign", ["\uff1d", "\uff1a", "="])
+def test_a_line_in_full_width_characters_is_named(ini, sign):
+    """An East Asian input method types the sign so, too."""
+    ini.write_text(f"{HEAD}\uff34\uff2c\uff33{sign}yes", "utf-8")
+    assert "This TLS is ignored: it has U+FF34" in find_servername(ini=ini).ignored[0]
