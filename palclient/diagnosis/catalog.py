@@ -259,7 +259,10 @@ FEATURES = CheckKind(
     reasons={
         "overloaded": _failure(_OVERLOADED),
         "no-answer": _failure("The master answers its status only. Check its load, and its log."),
-        "unknown": _failure("Check the spelling, and the license file of the servers."),
+        "unknown": _failure(
+            "Check the spelling, and the license file of the servers. Their log names the lines"
+            " that they do not serve."
+        ),
         "expired": _failure(_NEW_LICENSE),
         "full": _failure(
             "Wait until a seat is returned. `palclient status --usage` shows who holds the seats."

@@ -60,19 +60,19 @@ class Feature:
     def adds_up(self) -> bool:
         """Whether the lines have just the seats that the heading counts as in use."""
         used = self._head.get("used")
-        return used is not None and int(used) == self._count_listed()
-
-    def is_overfull(self) -> bool:
-        """Whether the lines have more seats than the heading allows. An error allows none."""
-        if most := self._head.get("used") or self._head.get("total"):
-            return self._count_listed() > int(most)
-        return not self._licenses and "uncounted" not in (self._head.get("note") or "").lower()
-
-    def _count_listed(self) -> int:
-        # A line that is repeated counts once.
-        held = {(one.id, one.holder.user): one.count for one in self._seats}
         reserved = () if self.is_one_license else self._reservations
-        return sum(held.values()) + sum(one.count for one in reserved)
+        listed = sum(one.count for one in self._seats) + sum(one.count for one in reserved)
+        return used is not None and int(used) == listed
+
+    def has_room_for_lone_entry(self) -> bool:
+        """Whether there is one user or reservation, perhaps repeated, that the heading allows."""
+        entries: list[SeatHolder | Reservation] = [*self._seats, *self._queue, *self._reservations]
+        if any(one != entries[0] for one in entries):
+            return False
+        if most := self._head.get("used") or self._head.get("total"):
+            return entries[0].count <= int(most)
+        # A heading with an error has no users.
+        return bool(self._licenses) or "uncounted" in (self._head.get("note") or "").lower()
 
     def finish(self) -> FeatureUsage:
         """Return the usage. ``lmstat`` counts free seats that are reserved as in use."""

@@ -2,7 +2,7 @@
 
 A user's line does not name the feature. If ``grep`` or ``findstr`` has removed a heading, its users
 follow those of another. So they are taken only from a list that is unbroken since the license's
-type (``floating license``), or else as far as the heading's count of seats bears them out.
+type (``floating license``), or else if their seats add up to the count in the heading.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from palclient.formats.lmstat_lines import Line
 from palclient.models import Reservation, SeatHolder
 
 LEFT_OUT = "left out, since its feature is not known"
-_UNPROVEN = "the output is filtered, so the users from here on may belong to a missing heading"
+_UNPROVEN = "the output is filtered, so this user may belong to a missing heading"
 
 
 class _Gap(IntEnum):
@@ -79,13 +79,15 @@ class Section:
         """Remove the users that may be another feature's; yield line, warning and text of each."""
         if not self._doubts:
             return
-        adds_up = self.feature.adds_up()
-        bearable = _Gap.STRAY_LINE if adds_up else _Gap.NONE
-        is_overfull = self.feature.is_overfull()
-        foreign = [each for each in self._doubts if is_overfull or each.gap > bearable]
-        self.feature.remove([each.entry for each in foreign])
-        kept = next((each for each in self._doubts if each.gap <= bearable), None)
-        if kept and not (is_overfull or adds_up):
-            yield kept.line, _UNPROVEN, kept.text
+        first = self._doubts[0]
+        if self.feature.adds_up():
+            foreign = [each for each in self._doubts if each.gap is _Gap.MISSING_LINES]
+        # As from a search for one user.
+        elif self.feature.has_room_for_lone_entry() and not any(one.gap for one in self._doubts):
+            foreign = []
+            yield first.line, _UNPROVEN, first.text
+        else:
+            foreign = self._doubts
+        self.feature.remove(each.entry for each in foreign)
         for each in foreign:
             yield each.line, LEFT_OUT, each.text

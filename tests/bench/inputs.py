@@ -40,7 +40,8 @@ CASES = {
     "list": (_read_list, {"a": ("", "pc#.ini\n", "")}),
     "CSV report": (_read_list, {"a": ("path,status\n", "pc#.ini,failed\n", "")}),
     "JSON report": (_read_list, {"a": ('{"files": [', ROW + ",\n", ROW + "]}")}),
-    "lmstat users": ("status --from a --json", {"a": (USERS, USER, "")}),
+    "lmstat users": ("status --from a --json", {"a": (USERS + "floating license\n", USER, "")}),
+    "filtered lmstat": ("status --from a --json", {"a": (USERS, USER, "")}),
     "lmstat vendors": (
         "status --from a --lmstat",
         {"a": (DOWN, USERS + '"f#" v1, vendor: v#\n', "")},

@@ -39,6 +39,8 @@ def read(text):
         grep("mesh|floating|start"),
         grep("Users of (mesh|plot)|start"),
         grep("Users of mesh|ws1"),
+        grep("Users of mesh|mesh2|flow2"),
+        grep('"mesh"|start'),
         grep("Users of mesh|floating|ws2"),
         grep('^(?!.*(Users of flow|"flow"))'),
         grep('^(?!.*(Users of flow|"flow"|floating))'),
@@ -49,7 +51,7 @@ def read(text):
             'Total of 3 licenses in use)\n\n  "flow" v2.0, vendor:', "\n\n  flow von"
         ),
     ],
-    ids=range(12),
+    ids=range(14),
 )
 def test_a_user_whose_heading_is_missing_is_in_a_warning(text):
     users, warnings = read(text)
@@ -82,3 +84,10 @@ def test_a_search_for_one_user_is_read_with_a_warning():
 def test_a_whole_report_is_believed_whatever_its_counts(end):
     """Users who share a seat may have a line each."""
     assert read(REPORT.replace("3 licenses in", "1 license in").replace("\n", end)) == read(REPORT)
+
+
+def test_equal_lines_are_seats_of_their_own():
+    """One process may take several, of one feature or of two."""
+    heading, user = grep("Users of mesh"), grep("mesh2")
+    assert read(heading + user * 3) == ({"mesh2": "mesh"}, {})
+    assert read(heading + grep("mesh1") + user * 2)[0] == {}
