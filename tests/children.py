@@ -23,6 +23,13 @@ ROOT = Path(__file__).resolve().parents[1]
 LIMIT_S = 45.0
 POLL_S = 0.005
 
+# At the default heartbeat a triad loses its master, and soon its leases, when a busy machine stalls
+# for 0.4 s. Tests of other things choose one of these.
+STEADY_S = 2.0
+"""A heartbeat for tests that wait for no failover, renewal or expiry."""
+BRISK_S = 0.4
+"""A heartbeat for tests that do; a failover takes 1.6 s."""
+
 READ_LINE = """
 import select, sys
 while not select.select([sys.stdin], [], [], 0.05)[0]:

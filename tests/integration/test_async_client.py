@@ -47,7 +47,7 @@ from palclient.transport import monotonic
 from tests import hostile
 from tests.bench.null_node import NullNode, reply
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, Child, wait_until
+from tests.children import BRISK_S, LIMIT_S, STEADY_S, Child, wait_until
 from tests.loops import turn
 
 pytestmark = pytest.mark.real
@@ -58,8 +58,8 @@ TURNS = 24  # more turns of the loop than a checkout on a new connection takes
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share three servers; each test must leave the pools empty."""
-    with FakeTriad(features={"X": 5, "LONELY": 1, "MANY": 200}) as triad:
-        triad.wait_until_serving()
+    with FakeTriad(features={"X": 5, "LONELY": 1, "MANY": 200}, heartbeat_s=STEADY_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
         yield triad
 
 
@@ -315,9 +315,7 @@ def test_a_cancelled_queued_checkout_leaves_the_queue(
 # ----------------------------------------------------------------------------------------- renewals
 
 
-def test_a_blocked_event_loop_keeps_the_lease(
-    triad: FakeTriad, seats: Callable[[str], int]
-) -> None:
+def test_a_blocked_event_loop_keeps_the_lease() -> None:
     """The renewal thread renews leases while the event loop is blocked."""
 
     async def main() -> None:
@@ -328,8 +326,10 @@ def test_a_blocked_event_loop_keeps_the_lease(
                 lease.ensure_held()
             assert lease._record.confirmed_at > confirmed_at
 
-    asyncio.run(main())
-    assert seats("X") == 0
+    with FakeTriad(features={"X": 1}, heartbeat_s=BRISK_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
+        asyncio.run(main())
+        assert triad.usage()["features"][0]["in_use"] == 0
 
 
 def test_a_garbage_collected_lease_is_returned_with_a_warning(
@@ -843,8 +843,8 @@ def test_checkouts_under_load_survive_a_failover(tmp_path: Path) -> None:
                 await lease.checkin()
             assert sum(pool.in_use for pool in await client.usage()) == 0
 
-    with FakeTriad(features={"X": 30}, state_dir=tmp_path) as triad:
-        triad.wait_until_serving()
+    with FakeTriad(features={"X": 30}, state_dir=tmp_path, heartbeat_s=BRISK_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
         asyncio.run(main(triad))
 
 

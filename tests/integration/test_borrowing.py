@@ -40,7 +40,7 @@ from palclient.diagnosis import gather
 from palclient.diagnosis.facts import Facts
 from palclient.models import Holder
 from palclient.redirect import atomic_write
-from tests.children import wait_until
+from tests.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
 
 DEAD = "1@127.0.0.1"  # nothing listens there
 DAY_S = 86400.0
@@ -49,8 +49,8 @@ DAY_S = 86400.0
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share a triad that signs; each test returns its seats."""
-    with FakeTriad(features={"X": 3}, in_process=True, signed=True) as made:
-        made.wait_for_master(timeout=10)
+    with FakeTriad(features={"X": 3}, in_process=True, signed=True, heartbeat_s=STEADY_S) as made:
+        made.wait_for_master(LIMIT_S)
         yield made
 
 
@@ -87,11 +87,15 @@ def test_a_borrowed_seat_is_used_without_a_server(triad: FakeTriad) -> None:
             office.return_borrowed("X")
 
 
-def test_a_program_is_told_when_its_borrowed_seat_ends(triad: FakeTriad) -> None:
+def test_a_program_is_told_when_its_borrowed_seat_ends() -> None:
     """B2: no renewal can tell it."""
     events = list[Event]()
-    with Client(triad.servername, on_event=events.append) as client:
-        client.borrow("X", for_s=1.0)
+    with (
+        FakeTriad(features={"X": 3}, in_process=True, signed=True, heartbeat_s=BRISK_S) as triad,
+        Client(triad.servername, on_event=events.append) as client,
+    ):
+        triad.wait_until_serving(LIMIT_S)
+        client.borrow("X", for_s=4.0)
         lease = client.checkout("X", offline="prefer")
         wait_until(lambda: any(isinstance(event, Lost) for event in events), "its end is reported")
         assert not lease.valid
@@ -136,16 +140,28 @@ def test_a_server_is_asked_first_unless_the_caller_prefers_the_borrowed_seat(
 
 def test_a_seat_whose_grant_was_lost_is_returned_if_a_borrowed_one_replaces_it() -> None:
     """B2: never two seats for one checkout, also before the ttl ends."""
+
+    def count_grants():
+        # The seats in use do not tell: the return may have been served already.
+        return sum(line["event"] == "OUT" for line in triad.report())
+
     with (
-        FakeTriad(features={"X": 3}, in_process=True, signed=True, ttl_s=600.0) as triad,
-        Client(triad.wait_until_serving().endpoint) as client,
+        FakeTriad(
+            features={"X": 3}, in_process=True, signed=True, ttl_s=600.0, heartbeat_s=STEADY_S
+        ) as triad,
+        Client(triad.wait_until_serving(LIMIT_S).endpoint) as client,
     ):
         master = triad.primary
         client.borrow("X", for_s=DAY_S)
-        master.lose_reply(9)
-        with client.checkout("X", timeout=0.3) as lease:
+        master.lose_reply(1000, clients_only=True)
+        for timeout in (0.3, 3.0, 20.0):  # on a busy machine the request may not leave in time
+            lease = client.checkout("X", timeout=timeout)
+            if count_grants() > 1:
+                break
+            lease.checkin()
+        with lease:
             assert lease.is_borrowed
-            assert in_use(triad) == 2
+            assert count_grants() > 1
             master.heal()
             wait_until(lambda: in_use(triad) == 1, "the other seat is back")
             assert lease.valid
@@ -216,7 +232,7 @@ def test_the_answer_to_another_request_with_the_same_nonce_is_none(triad: FakeTr
             url = url[:-12] + "0" * 12
         return onward.request(request.method, url, content=content, headers=request.headers)
 
-    master, keys = triad.wait_for_master().endpoint, triad.publisher_keys
+    master, keys = triad.wait_for_master(LIMIT_S).endpoint, triad.publisher_keys
     with (
         httpx.Client(trust_env=False) as onward,
         Client(triad.servername) as office,
@@ -254,16 +270,16 @@ def test_a_borrowed_seat_outlives_the_loss_of_each_node_in_turn() -> None:
         FakeTriad(features={"X": 1}, in_process=True, signed=True) as triad,
         Client(triad.servername, publisher_keys=triad.publisher_keys) as client,
     ):
-        triad.wait_until_serving(timeout=10)
+        triad.wait_until_serving(LIMIT_S)
         client.borrow("X", for_s=DAY_S)
         for node in triad.nodes:
             node.kill()
             with pytest.raises(SeatsTaken):
-                client.checkout("X")
+                client.checkout("X", timeout=LIMIT_S, offline="never")
             for name in ("ballot.json", "table.log"):
                 (node.folder / name).unlink()
             node.restart()
-            triad.wait_until_serving(timeout=10)
+            triad.wait_until_serving(LIMIT_S)
         assert [seat.problem for seat in client.borrowed()] == [""]
         client.return_borrowed("X")
         client.checkout("X").checkin()

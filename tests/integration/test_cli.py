@@ -28,7 +28,7 @@ from palclient.cli import output
 from palclient.cli.config import run as run_config
 from palclient.environment import Environment
 from tests import hostile
-from tests.children import LIMIT_S, ROOT, Child, clean_environment, wait_until
+from tests.children import BRISK_S, LIMIT_S, ROOT, STEADY_S, Child, clean_environment, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -41,7 +41,7 @@ MAIN = "import sys; from palclient.cli import main; sys.exit(main())"
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """A healthy triad."""
-    with FakeTriad(features={"X": 2, "Y": 1}) as triad:
+    with FakeTriad(features={"X": 2, "Y": 1}, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 
@@ -258,7 +258,7 @@ def test_status_exits_with_5_if_no_server_answers(
 @POSIX
 def test_status_with_watch_shows_a_failover() -> None:
     """Until Ctrl-C, then with the last exit code."""
-    with FakeTriad(features={"X": 1}) as triad:
+    with FakeTriad(features={"X": 1}, heartbeat_s=BRISK_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         command = ["status", "--servers", triad.servername, "--watch", "0.05"]
         with subprocess.Popen(

@@ -51,7 +51,7 @@ from palclient.transport import monotonic
 from tests import hostile
 from tests.bench.null_node import reply
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, Child, wait_until
+from tests.children import BRISK_S, LIMIT_S, STEADY_S, Child, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -88,7 +88,7 @@ def pool(triad: FakeTriad, feature: str = "X") -> Pool:
 @pytest.fixture(scope="module")
 def whole() -> Iterator[FakeTriad]:
     """Share a triad; each test returns its seats."""
-    with FakeTriad(features={"X": 3, "LONELY": 1}) as triad:
+    with FakeTriad(features={"X": 3, "LONELY": 1}, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 
@@ -199,10 +199,13 @@ def test_a_seat_is_counted_once_through_each_failover(
 
 def test_a_checkout_during_a_failover_succeeds() -> None:
     """API: callers see no error during a failover if the timeout is at least E + 2 s."""
-    with FakeTriad(features={"X": 3}) as triad, Client(triad.servername) as client:
+    with (
+        FakeTriad(features={"X": 3}, heartbeat_s=BRISK_S) as triad,
+        Client(triad.servername) as client,
+    ):
         triad.wait_until_serving(LIMIT_S)
         triad.primary.kill()
-        with client.checkout("X", timeout=5) as lease:
+        with client.checkout("X", timeout=8) as lease:
             assert str(lease.master) == triad.secondary.endpoint
             assert pool(triad).ids == (lease.id,)
 
@@ -433,9 +436,11 @@ def test_a_queued_checkout_gets_a_free_seat_or_times_out(whole: FakeTriad, ini: 
     with Client(ini=ini) as client, client.checkout("LONELY") as lease:
         with pytest.raises(SeatsTaken):
             client.checkout("LONELY", wait=0.3)
-        threading.Timer(0.1, lease.checkin).start()
+        giver = threading.Timer(0.1, lease.checkin)
+        giver.start()
         with client.checkout("LONELY", wait=None) as next_one:
             assert pool(whole, "LONELY").ids == (next_one.id,)
+        giver.join(LIMIT_S)
     wait_until(lambda: pool(whole, "LONELY").queued == 0, "nobody stands in line any more")
 
 
@@ -799,7 +804,10 @@ def test_another_renewal_thread_follows_one_that_an_error_ended(
 
 def test_an_unconfirmed_return_is_repeated_by_the_renewal_thread() -> None:
     """Exactly once: a return without a reply is repeated."""
-    with FakeTriad(features={"X": 3}) as triad, Client(triad.servername) as client:
+    with (
+        FakeTriad(features={"X": 3}, heartbeat_s=STEADY_S) as triad,
+        Client(triad.servername) as client,
+    ):
         triad.wait_until_serving(LIMIT_S)
         lease = client.checkout("X")
         for node in triad.nodes:

@@ -13,7 +13,7 @@ from palclient.core import checkout as flows
 from palclient.core.checkout import ReturnResult
 from palclient.core.flow import Flow
 from tests import hostile
-from tests.children import Child, wait_until
+from tests.children import LIMIT_S, Child, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -35,7 +35,7 @@ def test_a_call_under_way_in_another_thread_ends(name: str) -> None:
         thread.start()
         wait_until(lambda: bool(server.visits), "the server is asked")
         client.close()
-        thread.join(5)
+        thread.join(LIMIT_S)
         assert not thread.is_alive()
         assert len(raised) == 1
 
@@ -55,7 +55,7 @@ def test_no_seat_is_returned_whose_request_never_left(monkeypatch: pytest.Monkey
         thread.start()
         wait_until(lambda: bool(client._shared.open().runs), "the server is dialled")
         client.close()
-        thread.join(5)
+        thread.join(LIMIT_S)
     assert not thread.is_alive()
     assert returned == []
 
@@ -76,10 +76,10 @@ def test_a_checkout_under_way_ends_before_its_seat_is_returned() -> None:
         client = Client(f"{server.port}@127.0.0.1")
         thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
         thread.start()
-        assert server.was_asked.wait(5)
+        assert server.was_asked.wait(LIMIT_S)
         client.close(timeout=0)
         wait_until(lambda: bool(ended), "the seat is returned")
-        thread.join(5)
+        thread.join(LIMIT_S)
     assert ended[0]
 
 

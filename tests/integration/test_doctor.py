@@ -21,7 +21,7 @@ from palclient.core.identity import compare_links
 from palclient.diagnosis.checks import CHECKS, run_checks
 from palclient.values import replace
 from tests import hostile
-from tests.children import wait_until
+from tests.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -34,7 +34,7 @@ TIMEOUT_S = 2.0
 @pytest.fixture(scope="module")
 def running() -> Iterator[FakeTriad]:
     """A triad for all tests."""
-    with FakeTriad(features={"X": 3}, in_process=True) as triad:
+    with FakeTriad(features={"X": 3}, in_process=True, heartbeat_s=BRISK_S) as triad:
         yield triad
 
 
@@ -42,7 +42,7 @@ def running() -> Iterator[FakeTriad]:
 def triad(running: FakeTriad) -> FakeTriad:
     """The same triad as if it had just started."""
     running.reset()
-    running.wait_until_serving()
+    running.wait_until_serving(LIMIT_S)
     return running
 
 
@@ -128,7 +128,8 @@ def test_the_first_failure_names_the_fault(fault: str, triad: FakeTriad) -> None
     play(triad)
     if reason == "no-quorum":
         # A node notices after the failover time.
-        wait_until(lambda: any(node.state == "no_quorum" for node in triad.nodes), fault)
+        nodes = triad.nodes if play is isolate_all else [triad.tertiary]
+        wait_until(lambda: all(node.state == "no_quorum" for node in nodes), fault)
     assert first(doctor(servers=triad.servername, timeout=TIMEOUT_S)) == (code, reason)
 
 
@@ -188,8 +189,10 @@ def test_servers_without_tls_fail_that_check(triad: FakeTriad, tmp_path: Path) -
 
 def test_a_triad_with_tls_and_signatures(tmp_path: Path) -> None:
     """No check is skipped but that of the license file, and a frozen node is no closed port."""
-    with FakeTriad(features={"X": 3}, in_process=True, tls=True, signed=True) as triad:
-        triad.wait_until_serving()
+    with FakeTriad(
+        features={"X": 3}, in_process=True, tls=True, signed=True, heartbeat_s=STEADY_S
+    ) as triad:
+        triad.wait_until_serving(LIMIT_S)
         ini, keys = triad.write_ini(tmp_path / "x.ini"), triad.publisher_keys
         checks = doctor(ini=ini, publisher_keys=keys).checks
         assert [each.name for each in checks if each.verdict is not Verdict.OK] == ["license file"]
@@ -202,7 +205,7 @@ def test_a_triad_with_tls_and_signatures(tmp_path: Path) -> None:
 
 def test_a_server_without_a_quorum_is_asked_over_tls(tmp_path: Path) -> None:
     """The TLS settings of the INI file apply to every request."""
-    with FakeTriad(features={"X": 3}, in_process=True, tls=True) as triad:
+    with FakeTriad(features={"X": 3}, in_process=True, tls=True, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(45)
         triad.tertiary.disk_full()
         ini = triad.write_ini(tmp_path / "x.ini")
@@ -246,8 +249,10 @@ def test_an_excluded_user_is_sent_to_the_options_file(tmp_path: Path) -> None:
     """Another user may be let in, so whoever runs this may not see the problem."""
     (tmp_path / "x.opt").write_text(f"EXCLUDE X USER {getuser()}\n")
     options = tmp_path / "x.opt"
-    with FakeTriad(features={"X": 1}, options_file=options, in_process=True) as triad:
-        triad.wait_until_serving()
+    with FakeTriad(
+        features={"X": 1}, options_file=options, in_process=True, heartbeat_s=STEADY_S
+    ) as triad:
+        triad.wait_until_serving(LIMIT_S)
         assert first(doctor(servers=triad.servername)) == ("PAL-D15", "excluded")
 
 
@@ -369,7 +374,7 @@ def test_a_redacted_bundle_quotes_no_file_variable_or_certificate(
     """No pattern finds the names in such text."""
     (tmp_path / "x.lic").write_text("SERVER oldhost 001122334455\nstrayword\n")
     monkeypatch.setenv("LM_LICENSE_FILE", "Ann Smith.lic")
-    with FakeTriad(features={"X": 1}, in_process=True, tls=True) as triad:
+    with FakeTriad(features={"X": 1}, in_process=True, tls=True, heartbeat_s=STEADY_S) as triad:
         triad.tertiary.other_name()
         served = doctor(ini=triad.write_ini(tmp_path / "x.ini"))
     for diagnosis, names in (

@@ -17,7 +17,7 @@ from palclient.cli.exec import ChildProcess
 from palclient.cli.exit_codes import ExitCode
 from tests import hostile
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, READ_LINE, Child, wait_until
+from tests.children import LIMIT_S, READ_LINE, STEADY_S, Child, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -49,7 +49,7 @@ sys.exit(7)
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """A healthy triad, shared by tests that return every seat."""
-    with FakeTriad(features={"X": 2}) as triad:
+    with FakeTriad(features={"X": 2}, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 

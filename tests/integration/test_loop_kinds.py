@@ -20,7 +20,7 @@ from palclient.runtime.event_loop import run
 from palclient.transport import Transport
 from tests import hostile
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, Child, wait_until
+from tests.children import LIMIT_S, STEADY_S, Child, wait_until
 from tests.integration.test_event_loop import SHORT_S, call_to, open_connections, single, watched
 from tests.integration.test_scarcity import no_threads
 from tests.loops import KINDS, BlindLoop, NewLoop, run_on, turn
@@ -33,7 +33,9 @@ TURNS = 16  # more turns of a loop than a checkout on a new connection takes
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Start three servers in this process."""
-    with FakeTriad(features={"X": 200}, in_process=True, ttl_s=300.0) as triad:
+    with FakeTriad(
+        features={"X": 200}, in_process=True, ttl_s=300.0, heartbeat_s=STEADY_S
+    ) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 

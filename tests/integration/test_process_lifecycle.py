@@ -19,7 +19,7 @@ import pytest
 from fakeserver import FakeTriad
 from tests import hostile
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, READ_LINE, Child, wait_until
+from tests.children import BRISK_S, LIMIT_S, READ_LINE, STEADY_S, Child, wait_until
 
 if sys.platform == "win32":
     pytest.skip("POSIX only: fork and signals", allow_module_level=True)
@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.real]
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share a triad; each test returns its seats."""
-    with FakeTriad(features={"X": 40}) as triad:
+    with FakeTriad(features={"X": 40}, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 
@@ -287,7 +287,7 @@ threading.Event().wait(60)
 def test_the_worker_of_a_killed_parent_returns_its_seats(method: str) -> None:
     """Workers outlive a parent that is killed, and wait for work for ever."""
     with FakeTriad(features={"F": 1}, in_process=True) as triad:
-        triad.wait_for_master()
+        triad.wait_for_master(LIMIT_S)
         with Child(ORPHANING, triad.servername, method) as parent:
             parent.wait_for("held")
             assert in_use(triad) == 1
@@ -323,8 +323,8 @@ threading.Event().wait(60)
 
 def test_a_worker_that_checks_out_after_its_parent_was_killed_returns_its_seat() -> None:
     """A pool has tasks in its queue, which the workers still run."""
-    with FakeTriad(features={"F": 1}, in_process=True) as triad:
-        triad.wait_for_master()
+    with FakeTriad(features={"F": 1}, in_process=True, heartbeat_s=BRISK_S) as triad:
+        triad.wait_for_master(LIMIT_S)
         with Child(ORPHANED_EARLY, triad.servername) as parent:
             parent.wait_for("started")
             parent.process.kill()
@@ -658,10 +658,10 @@ for file in files:
 
 
 @pytest.mark.parametrize("waiting", ["poll", "select"])
-def test_a_lease_survives_that_the_program_closes_all_descriptors(
-    waiting: str, triad: FakeTriad
-) -> None:
+def test_a_lease_survives_that_the_program_closes_all_descriptors(waiting: str) -> None:
     """As programs do that become daemons.  The files that they open then are not closed."""
-    with Child(CLOSE_ALL, triad.servername, waiting) as program:
-        assert (program.end(), program.complained) == (0, "")
-    assert in_use(triad) == 0
+    with FakeTriad(features={"X": 1}, heartbeat_s=BRISK_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
+        with Child(CLOSE_ALL, triad.servername, waiting) as program:
+            assert (program.end(), program.complained) == (0, "")
+        assert in_use(triad) == 0

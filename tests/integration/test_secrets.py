@@ -15,7 +15,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client, PalError, cli
 from palclient.formats.license.signing import read_key
-from tests.children import wait_until
+from tests.children import BRISK_S, LIMIT_S, wait_until
 
 
 def secrets_of(triad: FakeTriad, key_file: Path) -> dict[str, str]:
@@ -54,8 +54,10 @@ def test_secrets_are_in_no_output(
     key_file, bundle, state = tmp_path / "key.pem", tmp_path / "bundle.zip", tmp_path / "state"
     assert cli.main(["license", "keygen", str(key_file)]) == 0
     texts: list[str] = []
-    with FakeTriad(features={"X": 2}, signed=True, tls=True, state_dir=state) as triad:
-        triad.wait_for_master(timeout=10)
+    with FakeTriad(
+        features={"X": 2}, signed=True, tls=True, state_dir=state, heartbeat_s=BRISK_S
+    ) as triad:
+        triad.wait_for_master(LIMIT_S)
         servers = ["--servers", triad.servername]
         monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
         monkeypatch.setenv("PALCLIENT_TLS", "yes")

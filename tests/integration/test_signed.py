@@ -20,7 +20,7 @@ from palclient.formats.license.signing import SigningKey, new_key
 from tests import hostile
 from tests.bench.null_node import reply as http_reply
 from tests.canned import CannedMaster
-from tests.children import wait_until
+from tests.children import STEADY_S, wait_until
 
 PUBLISHER, SERVER = new_key(), new_key()
 
@@ -299,7 +299,10 @@ def test_a_server_licensed_for_another_feature_does_not_take_back_a_borrowed_sea
     """K3, B3: else the file would be removed while the seat stays taken for days."""
     for name in ("HOME", "XDG_STATE_HOME", "WIN_PD_OVERRIDE_LOCAL_APPDATA"):
         monkeypatch.setenv(name, str(tmp_path))
-    with FakeTriad(features={"X": 1}, in_process=True) as triad, Client(triad.servername) as client:
+    with (
+        FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=STEADY_S) as triad,
+        Client(triad.servername) as client,
+    ):
         client.borrow("X", for_s=3600)
         with (
             client_of(SigningMaster(OTHER_FEATURE)) as fooled,
@@ -363,7 +366,7 @@ def test_a_foreign_server_does_not_end_the_search_for_the_master() -> None:
 
 def test_a_feature_that_no_server_is_licensed_for_is_denied_without_delay() -> None:
     """K3: once all of them have proved it; the time limit would be an hour."""
-    with FakeTriad(features={"Y": 1}, signed=True, in_process=True) as triad:
+    with FakeTriad(features={"Y": 1}, signed=True, in_process=True, heartbeat_s=STEADY_S) as triad:
         keys = triad.publisher_keys
         with (
             Client(triad.servername, publisher_keys=keys) as client,

@@ -10,6 +10,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import CheckoutTimeout, Client, cli
+from tests.children import LIMIT_S, STEADY_S
 
 pytestmark = pytest.mark.real
 
@@ -17,8 +18,8 @@ pytestmark = pytest.mark.real
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """A healthy triad."""
-    with FakeTriad(features={"X": 5}, in_process=True) as triad:
-        triad.wait_until_serving()
+    with FakeTriad(features={"X": 5}, in_process=True, heartbeat_s=STEADY_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
         yield triad
 
 

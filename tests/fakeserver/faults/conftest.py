@@ -7,13 +7,15 @@ from collections.abc import Iterator
 import pytest
 
 from fakeserver import FakeTriad
+from tests.children import BRISK_S
 from tests.integration.probing import wait_for
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[FakeTriad]:
     """One triad for all tests of a module."""
-    with FakeTriad(features={"X": 5, "Y": 2}, ttl_s=30.0) as triad:  # no client renews leases here
+    # No client renews leases here.
+    with FakeTriad(features={"X": 5, "Y": 2}, ttl_s=30.0, heartbeat_s=BRISK_S) as triad:
         yield triad
 
 

@@ -19,6 +19,7 @@ from fakeserver.faults.settings import Text
 from palclient import Client, TriadUnavailable
 from palserver.model.requests import Request
 from palserver.wire.codec import Refused
+from tests.children import STEADY_S
 from tests.fakeserver.faults.outside import answers
 from tests.integration.probing import LIMIT_S, ask_node
 
@@ -131,7 +132,7 @@ class Moved:
 def test_a_fault_that_a_test_defines_is_played(monkeypatch: pytest.MonkeyPatch) -> None:
     """docs/howto/add-a-fault.md: a fault needs one file and one line."""
     monkeypatch.setitem(FAULTS, "moved", Moved)
-    with FakeTriad(features={"X": 1}, in_process=True) as triad:
+    with FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         with pytest.raises(ValueError, match="moved needs to"):
             triad.primary.play("moved")

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeTriad
+from tests.children import STEADY_S
 from tests.fakeserver.faults.outside import STATUS, connected
 from tests.integration.probing import LIMIT_S, wait_for
 
@@ -15,7 +16,7 @@ pytestmark = pytest.mark.real
 
 def test_a_late_reply_is_dropped_with_its_connection() -> None:
     """Bounds: a client that gave up leaves no timer, however long the latency is."""
-    with FakeTriad(features={"X": 1}, in_process=True) as triad:
+    with FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         triad.tertiary.latency(3600, clients_only=True)
         process: Any = triad.tertiary._process

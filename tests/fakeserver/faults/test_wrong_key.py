@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from fakeserver import FakeTriad
 from palclient import Client
+from tests.children import LIMIT_S, STEADY_S
 from tests.fakeserver.faults.rejections import signature_error
 
 
@@ -14,8 +15,8 @@ def test_a_client_rejects_an_unlicensed_key() -> None:
 
 def test_clients_without_keys_do_not_notice() -> None:
     """K4: without publisher keys, signatures are not checked."""
-    with FakeTriad(features={"F": 2}, in_process=True, signed=True) as triad:
-        triad.wait_until_serving()
+    with FakeTriad(features={"F": 2}, in_process=True, signed=True, heartbeat_s=STEADY_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
         triad.primary.wrong_key()
         with Client(triad.servername) as client:
             client.checkout("F").checkin()

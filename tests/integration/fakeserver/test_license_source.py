@@ -19,7 +19,7 @@ from palclient.cli.license.new import sign_license
 from palclient.core.identity import compare_configuration
 from palclient.formats.license.reader import read_license_file
 from palclient.formats.license.signing import new_key
-from tests.children import wait_until
+from tests.children import LIMIT_S, STEADY_S, wait_until
 from tests.integration.fakeserver.test_triad import ASKED, ask
 
 pytestmark = pytest.mark.real
@@ -123,7 +123,7 @@ def test_reports_name_the_vendor_daemon_of_the_license_file(
     file = written(tmp_path, f"{servers}VENDOR acme\nVENDOR other\n{features}")
     hosts = ["127.0.0.1"] * 3
     with FakeTriad(license_file=file, ports=(0, 0, 0), hosts=hosts, in_process=True) as triad:
-        master = triad.wait_until_serving()
+        master = triad.wait_until_serving(LIMIT_S)
         with Client(triad.servername) as client, client.checkout("X"):
             assert [pool.vendor for pool in client.usage()] == ["acme", "other"]
             assert cli.main(["status", "--servers", triad.servername, "--lmstat"]) == 0
@@ -283,10 +283,10 @@ def test_usage_adds_up_at_a_master_with_fewer_seats(two_and_five: tuple[Path, Pa
         ) as triad,
         Client(triad.servername) as client,
     ):
-        triad.wait_until_serving()
+        triad.wait_until_serving(LIMIT_S)
         leases = [client.checkout("X") for _ in range(4)]
         triad.primary.kill()
-        triad.wait_for_master()
+        triad.wait_for_master(LIMIT_S)
         [pool] = client.usage()
         assert (pool.total, pool.in_use, len(pool.holders)) == (2, len(leases), len(leases))
 
@@ -301,9 +301,9 @@ def test_usage_has_the_seats_of_a_pool_that_the_new_master_lacks(
     with FakeTriad(
         license_file=[more, two, two], ports=(0, 0, 0), hosts=hosts, in_process=True, ttl_s=60.0
     ) as triad:
-        assert code(triad.wait_until_serving(), "ann", feature="Y") == 201
+        assert code(triad.wait_until_serving(LIMIT_S), "ann", feature="Y") == 201
         triad.primary.kill()
-        triad.wait_for_master()
+        triad.wait_for_master(LIMIT_S)
         with Client(triad.servername) as client:
             pools = client.usage()
     shown = [(pool.feature, pool.total, pool.in_use, len(pool.holders)) for pool in pools]
@@ -324,7 +324,7 @@ def test_the_master_and_status_tell_that_license_files_differ(
         hosts=["127.0.0.1"] * 3,
         in_process=True,
     ) as triad:
-        master = triad.wait_until_serving()
+        master = triad.wait_until_serving(LIMIT_S)
         here, other, last = (f"{node.port}@127.0.0.1" for node in triad.nodes)
         wait_until(
             lambda: f"{last} has other licenses than {here}" in "\n".join(master.log_lines()),
@@ -364,7 +364,9 @@ def test_a_server_without_a_port_uses_the_first_free_port(tmp_path: Path) -> Non
 
 def test_a_triads_generated_license_can_start_another_triad(tmp_path: Path) -> None:
     """API: write_license writes a valid file; a triad started from it has the same SERVERNAME."""
-    with FakeTriad(features={"X": 3, "Y": 1}, primary_is_master=False) as triad:
+    with FakeTriad(
+        features={"X": 3, "Y": 1}, primary_is_master=False, heartbeat_s=STEADY_S
+    ) as triad:
         file = triad.write_license(tmp_path / "license.dat")
         read = read_license_file(file)
         assert [(server.host, server.port) for server in read.servers] == [
@@ -464,7 +466,7 @@ def test_seats_of_an_expired_line_fill_no_reservation(tmp_path: Path) -> None:
         hosts=["127.0.0.1"] * 3,
         in_process=True,
     ) as triad:
-        master = triad.wait_until_serving()
+        master = triad.wait_until_serving(LIMIT_S)
         assert [code(master, user) for user in ("bob", "bob", "ann", "ann")] == [201, -101, 201, -4]
         with (
             Client(triad.servername) as client,

@@ -28,6 +28,7 @@ from fakeserver.page.updates import STREAMS_LIMIT, UNSENT_LIMIT, Stream
 from fakeserver.runtime.clock import now_s
 from palclient import Client
 from palclient.models import Holder
+from tests.children import BRISK_S
 from tests.integration import probing
 from tests.integration.probing import LIMIT_S, wait_for
 from tests.integration.probing import ask_control as ask
@@ -41,7 +42,7 @@ HOSTILE = '<img src=x onerror="alert(1)">'
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share one triad among all tests of this module."""
-    with FakeTriad(features=FEATURES, in_process=True, ttl_s=60.0) as triad:
+    with FakeTriad(features=FEATURES, in_process=True, ttl_s=60.0, heartbeat_s=BRISK_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 

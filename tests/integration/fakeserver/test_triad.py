@@ -26,6 +26,7 @@ import pytest
 from fakeserver import FakeNode, FakeTriad, FakeTriadError, NotServing
 from fakeserver.model.events import SaveBallot
 from fakeserver.runtime.storage import Storage
+from tests.children import BRISK_S, STEADY_S
 from tests.systems import needs_posix
 from tests.windows_events import ask_to_end, is_running
 
@@ -61,6 +62,15 @@ def take_seat(node: FakeNode, name: str, *, after_term: int = 0) -> tuple[int, d
         ASKED,
         **{"Prefer": "wait=10", "After-Term": str(after_term)},
     )
+
+
+def take_seat_somewhere(triad: FakeTriad, name: str) -> tuple[int, dict[str, Any]]:
+    """Ask until a master answers: the secondary serves only until a slow primary has started."""
+    for _ in range(10):
+        status, body = take_seat(triad.wait_for_master(LIMIT_S), name)
+        if status not in {421, 503}:
+            break
+    return status, body
 
 
 def in_use(triad: FakeTriad) -> int:
@@ -102,7 +112,7 @@ def refuses_connections(node: FakeNode) -> bool:
 @pytest.fixture(scope="module")
 def whole() -> Iterator[FakeTriad]:
     """Share a triad."""
-    with FakeTriad(features={"X": 5}) as triad:
+    with FakeTriad(features={"X": 5}, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 
@@ -175,7 +185,7 @@ def test_a_queue_position_survives_a_failover() -> None:
             **{"Prefer": "wait=10", "After-Term": str(term)},
         )
 
-    with FakeTriad(features={"X": 1}, ttl_s=30) as triad:
+    with FakeTriad(features={"X": 1}, ttl_s=30, heartbeat_s=BRISK_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         term = take_seat(triad.primary, holding)[1]["term"]
         assert [queue_up(triad.primary, name)[1]["position"] for name in (first, second)] == [1, 2]
@@ -188,7 +198,7 @@ def test_a_queue_position_survives_a_failover() -> None:
 def test_the_new_master_continues_both_logs(tmp_path: Path) -> None:
     """T6, T14: only the master writes them; `report()` returns the triad's log in order."""
     name = str(uuid.uuid4())
-    with FakeTriad(features={"X": 1}, state_dir=tmp_path) as triad:
+    with FakeTriad(features={"X": 1}, state_dir=tmp_path, heartbeat_s=BRISK_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         term = take_seat(triad.primary, name)[1]["term"]
         assert triad.secondary.log_lines() == ()
@@ -233,7 +243,7 @@ def test_a_seat_survives_the_kill_and_restart_of_the_primary() -> None:
     """
     name = str(uuid.uuid4())
     with FakeTriad(
-        features={"X": 5}, ttl_s=30.0
+        features={"X": 5}, ttl_s=30.0, heartbeat_s=BRISK_S
     ) as triad:  # no client renews here, and the machine may be slow
         triad.wait_until_serving(LIMIT_S)
         granted = take_seat(triad.primary, name)[1]
@@ -258,7 +268,10 @@ def test_without_primary_is_master_the_first_master_serves_until_it_freezes() ->
     """
     name = str(uuid.uuid4())
     with FakeTriad(
-        features={"X": 5}, primary_is_master=False, start=("secondary", "tertiary")
+        features={"X": 5},
+        primary_is_master=False,
+        start=("secondary", "tertiary"),
+        heartbeat_s=BRISK_S,
     ) as triad:
         assert triad.primary.state == "down"
         assert triad.wait_for_master(LIMIT_S) is triad.secondary
@@ -281,7 +294,7 @@ def test_a_cleanly_stopped_master_hands_over() -> None:
     """E6: the seat survives the handover; the last remaining node does not serve (T1)."""
     name = str(uuid.uuid4())
     with FakeTriad(
-        features={"X": 5}, ttl_s=30.0
+        features={"X": 5}, ttl_s=30.0, heartbeat_s=BRISK_S
     ) as triad:  # no client renews here, and the machine may be slow
         triad.wait_until_serving(LIMIT_S)
         granted = take_seat(triad.primary, name)[1]
@@ -305,7 +318,10 @@ def test_a_cleanly_stopped_master_hands_over() -> None:
 # A parametrized value.
 def test_a_stopping_node_is_reported_as_standby_or_down(in_process: bool) -> None:  # noqa: FBT001
     """While a node stops, its state can be read at any instant."""
-    with FakeTriad(in_process=in_process) as triad, ThreadPoolExecutor(1) as pool:
+    with (
+        FakeTriad(in_process=in_process, heartbeat_s=STEADY_S) as triad,
+        ThreadPoolExecutor(1) as pool,
+    ):
         triad.wait_until_serving(LIMIT_S)
         stopping, seen = pool.submit(triad.tertiary.stop), set[str]()
         while not stopping.done():
@@ -323,7 +339,7 @@ def test_a_stopping_node_is_reported_as_standby_or_down(in_process: bool) -> Non
 @pytest.mark.parametrize("in_process", [False, True])
 def test_a_node_that_starts_is_down_for_other_threads(in_process: bool) -> None:  # noqa: FBT001
     """Otherwise one that asks it would take the line by which the node reports that it is ready."""
-    with FakeTriad(in_process=in_process) as triad:
+    with FakeTriad(in_process=in_process, heartbeat_s=STEADY_S) as triad:
         primary = triad.primary
         primary.latency(0)  # so that it is asked over the same pipe
         receive = primary.looking_inside("/v1/status")
@@ -338,10 +354,10 @@ def test_a_node_that_starts_is_down_for_other_threads(in_process: bool) -> None:
 def test_a_triad_restores_its_state(tmp_path: Path) -> None:
     """E7: the term does not decrease, and a seat in use stays in use."""
     name = str(uuid.uuid4())
-    with FakeTriad(features={"X": 5}, ttl_s=30.0, state_dir=tmp_path) as triad:
-        first = take_seat(triad.wait_for_master(LIMIT_S), name)[1]
-    with FakeTriad(features={"X": 5}, ttl_s=30.0, state_dir=tmp_path) as triad:
-        status, again = take_seat(triad.wait_for_master(LIMIT_S), name)
+    with FakeTriad(features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=BRISK_S) as triad:
+        first = take_seat_somewhere(triad, name)[1]
+    with FakeTriad(features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=BRISK_S) as triad:
+        status, again = take_seat_somewhere(triad, name)
         assert (status, again["seq"], again["cluster"]) == (200, first["seq"], first["cluster"])
         assert again["term"] > first["term"]
 
@@ -369,7 +385,7 @@ def test_the_state_of_another_cluster_is_refused_with_a_reason(tmp_path: Path) -
 
 def test_swapped_folders_are_refused_with_a_reason(tmp_path: Path) -> None:
     """The state of another node of the same cluster."""
-    with FakeTriad(features={"X": 5}, state_dir=tmp_path) as triad:
+    with FakeTriad(features={"X": 5}, state_dir=tmp_path, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
     (tmp_path / "primary").rename(tmp_path / "kept")
     (tmp_path / "secondary").rename(tmp_path / "primary")
@@ -523,7 +539,7 @@ def test_a_triad_without_replication_loses_its_grants_at_failover() -> None:
 
     The same seat is then granted to another client.
     """
-    with FakeTriad(features={"X": 1}, grants="flexnet") as triad:
+    with FakeTriad(features={"X": 1}, grants="flexnet", heartbeat_s=BRISK_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         assert take_seat(triad.primary, str(uuid.uuid4()))[0] == 201
         triad.primary.kill()

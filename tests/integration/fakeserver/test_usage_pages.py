@@ -13,6 +13,7 @@ from fakeserver.page.snapshot import holders
 from palclient import Client
 from palclient.cli import main
 from palserver.licensing.usage_report import PAGE_LIMIT
+from tests.children import STEADY_S
 from tests.integration.fakeserver.test_triad import ASKED, ask
 
 pytestmark = pytest.mark.real
@@ -34,7 +35,7 @@ def take(node: FakeNode, number: int, feature: str, count: int = 1) -> str:
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """A triad with more holders than fit on one page."""
-    with FakeTriad(features=POOLS, ttl_s=600.0) as triad:
+    with FakeTriad(features=POOLS, ttl_s=600.0, heartbeat_s=STEADY_S) as triad:
         master = triad.wait_until_serving(LIMIT_S)
         for number in range(HELD):
             take(master, number, "CAD")

@@ -7,7 +7,6 @@ import shutil
 import socket
 import ssl
 import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
@@ -23,7 +22,7 @@ from palserver.site import state_folder, systemd
 from palserver.site.settings import Settings
 from tests.children import LIMIT_S
 from tests.servers import HOST, PalServer, palserver
-from tests.systems import is_private
+from tests.systems import is_private, needs_linux, needs_posix
 
 pytestmark = pytest.mark.real
 
@@ -175,20 +174,24 @@ def test_signed_answers_over_tls_and_a_new_certificate(server, tmp_path, capsys)
     issue(29)
     server.start("--server-key", key, "--tls-cert", pem)
     assert "WARNING: The TLS certificate expires" in server.log
-    with Client(server.servername, tls=trust, publisher_keys=[publisher]) as client:
+    with Client(
+        server.servername, tls=trust, publisher_keys=[publisher], timeout=LIMIT_S
+    ) as client:
         with client.checkout("F") as lease:
             assert lease.valid
-        assert [kind for kind, _ in client.status().master.warnings] == ["certificate"]
+        assert [kind for kind, _ in client.status(timeout=LIMIT_S).master.warnings] == [
+            "certificate"
+        ]
         authority.cert_pem.write_to_path(tmp_path / "ca.pem")
         ini = tmp_path / "client.ini"
         ini.write_text(f"[License]\nSERVERNAME={server.servername}\nTLS=yes\nCAFILE=ca.pem\n")
         for command in ("status", "doctor"):
             capsys.readouterr()
-            assert cli.main([command, "--ini", str(ini)]) == 0
+            assert cli.main([command, "--ini", str(ini), "--timeout", str(LIMIT_S)]) == 0
             assert "certificate expires on" in " ".join("".join(capsys.readouterr()).split())
         newer = issue(32)
         assert server.command("reread").returncode == 0
-        assert client.status().master.warnings == ()
+        assert client.status(timeout=LIMIT_S).master.warnings == ()
     with trust.wrap_socket(server.connect(), server_hostname=HOST) as connection:
         assert connection.getpeercert(binary_form=True) == newer
         connection.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
@@ -220,7 +223,8 @@ def test_commands_find_the_service_after_a_trial(server, tmp_path, monkeypatch, 
     assert state_folder.default_state_dir() == trial.state
 
 
-@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
+@needs_linux("systemd")
 @pytest.mark.parametrize("flags", [[], ["--user", "daemon"]])
 def test_systemd_accepts_the_unit(flags, tmp_path):
     """A path stays text."""
@@ -231,7 +235,7 @@ def test_systemd_accepts_the_unit(flags, tmp_path):
     assert b"palserver" not in done.stderr
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs systemd")
+@needs_linux("systemd")
 def test_systemd_is_told_when_it_serves(server, monkeypatch):
     """So `systemctl start` fails for a server that refuses to start. The test is the manager."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
@@ -242,7 +246,7 @@ def test_systemd_is_told_when_it_serves(server, monkeypatch):
         assert manager.recv(100) == b"READY=1"
 
 
-@pytest.mark.skipif(os.name != "posix", reason="needs systemd")
+@needs_posix("units of systemd")
 def test_only_its_own_unit_is_installed_and_removed(server, tmp_path, monkeypatch):
     """systemctl is a stand-in."""
     calls = []

@@ -6,7 +6,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, PalError
-from tests.children import LIMIT_S
+from tests.children import LIMIT_S, wait_until
 from tests.systems import windows_only, wine_gap
 
 pytestmark = windows_only
@@ -44,8 +44,11 @@ def test_a_client_connects_again(triad, monkeypatch):
 def test_a_certificate_that_the_system_rejects_gets_our_advice(triad, fault):
     """The system has error codes of its own."""
     triad.tertiary.play(fault)
-    with (
-        Client(f"{triad.tertiary.port}@localhost", tls=True) as client,
-        pytest.raises(PalError, match="Compare the names in SERVERNAME"),
-    ):
-        client.usage(timeout=LIMIT_S)
+    with Client(f"{triad.tertiary.port}@localhost", tls=True) as client:
+
+        def gets_advice():
+            with pytest.raises(PalError) as caught:
+                client.usage(timeout=3)
+            return "Compare the names in SERVERNAME" in str(caught.value)
+
+        wait_until(gets_advice, "a handshake ends in time, and with our advice")
