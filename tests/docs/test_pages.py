@@ -26,6 +26,7 @@ import fakeserver
 import palclient
 from fakeserver import FakeTriad
 from palclient import cli, events, models
+from tests.children import LIMIT_S, STEADY_S
 from tests.systems import IS_WINDOWS
 from tools.markdown import PAGES, ROOT, Block, anchors, blocks, links, run_blocks
 
@@ -75,8 +76,8 @@ PLUGINS = {"pytest_httpx": "pytest_httpx", "pytest_httpserver": "pytest_httpserv
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Start the servers that the INI file of an example names."""
-    with FakeTriad(features={"RISK_IND80": 5}) as triad:
-        triad.wait_until_serving()
+    with FakeTriad(features={"RISK_IND80": 5}, heartbeat_s=STEADY_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
         yield triad
 
 

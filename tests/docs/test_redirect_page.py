@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
+from tests.children import BRISK_S, LIMIT_S
 from tools.markdown import ROOT, Block, run_blocks
 
 PAGE = ROOT / "docs" / "howto" / "redirect-a-fleet.md"
@@ -73,8 +74,8 @@ def test_the_commands_redirect_a_fleet_and_undo_it(tmp_path: Path) -> None:
     for ini in clients:
         ini.parent.mkdir(parents=True)
         ini.write_text(OLD_INI, encoding="utf-8")
-    with FakeTriad() as triad:
-        triad.wait_until_serving()
+    with FakeTriad(heartbeat_s=BRISK_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
         names = {"/mnt/clients": str(tmp_path / "clients"), NEW: triad.servername}
         codes = []
         for command, expected in commands():

@@ -524,8 +524,15 @@ def test_the_demo_keeps_every_promise(tmp_path: Path) -> None:
     browser.write_text(BROWSER.format(python=sys.executable, seen=str(tmp_path / "seen")), "utf-8")
     browser.chmod(0o700)
     page = [] if sys.platform == "win32" else ["--page"]  # there the system opens its browser
-    with Child(MAIN, "demo", "--json", *page, environment={"BROWSER": str(browser)}) as child:
-        assert child.end() == 0
+    # With its own heartbeat the seat is lost if this machine stalls for half a second.
+    calm = (
+        "import fakeserver, functools\n"
+        f"fakeserver.FakeTriad = functools.partial(fakeserver.FakeTriad, heartbeat_s={BRISK_S})\n"
+    )
+    with Child(
+        calm + MAIN, "demo", "--json", *page, environment={"BROWSER": str(browser)}
+    ) as child:
+        assert child.end(2 * LIMIT_S) == 0, child.said
     if page:
         assert re.fullmatch(r"Page: http://127\.0\.0\.1:\d+/\n", child.complained)
         assert '"master": "primary"' in (tmp_path / "seen").read_text("utf-8")

@@ -13,7 +13,7 @@ from palclient.core import checkout as flows
 from palclient.core.checkout import ReturnResult
 from palclient.core.flow import Flow
 from tests import hostile
-from tests.children import LIMIT_S, Child, wait_until
+from tests.children import LIMIT_S, STEADY_S, Child, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -83,7 +83,7 @@ def test_a_checkout_under_way_ends_before_its_seat_is_returned() -> None:
     assert ended[0]
 
 
-@pytest.mark.triad(features={"X": 1})
+@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=STEADY_S)
 def test_a_checkin_without_waiting_returns_the_seat_soon(triad: FakeTriad) -> None:
     """api, ``Lease.checkin(wait=False)``: the renewal thread returns it."""
     with Client(triad.servername) as client:
@@ -93,7 +93,7 @@ def test_a_checkin_without_waiting_returns_the_seat_soon(triad: FakeTriad) -> No
         wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is back")
 
 
-@pytest.mark.triad(features={"X": 1}, ttl_s=300.0)
+@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=STEADY_S)
 def test_a_close_that_does_not_wait_returns_the_seat_soon(triad: FakeTriad) -> None:
     """api, ``Client.close``: as the Cancel button of a desktop program calls it."""
     client = Client(triad.servername)
@@ -103,7 +103,7 @@ def test_a_close_that_does_not_wait_returns_the_seat_soon(triad: FakeTriad) -> N
     wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is back")
 
 
-@pytest.mark.triad(features={"X": 1}, ttl_s=300.0)
+@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=STEADY_S)
 def test_an_exit_right_after_such_a_close_returns_the_seat(triad: FakeTriad) -> None:
     """No thread has the time for it then."""
     program = """

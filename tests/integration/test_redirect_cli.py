@@ -24,7 +24,7 @@ from palclient.cli.redirect import main as redirect
 from palclient.cli.redirect_input import read_path_list
 from palclient.errors import ConfigError
 from tests import hostile
-from tests.children import clean_environment
+from tests.children import BRISK_S, LIMIT_S, STEADY_S, clean_environment
 
 ROOT = Path(__file__).resolve().parents[2]
 OLD, NEW = "27000@old1,27000@old2,27000@old3", "27000@new1,27000@new2,27000@new3"
@@ -629,8 +629,8 @@ def test_verify_writes_nothing_if_no_server_answers_unless_forced(tool: Tool) ->
 def test_verify_requires_a_master(tool: Tool) -> None:
     """R3: exit code 6 if only one node is left (T1)."""
     path = tool.ini()
-    with FakeTriad(features={"X": 1}) as triad:
-        triad.wait_until_serving()
+    with FakeTriad(features={"X": 1}, heartbeat_s=BRISK_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
         assert tool("--to", triad.servername, "--verify", ".").code == 0
         assert path.read_text() == TEXT.replace(OLD, triad.servername)
         triad.primary.kill()
@@ -645,8 +645,8 @@ def test_verify_uses_tls_if_the_environment_asks_for_it(
 ) -> None:
     """R3: the same settings as ``palclient status --servers``."""
     path = tool.ini()
-    with FakeTriad(in_process=True, tls=True) as triad:
-        triad.wait_until_serving()
+    with FakeTriad(in_process=True, tls=True, heartbeat_s=BRISK_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
         said = tool("--to", triad.servername, "--verify", ".")
         assert (said.code, path.read_text()) == (5, TEXT)
         monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
@@ -658,11 +658,11 @@ def test_verify_wants_the_triad_that_servername_names(tool: Tool) -> None:
     """Order, doubles, strangers and silence."""
     path = tool.ini()
     with (
-        FakeTriad(features={"X": 1}, in_process=True) as triad,
-        FakeTriad(features={"X": 1}, in_process=True) as other,
+        FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=STEADY_S) as triad,
+        FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=STEADY_S) as other,
     ):
-        triad.wait_until_serving()
-        other.wait_until_serving()
+        triad.wait_until_serving(LIMIT_S)
+        other.wait_until_serving(LIMIT_S)
         one, two, three = triad.servername.split(",")
         alias = one.replace("127.0.0.1", "localhost")
         for servers, code, reason in (

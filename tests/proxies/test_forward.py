@@ -12,7 +12,7 @@ import palclient
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, NoServerReachable
 from tests import hostile
-from tests.children import LIMIT_S, Child, wait_until
+from tests.children import BRISK_S, LIMIT_S, Child, wait_until
 from tests.proxies.programs import PASSWORD, haproxy, tinyproxy
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
@@ -21,7 +21,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.real]
 @pytest.fixture(params=["plain", "tls"])
 def triad(request, monkeypatch):
     """Run a triad that the environment trusts."""
-    with FakeTriad(features={"X": 20}, tls=request.param == "tls", ttl_s=30.0) as triad:
+    with FakeTriad(
+        features={"X": 20}, tls=request.param == "tls", ttl_s=30.0, heartbeat_s=BRISK_S
+    ) as triad:
         triad.wait_until_serving(LIMIT_S)
         if request.param == "tls":
             monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))

@@ -10,7 +10,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, NoServerReachable, Verdict, doctor
-from tests.children import LIMIT_S, wait_until
+from tests.children import BRISK_S, LIMIT_S, wait_until
 from tests.proxies.programs import haproxy, nginx
 from tests.servers import PalServer, Wire
 
@@ -22,7 +22,7 @@ ALIAS = "licenses.corp.test"
 @pytest.fixture
 def triad():
     """Run a triad."""
-    with FakeTriad(features={"F": 5}, ttl_s=30.0) as triad:
+    with FakeTriad(features={"F": 5}, ttl_s=30.0, heartbeat_s=BRISK_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 

@@ -24,6 +24,7 @@ from fakeserver import Control, FakeTriad, FakeTriadError
 from fakeserver.faults.catalog import FAULTS
 from palclient import cli
 from palclient.cli.triad import help_text, parse_command
+from tests.children import BRISK_S
 from tests.integration import probing
 from tests.integration.probing import LIMIT_S, wait_for
 from tests.ports import free_ports
@@ -38,7 +39,7 @@ ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share one triad among all tests of this module."""
-    with FakeTriad(features={"X": 5}, ttl_s=30.0) as triad:
+    with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=BRISK_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 

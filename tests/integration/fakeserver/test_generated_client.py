@@ -14,6 +14,7 @@ from uuid import uuid4
 import pytest
 
 from fakeserver import FakeTriad
+from tests.children import BRISK_S
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -75,7 +76,9 @@ def test_a_generated_client_keeps_a_seat_through_four_failovers(package: str) ->
         {"feature": "X", "version": "1", "count": 1, "holder": {"user": "ann", "host": "pc7"}},
     )
     ids = generated.value("ids", {"ids": [lease_id]})
-    with FakeTriad(features={"X": 1}, ttl_s=30.0, primary_is_master=False) as triad:
+    with FakeTriad(
+        features={"X": 1}, ttl_s=30.0, primary_is_master=False, heartbeat_s=BRISK_S
+    ) as triad:
         master = triad.wait_for_master(timeout=10)
         grant = generated.call("take_seats", str(master.endpoint), id=lease_id, body=asked)
         assert (grant.id, grant.feature, grant.count) == (lease_id, "X", 1)
