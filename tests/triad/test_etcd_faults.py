@@ -146,9 +146,9 @@ def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
     triad.give_back(gone["id"])
     kept = triad.take(count=2, for_s=3600).body
     if case == "one machine left":
+        assert triad.nodes[2].administer("reread").returncode == 0
         master.stop()
         triad.wait_until_serving()
-        assert triad.nodes[2].administer("reread").returncode == 0
         triad.nodes[:2] = map(triad.new_server, ("primary", "secondary"))
         triad.write_license()
     if case != "servers run":
