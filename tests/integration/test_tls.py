@@ -72,6 +72,7 @@ def address_as_name(name: str = "127.0.0.1") -> ssl.SSLContext:
         .not_valid_before(LONG_AGO)
         .not_valid_after(NEXT_CENTURY)
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), False)
         .sign(key, hashes.SHA256())
     )
     pem = wrong.public_bytes(serialization.Encoding.PEM)

@@ -122,4 +122,6 @@ def test_the_signature_and_the_help_show_the_members():
 
     shown = "(*, name: 'str' = 'x', count: 'int')"
     assert str(inspect.signature(Derived)) == shown
-    assert f"Derived{shown}" in pydoc.plain(pydoc.render_doc(Derived))
+    # Python 3.14 shows annotations without their quotes.
+    helped = pydoc.plain(pydoc.render_doc(Derived)).replace("'", "")
+    assert f"Derived{shown}".replace("'", "") in helped
