@@ -84,12 +84,16 @@ class TriadLauncher:
             self._stack = stack.pop_all()
 
     def start(self, roles: Sequence[str]) -> None:
-        """Start the nodes of these roles in parallel, and wait until each of them answers."""
+        """Start the nodes of these roles, and wait until each of them answers."""
         by_role = {process.settings.role: process for process in self.processes}
-        for role in roles:
-            by_role[role].launch()
-        for role in roles:
-            by_role[role].wait_ready()
+        nodes = [by_role[role] for role in roles]
+        # A new interpreter may start so slowly that the others elect the secondary meanwhile.
+        is_slow = nodes and not nodes[0].is_in_process and shared_fork_server() is None
+        for group in (nodes[:1], nodes[1:]) if is_slow else (nodes,):
+            for node in group:
+                node.launch()
+            for node in group:
+                node.wait_ready()
 
     def reset(self, roles: Sequence[str]) -> float:
         """Reset all nodes, after starting those of ``roles`` that are down.

@@ -24,6 +24,7 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeNode, FakeTriad, FakeTriadError, NotServing
+from fakeserver.backends import launcher, subprocess_node
 from fakeserver.model.events import SaveBallot
 from fakeserver.runtime.storage import Storage
 from tests.children import BRISK_S, STEADY_S
@@ -126,6 +127,16 @@ def test_the_primary_of_a_new_triad_serves(whole: FakeTriad) -> None:
     assert [node.state for node in whole.nodes] == ["master", "standby", "standby"]
     assert [node.is_master for node in whole.nodes] == [True, False, False]
     assert {node.term for node in whole.nodes} == {whole.primary.term}
+
+
+def test_the_primary_serves_first_although_it_starts_slowly(monkeypatch) -> None:
+    """Without a fork server each node starts an interpreter, which can outlast an election."""
+    slow = "import sys, time\ntime.sleep(3 * (sys.argv[1] == 'primary'))\n"
+    monkeypatch.setattr(launcher, "shared_fork_server", lambda: None)
+    monkeypatch.setattr(subprocess_node, "BOOT", slow + subprocess_node.BOOT)
+    with FakeTriad(heartbeat_s=BRISK_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
+        assert triad.journal.named("elected")[0].node == "primary"
 
 
 def test_a_seat_is_checked_out_counted_and_returned(whole: FakeTriad) -> None:
