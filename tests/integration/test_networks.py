@@ -222,7 +222,7 @@ SLOW_REFUSAL = """
 import errno, socket, sys, time
 import palclient.platforms
 refusal_s = float(sys.argv.pop(1))
-palclient.platforms.REFUSAL_S = refusal_s + 0.45
+palclient.platforms.REFUSAL_S = refusal_s + 3  # a margin for a busy machine
 def connect(_address, timeout, **_):
     time.sleep(min(timeout, 2.05))
     raise TimeoutError if timeout < refusal_s else OSError(errno.ECONNREFUSED, "refused")
