@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections import deque
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar, copy_context
@@ -38,7 +39,7 @@ class Lane:
         self._idle_s = idle_s
 
     def submit(self, job: Job) -> None:
-        """Queue a call. Raises RuntimeError if no thread runs, and none can be started."""
+        """Queue a call. Raises RuntimeError if no thread can be started, and none will be free."""
         with self._lock:
             while self._jobs and self._jobs[0][0].is_cancelled:
                 self._jobs.popleft()
@@ -67,6 +68,10 @@ class Lane:
         except RuntimeError:
             if not self._threads:
                 self._jobs.clear()
+                raise
+            if not threading.main_thread().is_alive():
+                # At the exit nobody may be left to cancel the calls that keep the threads busy.
+                self._jobs.pop()
                 raise
         else:
             self._threads.add(wakeup)

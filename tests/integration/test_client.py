@@ -637,6 +637,14 @@ async def main():
 asyncio.new_event_loop().run_until_complete(main())  # unlike asyncio.run, cancels no task
 """
 
+# As in early versions of Python 3.12.
+NO_THREAD_AT_EXIT = """
+import atexit, threading
+def refuse(thread):
+    raise RuntimeError("can't create new thread at interpreter shutdown")
+atexit.register(setattr, threading.Thread, "start", refuse)
+"""
+
 LOOP_ASKS = """
 import asyncio, sys, threading
 from palclient import AsyncClient
@@ -652,8 +660,8 @@ sys.stdin.readline()
 
 @pytest.mark.parametrize(
     "program",
-    [THREAD_ASKS, TASK_ASKS, LOOP_ASKS],
-    ids=["daemon thread", "task", "loop of a daemon thread"],
+    [THREAD_ASKS, TASK_ASKS, TASK_ASKS + NO_THREAD_AT_EXIT, LOOP_ASKS],
+    ids=["daemon thread", "task", "task, and no new thread", "loop of a daemon thread"],
 )
 def test_interpreter_exit_gives_up_pending_checkouts_in_the_same_request(program: str) -> None:
     """Exactly once: an abandoned checkout leaves no seat, even if its request is served later.
