@@ -357,7 +357,9 @@ class Session:
         """
         if self.is_foreign:
             return
-        now = began = monotonic()
+        # A signal handler may have interrupted the holder of this lock: that wait does not count.
+        with self.leases.lock:
+            now = began = monotonic()
         if not self.is_closed:
             # Set before collecting the ids, so that no checkout can start unnoticed.
             self.is_closed, self._returns.until = True, began + CHECKIN_S
