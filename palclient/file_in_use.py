@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from functools import lru_cache
 from time import sleep
 
 from palclient.platforms.files import open_to_read
@@ -29,6 +30,8 @@ def is_held(error: BaseException) -> bool:
     )
 
 
+# A new loop for each file would leave a cycle as garbage. Its state is per thread.
+@lru_cache(maxsize=2)
 def retry_while_held(wait: Callable[[float], None] = sleep) -> Retrying:
     """Return a loop that repeats a call while its file is held, then raises the last error."""
     from tenacity import Retrying, retry_if_exception, stop_after_attempt, wait_chain, wait_fixed
