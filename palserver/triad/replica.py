@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
+from functools import partial
 
 from palserver.model.seats import Record, Version
 from palserver.triad.etcd import OUT_OF_RANGE, Entry, Etcd, EtcdError, Json, revision_of
@@ -125,7 +126,8 @@ class Replica:
         stored: dict[str, bytes] = {}
         async for _, page in self._etcd.pages(TABLE):
             stored |= _values(page)
-        plan = replacing if self.head.contains(found) else merging
+        is_foreign = head.meta.cluster != self.head.meta.cluster
+        plan = replacing if self.head.contains(found) else partial(merging, is_foreign=is_foreign)
         last = head.mark
         for rows in split_rows(await asyncio.to_thread(plan, stored, self._copy.rows())):
             mark = last._replace(writes=last.writes + 1, is_repair=True)

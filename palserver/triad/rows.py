@@ -9,7 +9,16 @@ from itertools import count
 
 from palserver.model.json_fields import from_json, to_json
 from palserver.model.record_codec import records_from_json, records_to_json
-from palserver.model.seats import DEAD_LIMIT, FRESH, DeadId, Record, SeatRecord, Table, Version
+from palserver.model.seats import (
+    DEAD_LIMIT,
+    FRESH,
+    DeadId,
+    Record,
+    SeatRecord,
+    Table,
+    Version,
+    has_borrowed,
+)
 from palserver.triad.head import TABLE, Mark
 
 HELD = TABLE + "held/"
@@ -122,18 +131,28 @@ def replacing(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Rows:
     return {key: copy.get(key) for key in keys if copy.get(key) != stored.get(key)}
 
 
-def merging(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Rows:
+def merging(
+    stored: Mapping[str, bytes], copy: Mapping[str, bytes], *, is_foreign: bool = False
+) -> Rows:
     """Return the changes that add the checkouts of a copy which has gone another way.
 
     If both gave away the same seat, the holder gets another one, if need be beyond the pool. Then
     nothing is granted until enough seats are back.
+
+    ``is_foreign``: the copy is of another cluster. A client keeps a borrowed seat whose return
+    only this cluster has confirmed, so that seat is counted.
     """
     known = StoredTable()
     known.read(stored, FRESH, 0.0)
     added = {
         key: _seats(value)
         for key, value in copy.items()
-        if key.startswith(HELD) and key not in stored and not known.table.dead(key[len(HELD) :])
+        if key.startswith(HELD) and key not in stored
+    }
+    added = {
+        key: seats
+        for key, seats in added.items()
+        if not known.table.dead(key[len(HELD) :]) or (is_foreign and has_borrowed(seats))
     }
     wanted = {(seat.feature, seat.index) for seats in added.values() for seat in seats}
     indexes: dict[str, Iterator[int]] = {}

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from palclient import Client
+from palclient import Client, ConfigError
 from tests.children import wait_until
 from tests.triad.servers import LIMIT_S, assert_doctor_says, assert_kept
 
@@ -142,6 +142,9 @@ def test_an_old_server_that_was_down_joins_late(triad, tmp_path, monkeypatch):
     master = triad.start(*old.new)
     wait_for_warning(master, f"{old.node.servername} has never joined")
     with Client(triad.servername, timeout=30) as client:
+        # The new triad notes the id as returned, though its seats stay usable.
+        with pytest.raises(ConfigError, match="another triad has lent it"):
+            client.return_borrowed("F")
         client.borrow("F", count=2, for_s=3600)
     other = triad.take().body
 
