@@ -18,6 +18,7 @@ from palclient.transport import monotonic
 
 if TYPE_CHECKING:
     from palclient.client.client_base import BaseClient
+    from palclient.client.session import Session
 
 
 def _find_qt() -> Any:
@@ -54,33 +55,33 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
     def __init__(self, watched: BaseClient[Any] | BaseLease, parent: Any = None) -> None:
         super().__init__(parent)
         self._watched = watched
-        if isinstance(watched, BaseLease):
-            self._session = watched._session  # noqa: SLF001 - the same package
-        else:
-            self._session = watched._shared.open()  # noqa: SLF001 - the same package
         self._states: dict[str, LeaseState] = {}
         # Queued: the client reports on its own threads.
         self._changed.connect(self._report, QtCore.Qt.ConnectionType.QueuedConnection)
-        self._session.watchers.add(_WeakWatcher(self, self._session.watchers))
-        self._changed.emit()
+        self._watcher = _WeakWatcher(self)
+        if isinstance(watched, BaseLease):
+            self._watcher.attach(watched._session)  # noqa: SLF001 - the same package
+        else:
+            # Opening it here would read files and import httpx on the thread of the windows.
+            watched._shared.when_open(self._watcher.attach)  # noqa: SLF001 - the same package
 
     @Slot()  # type: ignore[untyped-decorator]
     def cancel(self) -> None:
         """Return the lease, or close the client with its checkouts under way. Does not block."""
-        session = self._session
         if isinstance(self._watched, Lease):
             # For a shared seat this ends only this use.
             self._watched.checkin(wait=False)
         elif isinstance(self._watched, BaseLease):
-            session.return_later(self._watched.id)
-        elif self._watched._shared.close() is not None:  # noqa: SLF001 - the same package
+            self._watched._session.return_later(self._watched.id)  # noqa: SLF001
+        elif session := self._watched._shared.close():  # noqa: SLF001 - the same package
             run(session.close_flow(0.0, is_followed=True), session.transport)
             session.close_later()
 
     def _read_states(self) -> dict[str, LeaseState]:
         if isinstance(self._watched, BaseLease):
             return {self._watched.id: self._watched.state}
-        return self._session.leases.states(monotonic())
+        session = self._watcher.session
+        return {} if session is None else session.leases.states(monotonic())
 
     def _report(self) -> None:
         """Emit what has changed since the last call."""
@@ -100,9 +101,15 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
 class _WeakWatcher:
     """Called by the client at every event; does not keep the monitor alive."""
 
-    def __init__(self, monitor: LeaseMonitor, watchers: set[Any]) -> None:
+    def __init__(self, monitor: LeaseMonitor) -> None:
         self._monitor = weakref.ref(monitor)
-        self._watchers = watchers
+        self.session: Session | None = None
+
+    def attach(self, session: Session) -> None:
+        """Watch this session from now on. From any thread."""
+        self.session = session
+        session.watchers.add(self)
+        self()
 
     def __call__(self) -> None:
         monitor = self._monitor()
@@ -113,4 +120,5 @@ class _WeakWatcher:
         except RuntimeError:
             # Qt has deleted its half of the object.
             pass
-        self._watchers.discard(self)
+        if self.session is not None:
+            self.session.watchers.discard(self)

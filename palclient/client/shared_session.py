@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from palclient.client.arguments import make_closed_error
 from palclient.client.session import Session
@@ -12,12 +13,13 @@ from palclient.runtime import process_exit
 class SharedSession:
     """Calls ``new_session`` on first use, and again in a forked child."""
 
-    __slots__ = ("_mutex", "_new_session", "_session", "is_closed")
+    __slots__ = ("_mutex", "_new_session", "_session", "_waiting", "is_closed")
 
     def __init__(self, new_session: Callable[[], Session]) -> None:
         self._new_session = new_session
         self._mutex = process_exit.Mutex()
         self._session: Session | None = None
+        self._waiting: list[Callable[[Session], None]] = []
         self.is_closed = False
 
     def open(self) -> Session:
@@ -27,7 +29,21 @@ class SharedSession:
                 raise make_closed_error()
             if self._session is None or self._session.is_foreign:
                 self._session = self._new_session()
+                self._announce(self._session)
             return self._session
+
+    def when_open(self, call: Callable[[Session], None]) -> None:
+        """Pass the session to ``call``: now, or on the thread that opens it. Does not block."""
+        # Appended first: a concurrent ``open`` finds the call, or its session is seen here.
+        self._waiting.append(call)
+        session = self._session
+        if session is not None and not session.is_foreign:
+            self._announce(session)
+
+    def _announce(self, session: Session) -> None:
+        with suppress(IndexError):
+            while self._waiting:
+                self._waiting.pop()(session)
 
     def close(self) -> Session | None:
         """Open no more sessions. Returns the session to close, or None."""
