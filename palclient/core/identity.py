@@ -208,7 +208,8 @@ def _compare(
     elif not node.reachable:
         found, message = Mismatch.NO_ANSWER, f"{entry} {silent}"
     elif triad is not None and node.cluster != triad.cluster:
-        found, message = Mismatch.OTHER_TRIAD, f"{entry} belongs to another triad{instead}"
+        why = ", or still serves alone; this triad names it" if right == str(entry) else instead
+        found, message = Mismatch.OTHER_TRIAD, f"{entry} belongs to another triad{why}"
     elif same:
         found = Mismatch.SAME_SERVER
         message = f"{entries[same[0]]} and {entry} are the same server{instead}"

@@ -169,7 +169,9 @@ ORDER = CheckKind(
     name="order",
     subject="SERVERNAME lists the three servers of one triad: primary, secondary, tertiary",
     reasons={
-        Mismatch.OTHER_TRIAD.value: _failure(_CORRECT_NAMES),
+        Mismatch.OTHER_TRIAD.value: _failure(
+            f"{_CORRECT_NAMES} If it is right, start that server with the license of this triad."
+        ),
         Mismatch.SAME_SERVER.value: _failure(_CORRECT_NAMES),
         Mismatch.PART_OF_TRIAD.value: _failure(
             "Name all three servers, or clients stop when this one does."

@@ -264,8 +264,11 @@ class Node:
         self.history.settle(limits, is_last=is_last)
 
     def _warn(self) -> None:
-        """Log each alert when it appears, and then daily."""
+        """Log each alert when it appears, and then daily; and when none of its kind is left."""
+        kinds = {each.kind for each in self._warned_at}
         self._warned_at = {each: self._warned_at.get(each, LONG_AGO) for each in self.alerts()}
+        for kind in sorted(kinds - {each.kind for each in self._warned_at}):
+            log.info("The %s warnings are over.", kind)
         for alert, warned_at in self._warned_at.items():
             if time.time() >= warned_at + REMIND_S:
                 self._warned_at[alert] = time.time()

@@ -98,6 +98,7 @@ def test_the_new_servers_wait_for_one_that_they_have_seen_serve(triad, line):
     old.wait_until_counted(grants[0])
     assert_kept(triad, *grants)
     assert triad.take(count=3).problem == "seats-taken"
+    wait_until(lambda: "triad warnings are over" in witness.said, "the log says so", LIMIT_S)
     wait_until(lambda: not any(node.warnings() for node in triad.nodes), "no warning is left")
 
 

@@ -71,6 +71,17 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
             [(Mismatch.NO_ANSWER, 2, "3@10.0.0.3 does not answer")],
         ),
         (
+            "1@a,2@b,3@c",
+            [node(PRIMARY, "two", ("1@a",)), node(SECONDARY), node(TERTIARY)],
+            [
+                (
+                    Mismatch.OTHER_TRIAD,
+                    0,
+                    "1@a belongs to another triad, or still serves alone; this triad names it",
+                )
+            ],
+        ),
+        (
             "9@x,2@b,3@c",
             [node(PRIMARY, "two", ("9@x", "8@y", "7@z")), node(SECONDARY), node(TERTIARY)],
             [
