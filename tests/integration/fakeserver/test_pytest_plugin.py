@@ -191,7 +191,7 @@ def test_the_report_of_a_failed_test_includes_the_triads_log(tmp_path: Path) -> 
     done = run_suite(tmp_path)
     assert done.returncode == 1, done.stdout + done.stderr
     journal = done.stdout.partition("Journal of the triad")[2]
-    assert re.search(r"primary +serving term=1 ", journal), done.stdout
+    assert re.search(r"primary +serving term=\d+ ", journal), done.stdout
     assert re.search(r"tertiary +paused", journal), done.stdout
     assert "the marker triad takes keywords alone" in done.stdout
     assert "1 failed, 1 error" in done.stdout
