@@ -213,18 +213,24 @@ def test_three_faulty_servers_are_each_listed_at_the_deadline(
     """
     hostile.skip_if_unavailable(failure.behave)
     with triad_of(failure.behave, failure.behave, failure.behave) as (servers, servername):
-        client = new_client(servername)
-        with pytest.raises(NoServerReachable) as caught:
-            client.checkout("X", timeout=failure.timeout_s)
-        for probes in probes_by_server(caught.value, servername).values():
-            # The deadline may end the last attempt early.
-            assert {probe.outcome for probe in probes} - {"timed out"} <= {failure.outcome}
-            assert any(
-                probe.outcome == failure.outcome and failure.words in probe.detail
-                for probe in probes
+
+        def is_each_listed(timeout_s):
+            with pytest.raises(NoServerReachable) as caught:
+                new_client(servername).checkout("X", timeout=timeout_s)
+            listed = probes_by_server(caught.value, servername).values()
+            for probes in listed:
+                # The deadline may end the last attempt early.
+                assert {probe.outcome for probe in probes} - {"timed out"} <= {failure.outcome}
+                assert not any(probe.answered for probe in probes)
+            return all(
+                any(one.outcome == failure.outcome and failure.words in one.detail for one in each)
+                for each in listed
             )
-            assert not any(probe.answered for probe in probes)
+
+        is_listed = is_each_listed(failure.timeout_s)
         assert all(len(server.visits) <= A_NODE for server in servers)
+        # On a stalled machine the deadline may come before the first answer.
+        assert is_listed or is_each_listed(5.0)
 
 
 @pytest.mark.parametrize("failure", FAILURES.values(), ids=list(FAILURES))

@@ -61,9 +61,12 @@ def take_somewhere(triad: FakeTriad, name: str) -> int:
 
 def in_use(triad: FakeTriad) -> int:
     """Return the number of taken seats at the master. Waits for a failover to end."""
-    usage = wait_for(lambda: triad.wait_for_master(LIMIT_S).inside("/v1/usage"), "usage")
-    assert usage is not None
-    return int(usage["features"][0]["in_use"])
+
+    def read_features():
+        # The master may hand over just now.
+        return (triad.wait_for_master(LIMIT_S).inside("/v1/usage") or {}).get("features")
+
+    return int(wait_for(read_features, "usage")[0]["in_use"])
 
 
 def was_killed_at(triad: FakeTriad, node: FakeNode, place: str) -> bool:
