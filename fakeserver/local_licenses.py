@@ -8,8 +8,8 @@ from socket import gethostname
 from typing import Any
 
 from palclient.client import borrowing
-from palclient.formats.license.machine import machine_ids
 from palclient.issuing import Feature, PublisherKey, issue_license
+from palclient.licenses.machine import machine_ids
 
 OTHER_MACHINE = "0200DEADBEEF"
 

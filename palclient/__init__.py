@@ -10,7 +10,7 @@ The import loads only this file; each name is imported from its module when it i
 
 import sys
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 # Type checkers and tools that freeze a program read these imports; they never run. The value is not
 # a constant, since a compiler such as Nuitka would drop the block.
@@ -58,24 +58,22 @@ if TYPE_CHECKING:
     from palclient.events import Returned as Returned
     from palclient.events import Suspect as Suspect
     from palclient.events import Waiting as Waiting
-    from palclient.formats.diagnostics import Diagnostic as Diagnostic
-    from palclient.formats.diagnostics import Problem as Problem
     from palclient.formats.ini import IniDocument as IniDocument
     from palclient.formats.ini import read_ini as read_ini
-    from palclient.formats.license.feature_lines import Component as Component
-    from palclient.formats.license.feature_lines import FeatureLine as FeatureLine
-    from palclient.formats.license.feature_lines import PackageLine as PackageLine
-    from palclient.formats.license.model import LicenseFile as LicenseFile
-    from palclient.formats.license.reader import read_license_file as read_license_file
-    from palclient.formats.license.server_lines import ServerLine as ServerLine
-    from palclient.formats.license.server_lines import VendorLine as VendorLine
-    from palclient.formats.lmstat import read_lmstat as read_lmstat
-    from palclient.formats.options_file import OptionGroup as OptionGroup
-    from palclient.formats.options_file import OptionRule as OptionRule
-    from palclient.formats.options_file import OptionsFile as OptionsFile
-    from palclient.formats.options_file import OtherOption as OtherOption
-    from palclient.formats.options_file import read_options_file as read_options_file
     from palclient.formats.servername import parse_servername as parse_servername
+    from palclient.licenses.file.feature_lines import Component as Component
+    from palclient.licenses.file.feature_lines import FeatureLine as FeatureLine
+    from palclient.licenses.file.feature_lines import PackageLine as PackageLine
+    from palclient.licenses.file.model import LicenseFile as LicenseFile
+    from palclient.licenses.file.reader import read_license_file as read_license_file
+    from palclient.licenses.file.server_lines import ServerLine as ServerLine
+    from palclient.licenses.file.server_lines import VendorLine as VendorLine
+    from palclient.licenses.options.reader import OptionGroup as OptionGroup
+    from palclient.licenses.options.reader import OptionRule as OptionRule
+    from palclient.licenses.options.reader import OptionsFile as OptionsFile
+    from palclient.licenses.options.reader import OtherOption as OtherOption
+    from palclient.licenses.options.reader import read_options_file as read_options_file
+    from palclient.lmstat.reader import read_lmstat as read_lmstat
     from palclient.models import BorrowedSeat as BorrowedSeat
     from palclient.models import Counters as Counters
     from palclient.models import Endpoint as Endpoint
@@ -95,6 +93,8 @@ if TYPE_CHECKING:
     from palclient.redirect.results import RedirectInterrupted as RedirectInterrupted
     from palclient.redirect.results import RedirectReport as RedirectReport
     from palclient.runtime.signals import install_signal_handlers as install_signal_handlers
+    from palclient.text.diagnostics import Diagnostic as Diagnostic
+    from palclient.text.diagnostics import Problem as Problem
     from palclient.translation import install_translation as install_translation
     from palclient.user_settings import save_servername as save_servername
 
@@ -114,14 +114,14 @@ _NAMES = {
     " LocalLicenseRefused",
     "events": "Acquired Event Lost MasterChanged Reacquired Recovered Resumed Returned"
     " Suspect Waiting",
-    "formats.diagnostics": "Diagnostic Problem",
+    "text.diagnostics": "Diagnostic Problem",
     "formats.ini": "IniDocument read_ini",
-    "formats.license.feature_lines": "Component FeatureLine PackageLine",
-    "formats.license.model": "LicenseFile",
-    "formats.license.reader": "read_license_file",
-    "formats.license.server_lines": "ServerLine VendorLine",
-    "formats.lmstat": "read_lmstat",
-    "formats.options_file": "OptionGroup OptionRule OptionsFile OtherOption read_options_file",
+    "licenses.file.feature_lines": "Component FeatureLine PackageLine",
+    "licenses.file.model": "LicenseFile",
+    "licenses.file.reader": "read_license_file",
+    "licenses.file.server_lines": "ServerLine VendorLine",
+    "lmstat.reader": "read_lmstat",
+    "licenses.options.reader": "OptionGroup OptionRule OptionsFile OtherOption read_options_file",
     "formats.servername": "parse_servername",
     "models": "BorrowedSeat Counters Endpoint FeatureUsage Grant Holder LeaseState"
     " NodeStatus Probe ServerName TriadStatus",

@@ -20,13 +20,13 @@ from palclient.formats.access_key import (
     read_access_key,
     refuse_appended,
 )
-from palclient.formats.excerpt import clip, printable
 from palclient.formats.ini import IniDocument, IniWarning, explain_missing, read_ini
 from palclient.formats.ini_settings import find_ignored, list_unused
 from palclient.formats.proxy import Proxy
 from palclient.formats.proxy_settings import PROXY_VARIABLE, ProxySettings, read_proxy_settings
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
+from palclient.text.excerpt import clip, printable
 from palclient.values import Value, field, quoted, replace
 
 APP = "palclient"

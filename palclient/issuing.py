@@ -18,18 +18,18 @@ from datetime import UTC, date, datetime
 from typing import TypeVar
 
 from palclient.errors import ConfigError
-from palclient.formats.diagnostics import Diagnostic, format_diagnostic
-from palclient.formats.enforcement import not_served
-from palclient.formats.judgment import POOL_LIMIT, judge_files
-from palclient.formats.license.feature_lines import format_date
-from palclient.formats.license.lexer import split_lines
-from palclient.formats.license.local import TRIAL_DAYS_LIMIT, explain_not_local
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.request import Server, check_one_machine
-from palclient.formats.license.signing import SigningKey, new_key, read_key, write_key
-from palclient.formats.license.templates import sign_license
-from palclient.formats.versions import version_key
+from palclient.licenses.enforcement import not_served
+from palclient.licenses.file.feature_lines import format_date
+from palclient.licenses.file.lexer import split_lines
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.signing import SigningKey, new_key, read_key, write_key
+from palclient.licenses.file.templates import sign_license
+from palclient.licenses.judgment import POOL_LIMIT, judge_files
+from palclient.licenses.local import TRIAL_DAYS_LIMIT, explain_not_local
+from palclient.licenses.request import Server, check_one_machine
+from palclient.licenses.versions import version_key
+from palclient.text.diagnostics import Diagnostic, format_diagnostic
 from palclient.values import quoted
 
 __all__ = ["Feature", "PublisherKey", "Server", "issue_license"]

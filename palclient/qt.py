@@ -18,8 +18,8 @@ from palclient.dialog.loop import run_dialog
 from palclient.dialog.qt_view import QtView
 from palclient.errors import ConfigError
 from palclient.models import LeaseState
+from palclient.platforms.clock import monotonic
 from palclient.runtime.threads import run
-from palclient.transport import monotonic
 
 
 def _find_qt() -> Any:

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
+from palclient.atomic_write import create_file, replace_file
 from palclient.config import (
     INI_VARIABLE,
     SERVERNAME_VARIABLE,
@@ -22,7 +23,6 @@ from palclient.folders import USER_DIRECTORY
 from palclient.formats.ini import read_ini
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.redirect.atomic_write import create_file, replace_file
 from palclient.redirect.edit import EditRequest, plan_edit, plan_new_file
 from palclient.redirect.results import FileChange, Status, spliced
 from palclient.values import quoted

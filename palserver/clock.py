@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import NamedTuple
+
+from palclient.platforms.clock import monotonic
 
 
 class Clock(NamedTuple):
@@ -29,12 +30,4 @@ def wall_s() -> float:
 def elapsed_s() -> float:
     """Return the seconds since some moment before the start of this process."""
     clock = CURRENT.get()
-    if clock is not None:
-        return clock.elapsed_s()
-    # Each of these counts the time that the machine sleeps, since leases end meanwhile.
-    if sys.platform == "linux":
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
-    elif sys.platform == "win32":  # noqa: RET505 - for mypy
-        return time.monotonic()
-    else:
-        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    return monotonic() if clock is None else clock.elapsed_s()

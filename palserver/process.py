@@ -18,12 +18,12 @@ from palserver.serving.acts import recording
 from palserver.serving.administration import Administration
 from palserver.serving.node import Node
 from palserver.site import late_addresses, machine
-from palserver.site.admin_channel import Execute, accept_commands
-from palserver.site.debug_log import DebugLog
 from palserver.site.files import Files, read_files, with_defaults
 from palserver.site.license_lock import LicenseLock
 from palserver.site.settings import Settings
-from palserver.site.state_folder import claim_folder
+from palserver.state.admin_channel import Execute, accept_commands
+from palserver.state.debug_log import DebugLog
+from palserver.state.state_folder import claim_folder
 from palserver.store.sqlite import SqliteStore
 from palserver.triad.growth import shrink
 from palserver.web.listener import WebServer, raise_descriptor_limit

@@ -1,6 +1,6 @@
 """Signed license texts, as a publisher would send them."""
 
-from palclient.formats.license.reader import read_license_file
+from palclient.licenses.file.reader import read_license_file
 
 
 def signed(key, head, *lines):

@@ -37,7 +37,7 @@ PURE = frozenset(
 
 LAZY_PURE_IMPORTS = {
     # inet_pton parses an address without network access.
-    "palclient.formats.lexical": "socket",
+    "palclient.text.lexical": "socket",
     "palserver.licensing.license_file": "cryptography",
     "palserver.wire.guard": "cryptography",
 }
@@ -46,6 +46,9 @@ LAZY_PURE_IMPORTS = {
 PURE_PACKAGES = (
     "palclient.core",
     "palclient.formats",
+    "palclient.licenses",
+    "palclient.lmstat",
+    "palclient.text",
     "fakeserver.model",
     "fakeserver.consensus",
     "fakeserver.node",
@@ -58,10 +61,10 @@ PURE_PACKAGES = (
 
 ACTING = (
     # They open files: license and options files, signing keys, the network adapters of Linux.
-    "palclient.formats.source",
-    "palclient.formats.site_files",
-    "palclient.formats.license.signing",
-    "palclient.formats.license.machine",
+    "palclient.text.source",
+    "palclient.licenses.site_files",
+    "palclient.licenses.file.signing",
+    "palclient.licenses.machine",
     # They apply the faults, which the other modules of their package describe.
     "fakeserver.faults.injector",
     "fakeserver.faults.connections",
@@ -73,6 +76,9 @@ SHARED = (
     "palclient.errors",
     "palclient.events",
     "palclient.formats",
+    "palclient.licenses",
+    "palclient.lmstat",
+    "palclient.text",
     "palclient.models",
     "palclient.values",
 )
@@ -102,13 +108,13 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
     "palclient.client.async_client": {
         "asyncio": frozenset({"sleep"})
     },  # sleep(0), to deliver the last events
-    "palclient.redirect.atomic_write": {
+    "palclient.atomic_write": {
         # The default for the pauses of ``file_in_use``.
         "time": frozenset({"sleep"}),
     },
     "palclient.file_in_use": {"time": frozenset({"sleep"})},
     # Parses an address without network access.
-    "palclient.formats.lexical": {"socket": frozenset({"AF_INET6", "inet_pton"})},
+    "palclient.text.lexical": {"socket": frozenset({"AF_INET6", "inet_pton"})},
     "palclient.client.client_base": {"ssl": frozenset({"SSLContext"})},  # an annotation
     "palclient.client.local_license": {"socket": frozenset({"gethostname"})},  # for HOSTNAME=
     # A condition wakes waiting threads.
@@ -119,10 +125,14 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
 """What a module outside IMPURE_PARTS may import from IMPURE_MODULES, name by name."""
 
 STDLIB_ONLY = (
+    "palclient.atomic_write",
     "palclient.errors",
     "palclient.file_in_use",
     "palclient.platforms",
     "palclient.formats",
+    "palclient.licenses",
+    "palclient.lmstat",
+    "palclient.text",
     "palclient.models",
     "palclient.redirect",
     "palclient.translation",
@@ -334,7 +344,7 @@ def test_the_formats_need_only_the_standard_library() -> None:
         if any(within(module.name, each) for each in STDLIB_ONLY)
         for found in imports(module.tree)
         if found.top not in {*sys.stdlib_module_names, "tenacity"} and not _own_kind(found)
-        if module.name != "palclient.formats.license.signing"  # imports its extra inside functions
+        if module.name != "palclient.licenses.file.signing"  # imports its extra inside functions
         if module.name != "palclient.platforms.windows.services"  # only palserver imports it
     ]
     _check_none(offences, "These may import only the standard library")

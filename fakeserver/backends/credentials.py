@@ -153,8 +153,8 @@ def with_server_key(own: Credentials, key_file: str, license_file: str | None) -
         ValueError: There is no license file.
         FakeTriadError: The key cannot be read, or no client would accept it.
     """
-    from palclient.formats.license.reader import read_license_file
-    from palclient.formats.license.signing import read_key
+    from palclient.licenses.file.reader import read_license_file
+    from palclient.licenses.file.signing import read_key
 
     if not license_file:
         raise ValueError("--server-key needs --license.")
@@ -190,8 +190,8 @@ def _signing_keys(
 ) -> tuple[tuple[str, ...], Callable[[str], str], tuple[str, ...]]:
     """Return the private keys of the nodes, ``license_until``, and the publisher's public key."""
     from fakeserver.model.license_files import format_license
-    from palclient.formats.license.reader import read_license_file
-    from palclient.formats.license.signing import new_key
+    from palclient.licenses.file.reader import read_license_file
+    from palclient.licenses.file.signing import new_key
     from palserver.licensing.served_lines import licensed_lines
 
     publisher, servers = new_key(), [new_key() for _ in Role]

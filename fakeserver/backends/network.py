@@ -11,8 +11,8 @@ from fakeserver.backends.credentials import VARIABLE
 from fakeserver.backends.triad_config import TriadConfig
 from fakeserver.http.ports import bound, first_free
 from fakeserver.model.errors import FakeTriadError
-from palclient.formats.license.hostid import is_hostid_of
-from palclient.formats.license.machine import machine_ids
+from palclient.licenses.file.hostid import is_hostid_of
+from palclient.licenses.machine import machine_ids
 from palserver.licensing.license_file import WRONG_HOST
 from palserver.model.addresses import is_loopback
 from palserver.model.roles import Role

@@ -15,8 +15,8 @@ from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.license_source import read_options
 from palclient import __version__
 from palclient.errors import LicenseFileError
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.server_lines import ServerLine
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.server_lines import ServerLine
 from palserver.model.addresses import is_loopback
 from palserver.model.node_config import GRANTS, REPLICATED
 from palserver.model.roles import Role
@@ -235,7 +235,7 @@ def read_triad(path: str) -> LicenseFile:
         LicenseFileError: the file cannot be read.
     """
     from fakeserver.model.license_files import triad_objection
-    from palclient.formats.license.reader import read_license_file
+    from palclient.licenses.file.reader import read_license_file
 
     read = read_license_file(path)
     reason = triad_objection(read)

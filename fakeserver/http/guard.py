@@ -9,7 +9,7 @@ import hmac
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
-from palclient.formats.lexical import comparable_host
+from palclient.text.lexical import comparable_host
 from palserver.wire.codec import Headers, Refused, Reply
 from palserver.wire.guard import Guard, Signer
 

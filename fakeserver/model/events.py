@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import Message
-from palclient.formats.options_file import OptionsFile
+from palclient.licenses.options.reader import OptionsFile
 from palserver.model.requests import (  # noqa: F401 - faults of users import them from here
     Checkout,
     ClientCall,

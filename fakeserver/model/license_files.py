@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from palclient.errors import ConfigError
-from palclient.formats.lexical import comparable_host
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.server_lines import ServerLine
-from palclient.formats.license.signing import SigningKey, new_key
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.server_lines import ServerLine
+from palclient.licenses.file.signing import SigningKey, new_key
+from palclient.text.lexical import comparable_host
 from palserver.licensing.license_file import BAD_FILE, Objection
 from palserver.model.node_config import DEFAULT_VENDOR
 
@@ -36,8 +36,8 @@ def serving_order(files: Sequence[LicenseFile]) -> tuple[tuple[ServerLine, ...],
     Files with the same hosts in different orders give the alphabetical order. The lines are those
     of the first file.
 
-    >>> from palclient.formats.license.model import LicenseFile
-    >>> from palclient.formats.license.server_lines import ServerLine
+    >>> from palclient.licenses.file.model import LicenseFile
+    >>> from palclient.licenses.file.server_lines import ServerLine
     >>> b, a = ServerLine(host="b", hostid="ANY"), ServerLine(host="A", hostid="ANY")
     >>> here, there = LicenseFile(servers=(b, a)), LicenseFile(servers=(a, b))
     >>> [line.host for line in serving_order([here, there])[0]]

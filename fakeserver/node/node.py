@@ -14,7 +14,7 @@ from fakeserver.consensus.states import LEADING, ReplicaState
 from fakeserver.model import events
 from fakeserver.model.peer_messages import Reply as PeerReplyMessage
 from fakeserver.node.pending import UnackedReplies
-from palclient.formats.options_file import OptionsFile
+from palclient.licenses.options.reader import OptionsFile
 from palserver.licensing.option_rules import OptionRules, rules_of
 from palserver.licensing.service import LicenseService
 from palserver.licensing.usage_log import UsageEvent

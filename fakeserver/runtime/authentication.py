@@ -12,8 +12,8 @@ from fakeserver.http.guard import NodeGuard, new_signer
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
 from palclient.errors import ConfigError
-from palclient.formats.lexical import comparable_host
-from palclient.formats.pem import load_ca_file
+from palclient.text.lexical import comparable_host
+from palclient.text.pem import load_ca_file
 from palserver.wire.guard import Signer, digest_key
 
 # Otherwise OpenSSL asks for it on the terminal, and a service waits forever.

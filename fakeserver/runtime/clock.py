@@ -2,22 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 
-now_s: Callable[[], float]
+from palclient.platforms.clock import monotonic
+
+now_s = monotonic
 """Return the reading of the clock, in seconds."""
-
-if sys.platform == "linux":
-    now_s = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
-elif sys.platform == "win32":
-    now_s = time.monotonic
-else:  # macOS: CLOCK_MONOTONIC counts sleep, time.monotonic() does not
-    now_s = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
-
 
 wall_s: Callable[[], float] = time.time
 """Return the wall clock, in seconds since 1970. It can be set at any time."""

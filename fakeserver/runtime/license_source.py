@@ -12,8 +12,8 @@ from datetime import date
 from fakeserver.model.config import Settings
 from fakeserver.runtime.clock import wall_epoch_s
 from palclient.errors import LicenseFileError
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.options_file import OptionsFile, read_options_file
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palserver.model.addresses import named
 from palserver.model.license_lines import LicensedLine, last_day
 from palserver.model.node_config import DEFAULT_VENDOR, NodeConfig
@@ -56,8 +56,8 @@ def read_license(settings: Settings) -> LicenseSource:
         return LicenseSource(config=config)
     # Loaded only by nodes with a license file.
     from fakeserver.model.license_files import places, triad_objection
-    from palclient.formats import enforcement
-    from palclient.formats.license.reader import read_license_file
+    from palclient.licenses import enforcement
+    from palclient.licenses.file.reader import read_license_file
     from palserver.licensing import license_file, served_lines
 
     read = read_license_file(settings.license_file)
@@ -88,7 +88,7 @@ def read_license(settings: Settings) -> LicenseSource:
 
 def stand_in(name: str, line: LicensedLine) -> str:
     """Return the license line with which the test publisher (``signed=True``) signs these terms."""
-    from palclient.formats.license.feature_lines import format_date
+    from palclient.licenses.file.feature_lines import format_date
 
     day = last_day(line.until_s)
     expiry = day if day == "permanent" else format_date(date.fromisoformat(day))

@@ -109,7 +109,7 @@ class NodeRuntime:
         """Record the options and their errors in the journal. Lines with errors are ignored."""
         options = self._config.options
         if options is not None:
-            from palclient.formats.enforcement import check_options_enforced
+            from palclient.licenses.enforcement import check_options_enforced
 
             problems = options.problems + check_options_enforced(options, self._license.file)
             facts = {

@@ -8,8 +8,8 @@ from typing import Any
 from palclient.cli.arguments import add_server_arguments, duration, seconds
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table
-from palclient.formats.excerpt import printable
 from palclient.models import BorrowedSeat
+from palclient.text.excerpt import printable
 
 
 def add_to(commands: Any) -> None:

@@ -1,6 +1,6 @@
 """Status and usage in the shape of ``lmutil lmstat -a``, which monitoring tools read.
 
-`palclient.formats.lmstat` reads it back. No client's name can add a line or shift a column.
+`palclient.lmstat.reader` reads it back. No client's name can add a line or shift a column.
 """
 
 from __future__ import annotations
@@ -10,10 +10,8 @@ from collections.abc import Iterator, Sequence
 from datetime import date, datetime
 
 from palclient.cli.output import pluralize
-from palclient.formats.excerpt import as_word
-from palclient.formats.lexical import comparable_host
-from palclient.formats.license.feature_lines import format_date
-from palclient.formats.lmstat_features import DAYS
+from palclient.licenses.file.feature_lines import format_date
+from palclient.lmstat.features import DAYS
 from palclient.models import (
     DEFAULT_PORTS,
     ROLES,
@@ -23,6 +21,8 @@ from palclient.models import (
     SeatHolder,
     TriadStatus,
 )
+from palclient.text.excerpt import as_word
+from palclient.text.lexical import comparable_host
 
 # Tools expect a vendor daemon; this is the default of `palclient license new`.
 VENDOR = "palisade"

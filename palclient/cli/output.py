@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, TextIO
 
 from palclient.cli.exit_codes import ExitCode, get_exit_code
 from palclient.errors import PalError
-from palclient.formats.excerpt import printable
 from palclient.platforms.console import enable_escapes, is_closed_pipe
+from palclient.text.excerpt import printable
 
 Progress = Callable[[int, int], None]
 if TYPE_CHECKING:

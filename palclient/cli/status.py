@@ -22,10 +22,10 @@ from palclient.core.identity import (
 )
 from palclient.errors import TriadUnavailable
 from palclient.flexnet_settings import Outranking, find_outranking
-from palclient.formats.excerpt import printable
-from palclient.formats.lmstat import SIZE_LIMIT_BYTES, LmstatReport, read_lmstat
+from palclient.lmstat.reader import SIZE_LIMIT_BYTES, LmstatReport, read_lmstat
 from palclient.models import FeatureUsage, NodeStatus, SeatHolder, TriadStatus
 from palclient.platforms import REFUSAL_S
+from palclient.text.excerpt import printable
 
 WATCH_S = 2.0
 
@@ -164,7 +164,7 @@ def _ask(client: Client, options: argparse.Namespace) -> Report:
 
 
 def _read(options: argparse.Namespace) -> Report:
-    from palclient.formats.source import STDIN, read_chunks
+    from palclient.text.source import STDIN, read_chunks
 
     if options.servers or options.ini or options.app or options.ini_name or options.watch:
         options.parser.error(

@@ -24,10 +24,11 @@ from palclient.core.flow import Flow, Step
 from palclient.errors import PalError
 from palclient.events import Listener
 from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
+from palclient.platforms.clock import monotonic
 from palclient.runtime import threads
 from palclient.runtime.event_loop import LoopRun, require_loop, run
 from palclient.runtime.loop_event_dispatch import LoopEventDispatcher
-from palclient.transport import AnyTransport, monotonic
+from palclient.transport import AnyTransport
 from palclient.transport.httpx_adapter import (
     AsyncHttpxClient,
     AsyncHttpxTransport,

@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+from palclient.atomic_write import create_file, discard, replace_file
 from palclient.core.borrowing import Owner, SeatFile, read_seat_file
 from palclient.errors import ConfigError, explain
 from palclient.file_in_use import open_when_free
 from palclient.folders import find_borrowed_directory
-from palclient.formats.license.machine import read_uuid_ids
+from palclient.licenses.machine import read_uuid_ids
 from palclient.platforms.files import make_private_directory, try_lock
 from palclient.platforms.machine import read_machine_id, read_user_id
-from palclient.redirect.atomic_write import create_file, discard, replace_file
 
 # Our own limit: a real file has a few thousand bytes, mostly the license.
 MAX_BYTES = 4 * 1024 * 1024

@@ -24,9 +24,9 @@ from palclient.core.server_selection import RequestContext, Served, Unanswered
 from palclient.core.signatures import Verifier
 from palclient.errors import ConfigError, FeatureNotLicensed, PalError
 from palclient.events import Event
-from palclient.formats.versions import version_key
+from palclient.licenses.versions import version_key
 from palclient.models import BorrowedSeat, Grant
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
 # For the question whether loans were removed; the next checkout asks again.

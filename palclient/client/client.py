@@ -24,8 +24,9 @@ from palclient.client.lease_view import BaseLease
 from palclient.client.returns import CHECKIN_S
 from palclient.events import Listener
 from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
+from palclient.platforms.clock import monotonic
 from palclient.runtime.threads import run
-from palclient.transport import AnyTransport, monotonic
+from palclient.transport import AnyTransport
 from palclient.transport.httpx_adapter import (
     BlockingClient,
     BlockingTransport,

@@ -311,7 +311,7 @@ def _make_verifier(publisher_keys: tuple[bytes, ...]) -> Verifier | None:
     """Return what checks signed answers; None if unsigned ones count."""
     if not publisher_keys:
         return None
-    from palclient.formats.license.signing import require_cryptography
+    from palclient.licenses.file.signing import require_cryptography
     from palclient.transport.signed import new_verifier
 
     require_cryptography()

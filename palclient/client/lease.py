@@ -11,9 +11,9 @@ from palclient.client.arguments import (
 from palclient.client.lease_view import BaseLease
 from palclient.models import BorrowedSeat
 from palclient.platforms import MAX_WAIT_S
+from palclient.platforms.clock import monotonic
 from palclient.runtime.thread_loop import LONG_SLICE_S
 from palclient.runtime.threads import run
-from palclient.transport import monotonic
 
 
 class Lease(BaseLease):

@@ -17,7 +17,7 @@ from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, explain_end
 from palclient.errors import ConfigError, LeaseForked, LeaseLost
 from palclient.models import BorrowedSeat, Endpoint, Grant, LeaseState
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from palclient.core.flow import Flow, Result
 from palclient.events import Event, Listener, Returned
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import new_lock
 from palclient.runtime.event_dispatch import AnyDispatcher
-from palclient.transport.clock import monotonic
-from palclient.transport.threads import new_lock
 
 
 class Listeners:

@@ -20,16 +20,16 @@ from palclient.core.flow import Flow, Result
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.errors import ConfigError, LocalLicenseRefused, PalError
-from palclient.formats.license.feature_lines import FeatureLine, parse_date
-from palclient.formats.license.hostid import is_hostid_of
-from palclient.formats.license.local import explain_not_local, find_trial_days, is_trial
-from palclient.formats.license.machine import machine_ids
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.signing import Signature, check_signature, read_sign
-from palclient.formats.versions import version_key
+from palclient.licenses.file.feature_lines import FeatureLine, parse_date
+from palclient.licenses.file.hostid import is_hostid_of
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.signing import Signature, check_signature, read_sign
+from palclient.licenses.local import explain_not_local, find_trial_days, is_trial
+from palclient.licenses.machine import machine_ids
+from palclient.licenses.versions import version_key
 from palclient.models import Grant
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 
 DAY_S = 86_400
 

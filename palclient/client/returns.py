@@ -10,7 +10,7 @@ from palclient.core.lease_table import LeaseTable
 from palclient.core.protocol import MAX_IDS
 from palclient.core.server_selection import RequestContext
 from palclient.events import Event, Returned
-from palclient.transport.clock import monotonic
+from palclient.platforms.clock import monotonic
 
 # The limit for returning seats; afterwards the renewal thread repeats the request.
 CHECKIN_S = 2.0

@@ -35,13 +35,14 @@ from palclient.errors import ConfigError, NoServerReachable, PalError, SeatsTake
 from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned
 from palclient.folders import has_borrowed_files
 from palclient.models import BorrowedSeat, Counters, FeatureUsage, TriadStatus
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import new_lock, start_thread
 from palclient.runtime import process_exit
 from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
 from palclient.runtime.flow_run import Stoppable
 from palclient.runtime.parent_check import new_parent_check
 from palclient.runtime.renewal_thread import RenewalThread
-from palclient.transport import AnyTransport, monotonic
-from palclient.transport.threads import new_lock, start_thread
+from palclient.transport import AnyTransport
 from palclient.values import replace
 
 # Shorter leases do not shorten the attempts of a caller. T, a twelfth of this ttl, is 1 s.

@@ -26,9 +26,9 @@ from palclient.errors import PalError, TriadUnavailable
 from palclient.formats.access_key import AccessKey
 from palclient.models import ServerName
 from palclient.platforms import MAX_WAIT_S
+from palclient.platforms.clock import monotonic
 from palclient.runtime.process_exit import Mutex
 from palclient.runtime.thread_loop import LONG_SLICE_S
-from palclient.transport import monotonic
 
 # How long a seat without users is kept: the next task of a pool often follows at once.
 LINGER_S = 2.0

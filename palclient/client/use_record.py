@@ -6,12 +6,12 @@ import json
 from contextlib import suppress
 from hashlib import sha256
 
+from palclient.atomic_write import create_file, replace_file
 from palclient.core.borrowing import LATEST_S
 from palclient.errors import ConfigError, explain
 from palclient.file_in_use import open_when_free
 from palclient.folders import find_state_directory
 from palclient.platforms.files import make_private_directory
-from palclient.redirect.atomic_write import create_file, replace_file
 
 FORMAT = 1
 _READ_BYTES = 4096

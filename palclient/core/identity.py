@@ -8,8 +8,8 @@ from enum import Enum
 
 from palclient.core.flow import Outcome
 from palclient.core.topology import Topology
-from palclient.formats.lexical import comparable_host
 from palclient.models import ROLES, Endpoint, NodeStatus, Role, ServerName
+from palclient.text.lexical import comparable_host
 from palclient.values import Value
 
 _PLACES = ("first", "second", "third")

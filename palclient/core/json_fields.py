@@ -6,8 +6,8 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
-from palclient.formats.excerpt import printable
 from palclient.models import Role
+from palclient.text.excerpt import printable
 
 MAX_SECONDS = 1e9  # the protocol's limit, thirty years
 MAX_INTEGER = 2**53  # beyond it JSON readers differ

@@ -26,7 +26,7 @@ from palclient.core.json_fields import (
     read_text,
     reject_member,
 )
-from palclient.formats.versions import version_key
+from palclient.licenses.versions import version_key
 from palclient.models import Grant, Holder, Role
 from palclient.values import Value, replace
 

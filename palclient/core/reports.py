@@ -41,7 +41,6 @@ from palclient.core.routing import ask_master
 from palclient.core.server_selection import LAST_EVENTS_S, RequestContext, Unanswered
 from palclient.core.topology import NodeFailed, observe
 from palclient.errors import TriadUnavailable
-from palclient.formats.excerpt import printable
 from palclient.models import (
     FeatureUsage,
     Holder,
@@ -51,6 +50,7 @@ from palclient.models import (
     SeatHolder,
     TriadStatus,
 )
+from palclient.text.excerpt import printable
 from palclient.values import Value, replace
 
 # The maximum number of configuration digests that are read from a status.

@@ -12,10 +12,10 @@ from palclient.diagnosis import catalog
 from palclient.diagnosis.catalog import CheckKind, Verdict
 from palclient.diagnosis.facts import Facts
 from palclient.errors import CheckoutDenied, PalError, TriadUnavailable
-from palclient.formats.excerpt import printable
-from palclient.formats.license.checks import check_expiry, check_servername
 from palclient.formats.search_path import names_only
+from palclient.licenses.file.checks import check_expiry, check_servername
 from palclient.models import DEFAULT_PORTS, FeatureUsage, NodeStatus
+from palclient.text.excerpt import printable
 from palclient.values import Value
 
 SLOW_S = 0.5

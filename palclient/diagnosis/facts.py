@@ -8,7 +8,7 @@ from palclient.config import Config
 from palclient.core.identity import IdentityFinding, Mismatch, compare_identity
 from palclient.errors import PalError
 from palclient.flexnet_settings import Outranking
-from palclient.formats.license.model import LicenseFile
+from palclient.licenses.file.model import LicenseFile
 from palclient.models import Endpoint, FeatureUsage, Grant, NodeStatus, TriadStatus
 from palclient.values import Value
 

@@ -26,10 +26,10 @@ from palclient.diagnosis.facts import Facts
 from palclient.errors import ConfigError, PalError
 from palclient.flexnet_settings import find_outranking
 from palclient.formats.access_key import AccessKey
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.lmstat import read_lmstat
+from palclient.licenses.file.reader import read_license_file
+from palclient.lmstat.reader import read_lmstat
 from palclient.models import Endpoint, FeatureUsage, ServerName, TriadStatus
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 from palclient.values import Value, replace
 
 # Each step's share of the total timeout; the rest is for the checks. By default, the status waits

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from palclient.atomic_write import create_file, replace_file
 from palclient.client.local_license import find_license
 from palclient.errors import ConfigError, LicenseFileError, LocalLicenseRefused, explain
-from palclient.formats.license.reader import read_license_file
-from palclient.redirect.atomic_write import create_file, replace_file
+from palclient.licenses.file.reader import read_license_file
 
 # A license that is refused for one of these causes may be good on another day.
 _PASSING = frozenset({"not-started", "clock", "state"})

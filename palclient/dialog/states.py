@@ -26,12 +26,12 @@ from palclient.errors import (
     TriadUnavailable,
 )
 from palclient.events import Waiting
-from palclient.formats.excerpt import printable
 from palclient.formats.servername import parse_servername
 from palclient.models import SeatHolder, ServerName
+from palclient.platforms.clock import monotonic
 from palclient.runtime.background import BackgroundCall
+from palclient.text.excerpt import printable
 from palclient.translation import mark, translate
-from palclient.transport import monotonic
 from palclient.values import Value, replace
 
 # A seat that comes sooner needs no window.

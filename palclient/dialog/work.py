@@ -29,8 +29,8 @@ from palclient.core.retry import RetryPolicy
 from palclient.errors import CheckoutDenied, ConfigError, PalError
 from palclient.events import Event, Waiting
 from palclient.formats.access_key import ACCESS_KEY_VARIABLE, hide_access_key, parse_access_key
-from palclient.formats.excerpt import printable
 from palclient.models import SeatHolder, ServerName
+from palclient.text.excerpt import printable
 from palclient.values import Value
 
 # The arguments of ``checkout`` that choose its client, and those that make its request.
@@ -115,7 +115,7 @@ class Work:
 
     def look_around(self) -> Surroundings:
         """Read the configuration and the ID of this computer."""
-        from palclient.formats.license.machine import machine_ids
+        from palclient.licenses.machine import machine_ids
         from palclient.user_settings import find_user_file
 
         servers, source, can_save = "", "", False

@@ -1,6 +1,5 @@
-"""Text to values: SERVERNAME, INI files, license files, options files.
+"""The INI file and SERVERNAME, and the other settings that tell a client how to reach a server.
 
-Belongs here: parsing, checking and writing of the field's file formats; the standard library only.
-Does not: anything that talks to a server, or that decides which file to read (`config`).
-`fakeserver` shares these modules; it shares nothing else with `palclient` but `errors`.
+These modules parse, check and write text, with the standard library only. `config` decides which
+file is read.
 """

@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from functools import lru_cache
 
 from palclient.errors import IniError
-from palclient.formats.excerpt import clip
-from palclient.formats.lexical import BLANKS, LINE_END, QUOTES
 from palclient.formats.servername import parse_servername
-from palclient.formats.source import FileKind, Source, read_source, refuse_nul
 from palclient.models import ServerName
+from palclient.text.excerpt import clip
+from palclient.text.lexical import BLANKS, LINE_END, QUOTES
+from palclient.text.source import FileKind, Source, read_source, refuse_nul
 from palclient.values import Value, field, replace
 
 KEY = "SERVERNAME"

@@ -9,10 +9,10 @@ import re
 from collections.abc import Iterator, Mapping
 from itertools import islice
 
-from palclient.formats.excerpt import clip
 from palclient.formats.ini import IniDocument, IniWarning
 from palclient.formats.ini_guesses import fold_name, match_similar_name, match_usual_name
-from palclient.formats.lexical import BLANKS, LINE_END
+from palclient.text.excerpt import clip
+from palclient.text.lexical import BLANKS, LINE_END
 
 KEYS = ("TLS", "CAFILE", "PROXY")
 _OFF = frozenset({"no", "false", "off", "0", "none"})

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Mapping
 
-from palclient.formats.lexical import QUOTES
+from palclient.text.lexical import QUOTES
 
 # Windows expands %NAME% in a value of the type REG_EXPAND_SZ.
 _SERVER = re.compile(r"(?:[0-9]*|%\w+%)@[^\\/]+")

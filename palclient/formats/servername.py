@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 
 from palclient.errors import ServerNameError
-from palclient.formats.lexical import BLANKS, IPV4, PORT_LIMIT, QUOTES, find_duplicate, parse_ipv6
 from palclient.models import Endpoint, ServerName
+from palclient.text.lexical import BLANKS, IPV4, PORT_LIMIT, QUOTES, find_duplicate, parse_ipv6
 
 _EDGES = f"{BLANKS}\r\n"
 _LENGTH_LIMIT = 1000  # characters; a triad of the longest host names has 780
@@ -108,8 +108,8 @@ def _make_error(
     text: str, *, where: str | None, path: str | None, line: int | None, column: int
 ) -> ServerNameError:
     """Return the error that explains why ``text`` is refused, and what to write instead (N6)."""
-    from palclient.formats.excerpt import mark_position
     from palclient.formats.servername_hints import FORM, correct, find_mistake
+    from palclient.text.excerpt import mark_position
 
     body = _trim(text)
     mistake = find_mistake(body, limit=_LENGTH_LIMIT)

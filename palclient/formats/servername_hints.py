@@ -9,8 +9,8 @@ import re
 import unicodedata
 from dataclasses import dataclass
 
-from palclient.formats.excerpt import printable
-from palclient.formats.lexical import (
+from palclient.text.excerpt import printable
+from palclient.text.lexical import (
     BLANKS,
     IPV4,
     PORT_LIMIT,

@@ -32,7 +32,7 @@ from palclient.integrations.held_seats import (
     explain_closed,
     keep_trying,
 )
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 
 # A task that waits for a loan retries at this interval, and so notices a closed budget.
 LOAN_SLICE_S = 2.0

@@ -18,7 +18,7 @@ from palclient.client.client import Client
 from palclient.client.lease import Lease
 from palclient.errors import ClientClosed, ConfigError, LeaseLost, PalError, SeatsTaken
 from palclient.formats.access_key import AccessKey
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 
 # Engines kill their processes without a warning. Until this time has passed, or the shortest that
 # the license servers grant, nobody else can have the seats.

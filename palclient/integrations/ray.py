@@ -25,7 +25,7 @@ from palclient.client.arguments import check_timeout
 from palclient.errors import ConfigError, PalError
 from palclient.formats.access_key import parse_access_key
 from palclient.integrations.held_seats import BUDGET_CLOSED, HeldSeats, Loan, explain_closed
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 
 # A loan ends when its task has not renewed it for this long, because its process was killed.
 LOAN_S = 30.0

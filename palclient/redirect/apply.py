@@ -6,10 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from palclient.file_in_use import open_when_free, retry_while_held
-from palclient.formats.ini import SIZE_LIMIT_BYTES, read_ini
-from palclient.formats.source import read_limited
-from palclient.redirect.atomic_write import (
+from palclient.atomic_write import (
     DEFAULTS,
     SCRATCH_PREFIX,
     WriteOptions,
@@ -19,6 +16,8 @@ from palclient.redirect.atomic_write import (
     refuse_unwritable,
     replace_file,
 )
+from palclient.file_in_use import open_when_free, retry_while_held
+from palclient.formats.ini import SIZE_LIMIT_BYTES, read_ini
 from palclient.redirect.diff import format_diff
 from palclient.redirect.registry_values import plan_value_restore, read_digest, write_value
 from palclient.redirect.results import (
@@ -35,6 +34,7 @@ from palclient.redirect.results import (
     spliced,
     with_remarks,
 )
+from palclient.text.source import read_limited
 
 
 def apply_change(

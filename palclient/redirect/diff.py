@@ -8,10 +8,10 @@ from itertools import groupby
 from operator import eq
 
 from palclient.formats.access_key import hide_access_key
-from palclient.formats.excerpt import printable
 from palclient.formats.ini import IniDocument
 from palclient.formats.proxy import hide_credentials
 from palclient.redirect.results import SHOWN_LIMIT, Splice
+from palclient.text.excerpt import printable
 
 _CONTEXT = 3  # lines around a change, as in diff(1)
 

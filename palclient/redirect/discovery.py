@@ -13,7 +13,7 @@ import sys
 from dataclasses import dataclass, replace
 from fnmatch import fnmatch
 
-from palclient.redirect.atomic_write import SCRATCH_PREFIX
+from palclient.atomic_write import SCRATCH_PREFIX
 from palclient.redirect.edit import EditRequest, plan_edit, plan_new_file, skip_folder
 from palclient.redirect.results import FileChange, FileOutcome, Status, Why, report_failure
 

@@ -10,12 +10,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 
+from palclient.atomic_write import DEFAULTS, WriteOptions, check_owner, refuse_unwritable
 from palclient.errors import ServerNameError
 from palclient.formats.ini import IniDocument, IniEntry, IniWarning, explain_missing, read_ini
-from palclient.formats.lexical import BLANKS, QUOTES
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.redirect.atomic_write import DEFAULTS, WriteOptions, check_owner, refuse_unwritable
 from palclient.redirect.diff import format_diff
 from palclient.redirect.hosts import names_host
 from palclient.redirect.results import (
@@ -30,6 +29,7 @@ from palclient.redirect.results import (
     sha256,
     spliced,
 )
+from palclient.text.lexical import BLANKS, QUOTES
 
 _HEADER = re.compile(
     rf"(?:\A|(?<=[\r\n]))[{BLANKS}]*+\[(?P<name>[^\r\n]*)\][^\r\n]*+(?P<end>\r\n|\r|\n|)"

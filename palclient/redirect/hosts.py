@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 
 from palclient.errors import ConfigError
-from palclient.formats.lexical import list_spellings
+from palclient.text.lexical import list_spellings
 
 
 def parse_host(text: str) -> str:

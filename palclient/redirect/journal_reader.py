@@ -13,9 +13,9 @@ from typing import Any, BinaryIO
 
 from palclient.errors import ConfigError, explain
 from palclient.formats.registry_names import is_value_path
-from palclient.formats.text import error_at
 from palclient.redirect.registry_edit import make_change
 from palclient.redirect.results import FileChange, Splice, intern
+from palclient.text.decoding import error_at
 
 FORMAT = 1
 LINE_LIMIT_BYTES = 8 << 20  # an INI file has at most 1 MiB, which may be here twice, in base64

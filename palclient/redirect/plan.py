@@ -8,8 +8,8 @@ from contextlib import closing
 from dataclasses import dataclass
 from itertools import count
 
+from palclient.atomic_write import DEFAULTS, WriteOptions, create_file
 from palclient.errors import ConfigError, explain
-from palclient.formats.lexical import PORT_LIMIT
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.redirect.apply import (
@@ -18,7 +18,6 @@ from palclient.redirect.apply import (
     remove_scratch,
     report_interrupted,
 )
-from palclient.redirect.atomic_write import DEFAULTS, WriteOptions, create_file
 from palclient.redirect.edit import EditRequest, expand_sources
 from palclient.redirect.file_batches import PATH_TIMEOUT_S, Limits, Progress, run_changes
 from palclient.redirect.hosts import parse_host
@@ -32,6 +31,7 @@ from palclient.redirect.results import (
     Status,
 )
 from palclient.redirect.undo_journal import UndoJournal, choose_path
+from palclient.text.lexical import PORT_LIMIT
 from palclient.values import as_int, quoted
 
 Path = str | os.PathLike[str]

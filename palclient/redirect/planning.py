@@ -7,10 +7,10 @@ from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
 from operator import itemgetter
 
+from palclient.atomic_write import WriteOptions
 from palclient.redirect.apply import (
     plan_restore,
 )
-from palclient.redirect.atomic_write import WriteOptions
 from palclient.redirect.discovery import Candidate, VisitResult, report_nothing_found, visit
 from palclient.redirect.edit import EditRequest
 from palclient.redirect.file_batches import Limits, Progress, run_changes

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from palclient.formats.excerpt import printable
 from palclient.formats.search_path import find_servers, is_file, replace_entries, with_port
 from palclient.redirect.edit import EditRequest, simplify
 from palclient.redirect.hosts import names_host
 from palclient.redirect.results import FileOutcome, Status, ValueChange, Why, sha256
+from palclient.text.excerpt import printable
 
 _SHOWN_LIMIT = 32_767  # the longest variable
 

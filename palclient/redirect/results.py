@@ -10,8 +10,8 @@ from functools import lru_cache
 from typing import TypeVar, cast
 
 from palclient.errors import ConfigError, explain
-from palclient.formats.excerpt import printable
 from palclient.formats.ini import IniWarning
+from palclient.text.excerpt import printable
 
 Part = TypeVar("Part", bound=Hashable)
 

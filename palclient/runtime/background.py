@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from palclient.errors import ClientClosed
+from palclient.platforms.locks import new_lock, start_thread
 from palclient.runtime.flow_run import Stoppable
 from palclient.runtime.threads import ON_RUN
-from palclient.transport.threads import new_lock, start_thread
 
 Result = TypeVar("Result")
 

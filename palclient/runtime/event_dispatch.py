@@ -11,7 +11,7 @@ from typing import Protocol
 from palclient import logs
 from palclient.core.renewal import IDLE_S
 from palclient.events import Event, Listener
-from palclient.transport.threads import new_lock
+from palclient.platforms.locks import new_lock
 
 # The capacity of the queue; when it is full, the oldest event is dropped.
 MAX_EVENTS = 1000

@@ -13,9 +13,9 @@ from typing import Any, Generic
 
 from palclient.core.flow import Flow, Result
 from palclient.errors import PalError
+from palclient.platforms.clock import monotonic
 from palclient.runtime.flow_run import CanCall, FlowRun, Stoppable
 from palclient.runtime.thread_loop import LONG_SLICE_S
-from palclient.transport.clock import monotonic
 
 # The shortest wait: a timer of the loop may be early by the resolution of its clock.
 LEAST_WAIT_S = 0.001

@@ -10,8 +10,8 @@ from typing import Generic, Protocol
 
 from palclient import logs
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, Result, Step, Woke
+from palclient.platforms.locks import Nudged
 from palclient.transport import AnyExchange
-from palclient.transport.threads import Nudged
 
 NEVER = float("inf")
 

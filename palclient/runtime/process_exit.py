@@ -17,11 +17,11 @@ from typing import Protocol
 
 from palclient import logs
 from palclient.core.flow import Flow
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import new_lock
 from palclient.runtime.flow_run import CanCall
 from palclient.runtime.threads import run
-from palclient.transport import monotonic
 from palclient.transport.sockets import socket_creation
-from palclient.transport.threads import new_lock
 
 # The time to return the seats of one session at the exit, and of all sessions.
 EXIT_S = 1.0

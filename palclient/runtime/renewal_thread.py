@@ -23,11 +23,12 @@ from palclient.core.server_selection import RequestContext
 from palclient.core.ttl_check import check_fit, least_ttl_s
 from palclient.errors import ClientClosed, PalError
 from palclient.events import Event, Resumed
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import find_gevent, new_lock, start_thread
 from palclient.runtime.event_dispatch import EventDispatcher
 from palclient.runtime.flow_run import FlowRun
 from palclient.runtime.thread_loop import Loop
-from palclient.transport import AnyTransport, monotonic
-from palclient.transport.threads import find_gevent, new_lock, start_thread
+from palclient.transport import AnyTransport
 
 NO_THREAD = "Raise the limit of threads or processes of this user (ulimit -u), or end some of them."
 

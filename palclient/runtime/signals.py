@@ -20,9 +20,9 @@ from types import FrameType
 
 from palclient.errors import ConfigError
 from palclient.platforms.console import call_at_session_end
+from palclient.platforms.locks import new_lock
 from palclient.platforms.main_thread import end_by, is_main_thread_idle, send_to_main_thread
 from palclient.runtime.process_exit import EXITS_S, close_all
-from palclient.transport.threads import new_lock
 
 # Windows has no SIGHUP; its SIGBREAK is Ctrl-Break.
 NAMES = ("SIGTERM", "SIGHUP", "SIGBREAK", "SIGINT")

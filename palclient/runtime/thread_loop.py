@@ -8,9 +8,9 @@ from typing import Any
 from palclient import logs
 from palclient.core.flow import Flow, Result
 from palclient.errors import ClientClosed
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import new_lock
 from palclient.runtime.flow_run import NEVER, CanCall, FlowRun
-from palclient.transport.clock import monotonic
-from palclient.transport.threads import new_lock
 from palclient.transport.wakeup import SocketWakeup
 from palclient.transport.workers import is_urgent
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 
 from palclient.core.flow import Flow, Result
+from palclient.platforms.clock import monotonic
 from palclient.runtime.flow_run import CanCall, FlowRun, Stoppable
-from palclient.transport.clock import monotonic
 from palclient.transport.wakeup import new_wakeup
 
 # The longest wait of ``run``: on Windows, Ctrl-C takes effect only between waits.

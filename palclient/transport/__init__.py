@@ -9,11 +9,10 @@ from __future__ import annotations
 from typing import Protocol
 
 from palclient.core.flow import Answered, Call, Failed
-from palclient.transport.clock import monotonic
+from palclient.platforms.locks import Nudged
 from palclient.transport.exchange import Transport
-from palclient.transport.threads import Nudged
 
-__all__ = ["AnyExchange", "AnyTransport", "Transport", "monotonic"]
+__all__ = ["AnyExchange", "AnyTransport", "Transport"]
 
 
 class AnyExchange(Protocol):

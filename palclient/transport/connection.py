@@ -10,11 +10,11 @@ from typing import cast
 
 from palclient.core.flow import Outcome
 from palclient.platforms import MAX_WAIT_S
-from palclient.transport.clock import LONGEST_WAIT_S, monotonic
+from palclient.platforms.clock import LONGEST_WAIT_S, monotonic
+from palclient.platforms.locks import find_gevent, get_unpatched
 from palclient.transport.failures import TransportError, convert_os_error, find_os_error
 from palclient.transport.library import httpcore
 from palclient.transport.sockets import SOCKET_OPTIONS, NodeKey, close_socket, socket_creation
-from palclient.transport.threads import find_gevent, get_unpatched
 from palclient.transport.tls import Handshake
 from palclient.transport.tls_errors import describe_tls_error
 from palclient.transport.wakeup import wait_ready

@@ -14,12 +14,12 @@ from math import inf
 
 from palclient.core.flow import Outcome
 from palclient.platforms import REFUSAL_S
-from palclient.transport.clock import monotonic
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import new_native_lock, start_worker
 from palclient.transport.failures import TransportError, convert_connect_error, find_os_error
 from palclient.transport.library import httpcore
 from palclient.transport.resolver import Address, AddressSearch, Resolver
 from palclient.transport.sockets import NodeKey
-from palclient.transport.threads import new_native_lock, start_worker
 from palclient.transport.wakeup import new_wakeup
 
 # The delay before the next address is tried; shorter if many addresses remain.

@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from palclient.core.flow import Call, Outcome
 from palclient.core.gateways import PROXY_MEANINGS
 from palclient.errors import ConfigError
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import Nudged
 from palclient.transport.body_limit import add_bounded
-from palclient.transport.clock import monotonic
 from palclient.transport.failures import (
     TransportError,
     classify_errno,
@@ -29,7 +30,6 @@ from palclient.transport.failures import (
 )
 from palclient.transport.messages import accept_response, encode_call, read_headers, reject_gateway
 from palclient.transport.remote_exchange import End, Received, RemoteExchange
-from palclient.transport.threads import Nudged
 from palclient.transport.tls import Trust
 from palclient.transport.workers import Workers
 

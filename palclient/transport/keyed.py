@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from palclient.core.flow import Call
 from palclient.formats.access_key import AccessKey
+from palclient.platforms.locks import Nudged
 from palclient.transport import AnyExchange, AnyTransport
-from palclient.transport.threads import Nudged
 from palclient.values import replace
 
 

@@ -12,8 +12,8 @@ from palclient import __version__
 from palclient.core.flow import Call, Outcome
 from palclient.core.gateways import NOT_FORWARDED, explain_gateway
 from palclient.core.json_fields import MAX_SECONDS
+from palclient.platforms.clock import LONGEST_WAIT_S, monotonic
 from palclient.transport.body_limit import REPLY_LIMIT_BYTES, reject_length
-from palclient.transport.clock import LONGEST_WAIT_S, monotonic
 from palclient.transport.failures import TransportError
 from palclient.transport.remote_exchange import Received, RemoteExchange
 

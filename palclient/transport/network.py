@@ -14,7 +14,7 @@ from urllib.parse import quote
 from palclient.core.flow import Outcome
 from palclient.core.gateways import PROXY_MEANINGS
 from palclient.formats.proxy import Proxy
-from palclient.transport.clock import monotonic
+from palclient.platforms.clock import monotonic
 from palclient.transport.connection import FAILURES, Connection
 from palclient.transport.dial import Dial
 from palclient.transport.failures import TransportError

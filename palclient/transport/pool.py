@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from palclient.platforms.locks import get_socket_owner, new_native_lock
 from palclient.transport.sockets import NodeKey
-from palclient.transport.threads import get_socket_owner, new_native_lock
 
 if TYPE_CHECKING:  # it loads httpx, which waits for the first call
     from palclient.transport.connection import Connection

@@ -7,9 +7,9 @@ from contextvars import ContextVar
 from typing import NamedTuple, Protocol
 
 from palclient.core.flow import Answered, Call, Failed, Outcome
-from palclient.transport.clock import monotonic
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import Nudged, new_native_lock
 from palclient.transport.failures import TransportError
-from palclient.transport.threads import Nudged, new_native_lock
 
 
 class Received(NamedTuple):

@@ -15,8 +15,8 @@ from functools import partial
 from typing import Any
 
 from palclient.errors import explain
-from palclient.transport.clock import monotonic
-from palclient.transport.threads import Nudged, get_unpatched, new_native_lock, start_thread
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import Nudged, get_unpatched, new_native_lock, start_thread
 
 # For this time the cached addresses are used without a look-up.
 NAME_FRESH_S = 10.0

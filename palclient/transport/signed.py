@@ -8,10 +8,10 @@ from datetime import date
 
 from palclient.core.flow import Answered, Call, Failed
 from palclient.core.signatures import Verifier
-from palclient.formats.license.signing import verify
+from palclient.licenses.file.signing import verify
+from palclient.platforms.locks import Nudged
 from palclient.transport import AnyExchange, AnyTransport
 from palclient.transport.signed_license import read_signed_license
-from palclient.transport.threads import Nudged
 from palclient.values import replace
 
 

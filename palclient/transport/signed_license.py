@@ -7,10 +7,10 @@ from datetime import date
 
 from palclient.core.signatures import SignedLicense
 from palclient.errors import LicenseFileError
-from palclient.formats.license.feature_lines import FeatureLine, PackageLine
-from palclient.formats.license.packages import entitlements
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.signing import Signature, check_signature
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.packages import entitlements
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.signing import Signature, check_signature
 
 
 def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedLicense | None:

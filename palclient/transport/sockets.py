@@ -6,7 +6,7 @@ import socket
 import sys
 from contextlib import suppress
 
-from palclient.transport.threads import new_native_lock
+from palclient.platforms.locks import new_native_lock
 
 NodeKey = tuple[str, int]  # host and port
 IS_MACOS = sys.platform == "darwin"

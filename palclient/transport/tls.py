@@ -11,8 +11,8 @@ from contextlib import suppress
 
 from palclient.core.flow import Outcome
 from palclient.errors import ConfigError
-from palclient.formats.pem import load_ca_file
-from palclient.transport.clock import monotonic
+from palclient.platforms.clock import monotonic
+from palclient.text.pem import load_ca_file
 from palclient.transport.failures import TransportError
 from palclient.transport.sockets import NodeKey
 from palclient.transport.wakeup import wait_ready

@@ -6,7 +6,7 @@ import ssl
 from typing import Any
 
 from palclient.core.flow import Outcome
-from palclient.formats.excerpt import printable
+from palclient.text.excerpt import printable
 from palclient.transport.failures import TransportError
 
 # The verification errors with a cause of their own. Small numbers are those of OpenSSL. truststore

@@ -8,8 +8,8 @@ import sys
 import threading
 from contextlib import suppress
 
+from palclient.platforms.locks import find_gevent, get_unpatched, new_native_lock
 from palclient.transport.sockets import NO_SIGNAL, close_socket, socket_creation
-from palclient.transport.threads import find_gevent, get_unpatched, new_native_lock
 
 # The longest wait of a ``SocketWakeup`` while the process has no descriptor left.
 POLL_S = 0.01

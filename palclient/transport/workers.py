@@ -8,9 +8,9 @@ from collections.abc import Callable, Hashable
 from contextvars import ContextVar, copy_context
 from functools import partial
 
-from palclient.transport.clock import monotonic
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import get_socket_owner, new_native_lock, start_worker
 from palclient.transport.remote_exchange import End, RemoteExchange
-from palclient.transport.threads import get_socket_owner, new_native_lock, start_worker
 from palclient.transport.wakeup import Wakeup
 
 # The most threads for the calls to one node, and for those that the node may hold.

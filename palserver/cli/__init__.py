@@ -27,7 +27,7 @@ from palserver.cli import (
     run,
     service,
 )
-from palserver.site.admin_channel import NotRunning
+from palserver.state.admin_channel import NotRunning
 
 COMMANDS = {
     "init": init,

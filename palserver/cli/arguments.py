@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 
 from palclient.errors import ConfigError
-from palserver.site.state_folder import default_state_dir, used_state_dir
+from palserver.state.state_folder import default_state_dir, used_state_dir
 
 
 def path(text: str) -> Path:

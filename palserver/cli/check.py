@@ -12,7 +12,7 @@ from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import reread, run
 from palserver.cli.arguments import administered_dir
-from palserver.site.admin_channel import send_command
+from palserver.state.admin_channel import send_command
 
 SUMMARY = "say what `palserver run` with these flags would serve, and what is wrong; start nothing"
 

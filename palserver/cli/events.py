@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any
 
 from palclient.errors import ConfigError
-from palclient.formats.excerpt import as_word, printable
+from palclient.text.excerpt import as_word, printable
 from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.events.event import LAST_US, TIME_FORMS, Query, local_time, read_time, who
 from palserver.events.file import read_events
 from palserver.model.problems import utc_text
-from palserver.site.admin_channel import NotRunning, send_command
+from palserver.state.admin_channel import NotRunning, send_command
 from palserver.triad import local_copy
 
 SUMMARY = "list checkouts, returns, loans, denials with their causes, and the administrator's acts"

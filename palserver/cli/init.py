@@ -12,9 +12,9 @@ from pathlib import Path
 
 from palclient.errors import ConfigError, explain
 from palclient.folders import is_frozen
-from palclient.formats.license.machine import machine_ids
-from palclient.formats.license.request import Server, check_one_machine
-from palclient.formats.license.signing import new_key, read_key, write_key
+from palclient.licenses.file.signing import new_key, read_key, write_key
+from palclient.licenses.machine import machine_ids
+from palclient.licenses.request import Server, check_one_machine
 from palserver.cli.arguments import path
 from palserver.model.addresses import DEFAULT_PORTS, is_loopback
 from palserver.site.machine import own_addresses

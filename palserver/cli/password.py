@@ -12,8 +12,8 @@ from pathlib import Path
 from palclient.errors import ConfigError
 from palclient.platforms.files import make_private_directory
 from palserver.cli.arguments import add_state_dir, administered_dir
-from palserver.site.admin_channel import NotRunning, send_command
-from palserver.site.password import LONGEST, SHORTEST, Password, last_password, write_password
+from palserver.state.admin_channel import NotRunning, send_command
+from palserver.state.password import LONGEST, SHORTEST, Password, last_password, write_password
 
 SUMMARY = "set the password of the console; asks for it, or reads one line of standard input"
 

@@ -8,9 +8,9 @@ import sys
 from functools import partial
 
 from palclient.errors import PalError
-from palclient.formats.excerpt import as_word, printable
+from palclient.text.excerpt import as_word, printable
 from palserver.cli.arguments import add_state_dir, administered_dir
-from palserver.site.admin_channel import send_command
+from palserver.state.admin_channel import send_command
 
 SUMMARY = "free the seats of a user"
 

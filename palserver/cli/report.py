@@ -15,7 +15,7 @@ from palclient.errors import ConfigError, PalError
 from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.history.page import as_html
 from palserver.history.report import as_csv, as_text, gather
-from palserver.site.admin_channel import NotRunning, send_command
+from palserver.state.admin_channel import NotRunning, send_command
 from palserver.triad import local_copy
 
 SUMMARY = "show peak use, hours and denials by feature, user and day"

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from palserver.cli.arguments import add_state_dir, administered_dir
-from palserver.site.admin_channel import send_command
+from palserver.state.admin_channel import send_command
 
 SUMMARY = "make the running server read its license, options and certificate again"
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from palserver.cli import etcd_config
 from palserver.cli.arguments import add_license, add_state_dir, path, state_dir
+from palserver.install import systemd
 from palserver.model.roles import ROLES
-from palserver.site import systemd
 from palserver.site.access_keys import LEAST_CHARACTERS
 from palserver.site.settings import DEFAULT_TTL_S, Settings
 from palserver.triad.member_config import DEFAULT_PORT

@@ -13,11 +13,11 @@ from pathlib import Path
 from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import run
-from palserver.site import systemd
-from palserver.site.account import create_missing, find_unreadable, hand_over
-from palserver.site.program import name_etcd
+from palserver.install import systemd
+from palserver.install.account import create_missing, find_unreadable, hand_over
+from palserver.install.program import name_etcd
 from palserver.site.settings import Settings
-from palserver.site.state_folder import SERVICE_FOLDER
+from palserver.state.state_folder import SERVICE_FOLDER
 
 SUMMARY = "print or install a service that does `palserver run` with these flags"
 

@@ -14,10 +14,10 @@ from palclient.errors import ConfigError, PalError, explain
 from palclient.platforms.files import open_private, restrict
 from palserver import clock
 from palserver.cli import run
+from palserver.install.program import name_etcd, own_command
 from palserver.site.machine import find_addresses, find_place
-from palserver.site.program import name_etcd, own_command
 from palserver.site.settings import Settings
-from palserver.site.state_folder import SERVICE_FOLDER, default_state_dir, make_own_folder
+from palserver.state.state_folder import SERVICE_FOLDER, default_state_dir, make_own_folder
 
 assert sys.platform == "win32"
 

@@ -20,8 +20,8 @@ from palserver.console.overview import Overview
 from palserver.console.visit import FOLDER, Visit, link
 from palserver.events.event import Event
 from palserver.serving.node import Node
-from palserver.site.admin_channel import Execute
-from palserver.site.password import Password, last_password, read_password
+from palserver.state.admin_channel import Execute
+from palserver.state.password import Password, last_password, read_password
 from palserver.wire.codec import Refused, too_large
 from palserver.wire.guard import CLIENT_HEADER
 

@@ -12,11 +12,11 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
-from palclient.formats.excerpt import printable
+from palclient.text.excerpt import printable
 from palserver import clock
 from palserver.events.event import local_time
 from palserver.serving.node import Node
-from palserver.site.admin_channel import Execute
+from palserver.state.admin_channel import Execute
 
 FOLDER = Path(__file__).parent
 """Has ``templates`` and ``static``. A frozen program must bring both as data."""

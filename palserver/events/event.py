@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from typing import Any, NamedTuple
 
-from palclient.formats.excerpt import as_word
+from palclient.text.excerpt import as_word
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.problems import utc_text
 from palserver.model.seats import Grant

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from palclient.errors import ConfigError
-from palclient.formats.excerpt import printable
 from palclient.platforms.files import create_private_database
+from palclient.text.excerpt import printable
 from palserver.events.event import Event, Query
 
 NAME = "events.db"

@@ -11,7 +11,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
-from palclient.formats.excerpt import printable
+from palclient.text.excerpt import printable
 from palserver.history.file import read_rows
 from palserver.history.tally import ALL_USERS, Row
 from palserver.model.limits import TEXT_LIMIT

@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import chain
 from math import inf
 
-from palclient.formats.versions import version_key
+from palclient.licenses.versions import version_key
 from palserver.licensing.borrowing import below_lowwater
 from palserver.licensing.choice import Choice, Move, shortfall_s
 from palserver.licensing.eligibility import describe_fitting, eligible_seats, licensed_spans

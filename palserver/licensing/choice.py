@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
 
-from palclient.formats.versions import version_key
+from palclient.licenses.versions import version_key
 from palserver.licensing.sharing import SUITE_PREFIX, group_name
 from palserver.model.license_lines import LicensedLine, Span, covers
 from palserver.model.requests import Checkout

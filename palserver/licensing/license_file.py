@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from palclient.formats.license.feature_lines import FeatureLine, PackageLine
-from palclient.formats.license.hostid import is_hostid_of
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.signing import (
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.hostid import is_hostid_of
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.signing import (
     read_sign,
     signed_text,
 )

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice, product
 from math import prod
 
-from palclient.formats.option_names import is_like_address
-from palclient.formats.option_slips import matches_nobody
-from palclient.formats.options_file import OptionRule, OptionsFile
+from palclient.licenses.options.names import is_like_address
+from palclient.licenses.options.reader import OptionRule, OptionsFile
+from palclient.licenses.options.slips import matches_nobody
 from palserver.licensing.option_rules import Holder, OptionRules, rules_of
 from palserver.model.license_lines import LicensedLine
 from palserver.model.requests import ADDRESS_MEMBER

@@ -11,9 +11,9 @@ from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
-from palclient.formats.option_names import Target, is_like_address
-from palclient.formats.options_file import OptionRule, OptionsFile, make_matcher
-from palclient.formats.versions import version_key
+from palclient.licenses.options.names import Target, is_like_address
+from palclient.licenses.options.reader import OptionRule, OptionsFile, make_matcher
+from palclient.licenses.versions import version_key
 from palserver.licensing.reservations import Lines
 from palserver.model.addresses import plain_address
 from palserver.model.license_lines import LicensedLine

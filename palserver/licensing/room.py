@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from palclient.formats.versions import version_key
+from palclient.licenses.versions import version_key
 from palserver.licensing.option_rules import Holder
 from palserver.licensing.reservations import Lines
 from palserver.licensing.seat_counts import SeatCounts

@@ -10,13 +10,13 @@ import re
 from dataclasses import replace
 from datetime import UTC, date, datetime
 
-from palclient.formats import enforcement
-from palclient.formats.enforcement import not_served
-from palclient.formats.lexical import is_number
-from palclient.formats.license.feature_lines import parse_date
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.packages import Entitlement, enabled_packages, entitlements
-from palclient.formats.options_file import OptionsFile, check_options
+from palclient.licenses import enforcement
+from palclient.licenses.enforcement import not_served
+from palclient.licenses.file.feature_lines import parse_date
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.packages import Entitlement, enabled_packages, entitlements
+from palclient.licenses.options.reader import OptionsFile, check_options
+from palclient.text.lexical import is_number
 from palserver.licensing.borrowing import DEFAULT_BORROW_S
 from palserver.model.license_lines import DEFAULT_SORT, LicensedLine
 from palserver.model.timing import HOUR_S, LONG_AGO, NEVER

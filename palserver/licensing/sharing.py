@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from hashlib import sha256
 
-from palclient.formats.option_names import full_display
+from palclient.licenses.options.names import full_display
 from palserver.licensing.lingering import is_lingering
 from palserver.model.license_lines import LicensedLine
 from palserver.model.seats import GROUP_DIGITS, Grant, Record, SeatRecord, Table, Version, grant_of

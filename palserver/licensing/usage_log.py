@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import Literal
 
-from palclient.formats.excerpt import as_word
+from palclient.text.excerpt import as_word
 from palserver.model.problems import utc_text
 from palserver.model.requests import ADDRESS_MEMBER, Checkout
 from palserver.model.seats import Grant

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from operator import attrgetter
 
-from palclient.formats.options_file import OptionsFile
+from palclient.licenses.options.reader import OptionsFile
 from palserver.model.license_lines import LicensedLine
 from palserver.model.node_config import NodeConfig
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from palclient.formats.versions import version_key
+from palclient.licenses.versions import version_key
 from palserver.model.problems import Outcome, problem, utc_text
 from palserver.model.timing import LONG_AGO, NEVER
 

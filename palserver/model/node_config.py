@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from palclient.formats.options_file import OptionsFile
+from palclient.licenses.options.reader import OptionsFile
 from palserver.model.license_lines import LicensedLine
 from palserver.model.roles import Role
 from palserver.model.timing import DEFAULT_INTERVAL_S

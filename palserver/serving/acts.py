@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from palclient.errors import PalError
-from palclient.formats.excerpt import printable
+from palclient.text.excerpt import printable
 from palserver.events.event import ACTS, Event, who
 from palserver.events.log import EventLog
-from palserver.site.admin_channel import Execute
+from palserver.state.admin_channel import Execute
 
 DETAIL_LIMIT = 2_000
 

@@ -9,7 +9,7 @@ from dataclasses import asdict
 from typing import Any, cast
 
 from palclient.errors import ConfigError, PalError
-from palclient.formats.excerpt import as_word
+from palclient.text.excerpt import as_word
 from palserver import clock
 from palserver.events.event import Query
 from palserver.model.alerts import Alert
@@ -20,7 +20,7 @@ from palserver.serving.node import Node
 from palserver.site.changes import FORCE, compare, count_held
 from palserver.site.files import Files, read_files
 from palserver.site.license_lock import LicenseLock
-from palserver.site.password import Password, decode_password, last_password, write_password
+from palserver.state.password import Password, decode_password, last_password, write_password
 
 WATCH_S = 1.0
 

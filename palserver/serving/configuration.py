@@ -6,7 +6,7 @@ import socket
 from dataclasses import replace
 
 from palclient import __version__
-from palclient.formats.lexical import comparable_host
+from palclient.text.lexical import comparable_host
 from palserver.licensing.served_lines import unserved_features
 from palserver.model.addresses import named
 from palserver.model.clock_trust import ClockTrust

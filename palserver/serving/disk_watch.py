@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from palclient.errors import ConfigError, PalError
-from palclient.formats.license.server_lines import ServerLine
+from palclient.licenses.file.server_lines import ServerLine
 from palserver import clock
 from palserver.model.alerts import Alert, some_of
 from palserver.model.timing import NEVER

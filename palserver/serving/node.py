@@ -30,11 +30,11 @@ from palserver.model.timing import HOUR_S, LONG_AGO
 from palserver.serving.configuration import guard_of, node_config, with_clock
 from palserver.serving.master import Master, Pending
 from palserver.site.access_keys import key_alerts
-from palserver.site.clock_file import read_mark, write_mark
-from palserver.site.debug_log import DebugLog
 from palserver.site.files import Files
 from palserver.site.machine import host_of
 from palserver.site.settings import Settings
+from palserver.state.clock_file import read_mark, write_mark
+from palserver.state.debug_log import DebugLog
 from palserver.store.base import Store, StoreError, Term
 from palserver.wire.codec import Headers
 from palserver.wire.guard import refuse_stranger

@@ -1,1 +1,1 @@
-"""What a server finds on its machine: settings, files, addresses, locks, its log."""
+"""What the administrator gives a server: settings, licenses, options, keys, and its machine."""

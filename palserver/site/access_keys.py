@@ -7,8 +7,8 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.formats.access_key import is_sendable
-from palclient.formats.source import FileKind, read_source
-from palclient.formats.text import decode, error_at, split_text
+from palclient.text.decoding import decode, error_at, split_text
+from palclient.text.source import FileKind, read_source
 from palserver.model.alerts import Alert
 from palserver.site.settings import Settings
 from palserver.wire.guard import digest_key

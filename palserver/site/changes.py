@@ -7,10 +7,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from palclient.formats.excerpt import as_word
-from palclient.formats.judgment import find_signers
-from palclient.formats.license.lexer import split_lines
-from palclient.formats.versions import version_key
+from palclient.licenses.file.lexer import split_lines
+from palclient.licenses.judgment import find_signers
+from palclient.licenses.versions import version_key
+from palclient.text.excerpt import as_word
 from palserver.licensing.lingering import is_lingering
 from palserver.licensing.sharing import feature_of
 from palserver.model.addresses import named

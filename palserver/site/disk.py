@@ -9,11 +9,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from palclient.errors import ConfigError
-from palclient.formats.site_files import list_licenses
-from palclient.platforms.files import open_private
+from palclient.licenses.site_files import list_licenses
 from palserver.model.alerts import Alert
 from palserver.site.files import Files
 from palserver.site.settings import Settings
+from palserver.state.json_file import write_json
 
 MEMORY = "options.json"
 MEMORY_VERSION = 1
@@ -55,11 +55,8 @@ class OptionsMemory:
         name = Path(options.path or "").name if options and has_rules else ""
         if name != self._name and (forgets or files.has_options):
             self._name = name
-            with (
-                suppress(OSError),
-                open(self._path, "w", encoding="ascii", opener=open_private) as file,
-            ):
-                json.dump({"version": MEMORY_VERSION, "options": name}, file)
+            with suppress(OSError):
+                write_json(self._path, {"version": MEMORY_VERSION, "options": name})
 
     def alerts(self, files: Files) -> Iterator[Alert]:
         """Warn if these files lack the options file."""

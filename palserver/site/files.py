@@ -13,22 +13,22 @@ from typing import Any
 
 from palclient.errors import ConfigError, LicenseFileError, PalError
 from palclient.flags import explain_overridden
-from palclient.formats.diagnostics import Diagnostic
-from palclient.formats.enforcement import not_served
-from palclient.formats.judgment import (
+from palclient.licenses.enforcement import not_served
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.server_lines import ServerLine
+from palclient.licenses.file.signing import read_key
+from palclient.licenses.judgment import (
     RESTORE,
     Verdict,
     find_signers,
     place_problems,
 )
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.server_lines import ServerLine
-from palclient.formats.license.signing import read_key
-from palclient.formats.options_file import OptionsFile
-from palclient.formats.site_files import (
+from palclient.licenses.options.reader import OptionsFile
+from palclient.licenses.site_files import (
     explain_no_options,
     list_options,
 )
+from palclient.text.diagnostics import Diagnostic
 from palserver import clock
 from palserver.licensing import license_file as licensing
 from palserver.licensing.lockout import find_closed

@@ -16,10 +16,10 @@ from hashlib import sha256
 from pathlib import Path
 
 from palclient.errors import ConfigError
-from palclient.formats.license.hostid import normalize_hostid
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.server_lines import ServerLine
-from palclient.formats.license.signing import read_sign
+from palclient.licenses.file.hostid import normalize_hostid
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.server_lines import ServerLine
+from palclient.licenses.file.signing import read_sign
 from palclient.platforms.files import try_lock
 from palserver.site.machine import place_of
 

@@ -12,9 +12,9 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from palclient.formats.site_files import list_licenses
-from palclient.platforms.files import open_private
+from palclient.licenses.site_files import list_licenses
 from palserver.site.settings import Settings
+from palserver.state.json_file import write_json
 
 NAME = "licenses.json"
 VERSION = 1
@@ -23,8 +23,8 @@ VERSION = 1
 def note_served(folder: Path, paths: Collection[str]) -> None:
     """Store the paths in a state folder, if the disk allows it."""
     if {*paths} != _read(folder):
-        with suppress(OSError), open(folder / NAME, "wb", opener=open_private) as file:
-            file.write(json.dumps({"version": VERSION, "licenses": sorted(paths)}).encode())
+        with suppress(OSError):
+            write_json(folder / NAME, {"version": VERSION, "licenses": sorted(paths)})
 
 
 def find_served(settings: Settings) -> list[Path]:

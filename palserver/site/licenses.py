@@ -9,11 +9,11 @@ from functools import partial
 from pathlib import Path
 
 from palclient.errors import ConfigError, LicenseFileError
-from palclient.formats.judgment import RESTORE, Finding, Verdict, judge_files
-from palclient.formats.license.joining import join_licenses
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.options_file import OptionsFile, read_options_file
-from palclient.formats.site_files import find_main, find_options, read_licenses
+from palclient.licenses.file.joining import join_licenses
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.judgment import RESTORE, Finding, Verdict, judge_files
+from palclient.licenses.options.reader import OptionsFile, read_options_file
+from palclient.licenses.site_files import find_main, find_options, read_licenses
 from palserver.licensing.license_file import BAD_SIGNATURE, objection
 from palserver.site.machine import find_addresses, find_place, own_hostids
 from palserver.site.settings import Settings

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 
 from palclient.errors import ConfigError
-from palclient.formats.license.hostid import is_hostid_of
-from palclient.formats.license.machine import machine_ids
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.server_lines import ServerLine
+from palclient.licenses.file.hostid import is_hostid_of
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.server_lines import ServerLine
+from palclient.licenses.machine import machine_ids
 from palserver.licensing.license_file import WRONG_HOST
 from palserver.model.addresses import DEFAULT_PORTS, is_loopback
 from palserver.model.alerts import Alert

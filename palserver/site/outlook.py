@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, time
 
-from palclient.formats.judgment import find_signers
-from palclient.formats.license.joining import join_licenses
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.line_choice import choose_lines, list_turns
+from palclient.licenses.file.joining import join_licenses
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.judgment import find_signers
+from palclient.licenses.line_choice import choose_lines, list_turns
 from palserver.licensing.served_lines import licensed_lines
 from palserver.model.alerts import NOTICE_S, Pools, some_of
 from palserver.model.problems import utc_text

@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from palclient.errors import ConfigError, explain
-from palclient.formats.license.signing import read_private_key
-from palclient.formats.pem import explain_no_certificate, is_der, read_pem
+from palclient.licenses.file.signing import read_private_key
+from palclient.text.pem import explain_no_certificate, is_der, read_pem
 
 _FORMS = "Use PEM or DER. To convert a .pfx file: openssl pkcs12 -in FILE -nodes -out NEW.pem"
 _SIDES = {"servers": ExtendedKeyUsageOID.SERVER_AUTH, "clients": ExtendedKeyUsageOID.CLIENT_AUTH}

@@ -14,8 +14,8 @@ from palserver.events.event import newest
 from palserver.history.file import RETENTION, read_rows
 from palserver.history.tally import Row, local_day
 from palserver.serving.administration import Administration
-from palserver.site.admin_channel import result_of
 from palserver.site.license_lock import LicenseLock
+from palserver.state.admin_channel import result_of
 from palserver.triad.configuration import read_triad_files
 from palserver.triad.etcd import EtcdError
 from palserver.triad.history_copies import list_copies, read_copy

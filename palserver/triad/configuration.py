@@ -12,17 +12,17 @@ from pathlib import Path
 from urllib.parse import quote, urlsplit
 
 from palclient.errors import ConfigError
-from palclient.formats.license.hostid import normalize_hostid
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.server_lines import ServerLine
-from palclient.formats.pem import SIZE_LIMIT_BYTES, load_ca_file
-from palclient.formats.source import read_chunks
-from palclient.formats.text import decode, split_text
+from palclient.licenses.file.hostid import normalize_hostid
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.server_lines import ServerLine
+from palclient.text.decoding import decode, split_text
+from palclient.text.pem import SIZE_LIMIT_BYTES, load_ca_file
+from palclient.text.source import read_chunks
+from palserver.install.program import find_etcd
 from palserver.model import timing
 from palserver.model.addresses import is_loopback
 from palserver.site.files import Files, read_files
 from palserver.site.machine import host_of
-from palserver.site.program import find_etcd
 from palserver.site.settings import DEFAULT_TTL_S, Settings
 from palserver.site.tls import RenewableContext, describe_chain, load_certificate, read_chain
 from palserver.triad.etcd import Etcd

@@ -16,8 +16,8 @@ from typing import Any
 import httpx
 from prometheus_client.parser import text_string_to_metric_families
 
-from palclient.formats.excerpt import printable
-from palclient.formats.license.server_lines import ServerLine
+from palclient.licenses.file.server_lines import ServerLine
+from palclient.text.excerpt import printable
 from palserver.model.addresses import DEFAULT_PORTS
 from palserver.site.machine import host_of
 from palserver.wire.guard import CLIENT_HEADER

@@ -13,9 +13,9 @@ from palserver.model import timing
 from palserver.model.digests import digest_configuration, with_access_keys
 from palserver.model.seats import SeatRecord
 from palserver.serving.node import Node
-from palserver.site.debug_log import DebugLog
 from palserver.site.files import Files
 from palserver.site.settings import Settings
+from palserver.state.debug_log import DebugLog
 from palserver.triad import configuration
 from palserver.triad.gateway import end_task
 from palserver.triad.growth import grow, open_copy

@@ -18,9 +18,9 @@ from palclient.errors import ConfigError, PalError, explain
 from palclient.platforms.files import make_private_directory, open_private
 from palclient.platforms.processes import start_dependent
 from palserver import clock
+from palserver.install.program import find_etcd
 from palserver.model.alerts import Alert
 from palserver.site.files import Files
-from palserver.site.program import find_etcd
 from palserver.site.settings import Settings
 from palserver.triad import configuration
 from palserver.triad.etcd import Etcd, EtcdError, Json

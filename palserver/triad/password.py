@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import asdict
 
 from palserver import clock
-from palserver.site.password import last_password
+from palserver.state.password import last_password
 from palserver.triad.node import TriadNode
 from palserver.triad.relay import Relay
 

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from palserver.site.admin_channel import Execute, outcome_of
+from palserver.state.admin_channel import Execute, outcome_of
 from palserver.triad.etcd import Entry, Etcd, EtcdError
 from palserver.triad.session import LIVE
 from palserver.triad.store import EtcdStore

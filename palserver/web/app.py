@@ -14,7 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from palserver.console.app import Console, is_for_console
 from palserver.serving.node import Node
-from palserver.site.admin_channel import Execute
+from palserver.state.admin_channel import Execute
 from palserver.web.metrics import NodeCollector
 from palserver.web.protocol import OVERLOADED, ProtocolEndpoint, encoded
 from palserver.web.scheduler import Scheduler

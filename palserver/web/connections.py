@@ -20,7 +20,6 @@ from palserver.model.timing import NEVER
 from palserver.serving.node import Node
 from palserver.web.handshakes import TimedTls
 from palserver.web.protocol import refusal
-from palserver.web.whole import as_bytes
 from palserver.wire import codec
 
 HEAD_LIMIT_BYTES = 16 * 1024
@@ -185,5 +184,6 @@ class Connection(HttpToolsProtocol):
     def send_400_response(self, msg: str) -> None:
         """Refuse what is not HTTP with a problem of the protocol."""
         reply = refusal(self._web.node, codec.Refused(msg))
-        self.transport.write(as_bytes(reply, [CLOSE]))
+        fields = b"\r\n".join(map(b": ".join, (CLOSE, *reply.headers)))
+        self.transport.write(b"%b%b\r\n\r\n%b" % (STATUS_LINE[reply.status], fields, reply.body))
         self.transport.close()

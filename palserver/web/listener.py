@@ -21,7 +21,7 @@ from uvicorn import Config
 from uvicorn.server import ServerState
 
 from palserver.serving.node import Node
-from palserver.site.admin_channel import Execute
+from palserver.state.admin_channel import Execute
 from palserver.web import connections, handshakes
 from palserver.web.app import new_app
 from palserver.web.connections import Connection

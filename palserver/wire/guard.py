@@ -14,7 +14,7 @@ from hashlib import sha256
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from palclient.formats.lexical import comparable_host
+from palclient.text.lexical import comparable_host
 from palserver.model.addresses import is_loopback
 from palserver.model.json_fields import to_json
 from palserver.model.problems import Outcome, problem

@@ -11,9 +11,10 @@ from palclient.client.shared_session import SharedSession
 from palclient.config import find_servername
 from palclient.core.flow import Call
 from palclient.core.retry import RetryPolicy
-from palclient.transport import Transport, monotonic
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import Nudged
+from palclient.transport import Transport
 from palclient.transport.remote_exchange import RemoteExchange
-from palclient.transport.threads import Nudged
 from palclient.transport.tls import Trust
 
 

@@ -119,7 +119,7 @@ def episode(
     regain: Callable[[], None],
 ) -> tuple[float, float, int]:
     """Return the seconds of the election, the seconds from there to the seat, and the requests."""
-    from palclient.transport import monotonic as same_clock
+    from palclient.platforms.clock import monotonic as same_clock
 
     client.checkout("X").checkin()  # the client knows the master and has a warm connection
     lines = len(triad.secondary.report())

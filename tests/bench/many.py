@@ -123,7 +123,7 @@ def _figures_after_failover(
     triad: FakeTriad, parts: list[subprocess.Popen[str]]
 ) -> list[dict[str, Any]]:
     """Kill the primary; return each process's figures for the second after the election."""
-    from palclient.transport import monotonic as same_clock
+    from palclient.platforms.clock import monotonic as same_clock
 
     lines = len(triad.secondary.report())
     triad.primary.kill()

@@ -16,8 +16,8 @@ import trustme
 from cryptography.hazmat.primitives import serialization as forms
 
 from palclient import Client
-from palclient.formats.license.signing import new_key
-from palclient.formats.license.templates import sign_license
+from palclient.licenses.file.signing import new_key
+from palclient.licenses.file.templates import sign_license
 from tests.bench import load
 from tests.children import LIMIT_S
 from tests.servers import HOST, Answer, PalServer, Wire

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from fakeserver.http.guard import new_signer
 from palclient.core.flow import Answered, HttpRequest
-from palclient.formats.license.signing import new_key
-from palclient.formats.license.templates import sign_license
+from palclient.licenses.file.signing import new_key
+from palclient.licenses.file.templates import sign_license
 from palclient.transport.signed import new_verifier
 from palserver.wire.codec import write_reply
 from tests.bench.pairs import Row, in_turn, null_node

@@ -10,7 +10,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client
-from palclient.formats.license.signing import new_key, write_key
+from palclient.licenses.file.signing import new_key, write_key
 from tests.children import wait_until
 from tests.compat.releases import RELEASES, SERVER_RELEASES, TODAY, home, released
 from tests.compat.servers import Single

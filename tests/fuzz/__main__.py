@@ -16,9 +16,9 @@ from typing import Any
 
 from palclient.errors import ConfigError, IniError, ServerNameError
 from palclient.formats.ini import read_ini
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.options_file import read_options_file
 from palclient.formats.servername import parse_servername
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.options.reader import read_options_file
 from palclient.models import ServerName
 
 VALUES = ("27000@new1,27000@new2,27000@new3", "@n")

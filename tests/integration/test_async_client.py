@@ -42,8 +42,8 @@ from palclient import (
     checkout,
 )
 from palclient.events import Event, Resumed
+from palclient.platforms.clock import monotonic
 from palclient.runtime.threads import run
-from palclient.transport import monotonic
 from tests import hostile
 from tests.bench.null_node import NullNode, reply
 from tests.canned import CannedMaster

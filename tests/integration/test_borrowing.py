@@ -31,6 +31,7 @@ from palclient import (
     Lost,
     NoServerReachable,
     SeatsTaken,
+    atomic_write,
     cli,
 )
 from palclient.client import borrowed_files
@@ -39,7 +40,6 @@ from palclient.core.protocol import CheckoutRequest
 from palclient.diagnosis import gather
 from palclient.diagnosis.facts import Facts
 from palclient.models import Holder
-from palclient.redirect import atomic_write
 from tests.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
 
 DEAD = "1@127.0.0.1"  # nothing listens there

@@ -44,10 +44,10 @@ from palclient import (
 )
 from palclient.events import Event
 from palclient.platforms import MAX_WAIT_S
+from palclient.platforms.clock import monotonic
 from palclient.runtime import thread_loop
 from palclient.runtime.thread_loop import LONG_SLICE_S
 from palclient.runtime.threads import run
-from palclient.transport import monotonic
 from tests import hostile
 from tests.bench.null_node import reply
 from tests.canned import CannedMaster

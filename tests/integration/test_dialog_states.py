@@ -18,8 +18,8 @@ from palclient.dialog import states
 from palclient.dialog.states import QUIET_S, Acquisition, Action, State
 from palclient.environment import Environment
 from palclient.folders import SITE_DIRECTORY, USER_DIRECTORY
-from palclient.formats.license.machine import machine_ids
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
+from palclient.licenses.machine import machine_ids
 from tests.children import wait_until
 from tests.servers import PalServer, new_id
 

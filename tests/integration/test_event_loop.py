@@ -32,11 +32,12 @@ from palclient.core.flow import (
 )
 from palclient.errors import ClientClosed, PalError
 from palclient.models import Endpoint
+from palclient.platforms.clock import monotonic
 from palclient.runtime import threads
 from palclient.runtime.event_loop import LoopRun, run
 from palclient.runtime.flow_run import Stoppable
 from palclient.runtime.loop_event_dispatch import Relay
-from palclient.transport import Transport, monotonic
+from palclient.transport import Transport
 from palclient.transport.httpx_adapter import AsyncHttpxTransport
 from palclient.transport.resolver import Address
 from palclient.transport.wakeup import Wakeup

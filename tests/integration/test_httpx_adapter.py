@@ -21,8 +21,8 @@ from palclient import AsyncClient, Client, ConfigError, Lost, PalError
 from palclient.core.flow import Answered, Call, Failed, Flow, HttpRequest, Outcome, Step
 from palclient.events import Event
 from palclient.models import Endpoint
+from palclient.platforms.clock import monotonic
 from palclient.runtime.threads import run
-from palclient.transport import monotonic
 from palclient.transport.httpx_adapter import HttpxTransport
 from tests.canned import CannedMaster
 from tests.children import wait_until

@@ -151,7 +151,7 @@ def test_ctrl_c_during_the_first_checkout_does_not_affect_later_ones(stride: int
 
 SIGNALS_IN_LOCKS = """
 import signal, threading
-from palclient.transport.threads import new_lock
+from palclient.platforms.locks import new_lock
 
 class Interrupt(Exception): pass
 

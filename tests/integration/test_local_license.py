@@ -11,9 +11,9 @@ import palclient
 from palclient import Client, ConfigError, LeaseLost, Lost, PalError, checkout, cli
 from palclient.client import borrowing
 from palclient.folders import find_state_directory
-from palclient.formats.license.signing import new_key
-from palclient.formats.license.templates import sign_license
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
+from palclient.licenses.file.signing import new_key
+from palclient.licenses.file.templates import sign_license
 from tests.children import LIMIT_S, wait_until
 from tests.servers import HOST, PalServer
 

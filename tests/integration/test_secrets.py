@@ -14,7 +14,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, PalError, cli
-from palclient.formats.license.signing import read_key
+from palclient.licenses.file.signing import read_key
 from tests.children import BRISK_S, LIMIT_S, wait_until
 
 

@@ -12,7 +12,7 @@ import palclient
 from palclient import LeaseLost, LeaseState, SeatsTaken
 from palclient.client import shared_seat
 from palclient.client.client import default_client
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 from tests.canned import CannedMaster
 from tests.children import wait_until
 from tests.hostile import Server

@@ -24,9 +24,9 @@ from palclient import (
     checkout,
 )
 from palclient.cli.exit_codes import get_exit_code
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.signing import SigningKey, new_key
-from palclient.formats.license.templates import sign_license
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.signing import SigningKey, new_key
+from palclient.licenses.file.templates import sign_license
 from tests import hostile
 from tests.bench.null_node import reply as http_reply
 from tests.canned import CannedMaster

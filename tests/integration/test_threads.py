@@ -17,10 +17,11 @@ import pytest
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, HttpRequest, Step, Woke
 from palclient.errors import ClientClosed, PalError
 from palclient.models import Endpoint
+from palclient.platforms.clock import monotonic
 from palclient.runtime.flow_run import FlowRun
 from palclient.runtime.thread_loop import Loop
 from palclient.runtime.threads import CallerRun, drive, run
-from palclient.transport import Transport, monotonic
+from palclient.transport import Transport
 from palclient.transport.wakeup import SocketWakeup, Wakeup
 from tests import hostile
 from tests.children import wait_until

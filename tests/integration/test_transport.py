@@ -18,9 +18,10 @@ import pytest
 import palclient
 from palclient.core.flow import Answered, Call, Failed, Flow, HttpRequest, Outcome, Step
 from palclient.models import Endpoint
+from palclient.platforms.clock import monotonic
 from palclient.runtime import event_loop
 from palclient.runtime.threads import run
-from palclient.transport import AnyExchange, Transport, monotonic
+from palclient.transport import AnyExchange, Transport
 from palclient.transport.dial import is_self_connected
 from palclient.transport.messages import USER_AGENT, format_authority
 from palclient.transport.pool import IDLE_LIMIT_S, IDLE_PER_NODE, SURPLUS_S

@@ -6,8 +6,8 @@ from datetime import UTC, date, datetime
 import pytest
 
 from palclient import ConfigError, cli, read_license_file
-from palclient.formats.license.signing import Signature, check_signature
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
+from palclient.licenses.file.signing import Signature, check_signature
 
 KEY = PublisherKey.generate()
 SERVER = Server(name="lic1", hostid="0A0027000001", port=27000, key="ab" * 32)

@@ -6,7 +6,7 @@ import pytest
 
 from palclient import cli
 from palclient.errors import ConfigError
-from palclient.formats.license.signing import new_key, write_key
+from palclient.licenses.file.signing import new_key, write_key
 from tests.licenses import signed
 from tests.palserver.virtual_site import DAY_S, HOUR_S, Site
 

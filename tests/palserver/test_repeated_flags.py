@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from palclient.errors import ConfigError
-from palclient.formats.license.signing import new_key
+from palclient.licenses.file.signing import new_key
 from palserver import cli
 from tests.licenses import signed
 from tests.palserver.virtual_site import Site

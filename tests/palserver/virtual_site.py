@@ -11,10 +11,10 @@ from palserver.history.file import read_rows
 from palserver.model.requests import Checkout, ClientCall, Renew, Return, Status
 from palserver.serving.administration import Administration
 from palserver.serving.node import Node
-from palserver.site.debug_log import DebugLog
 from palserver.site.files import read_files
 from palserver.site.license_lock import LicenseLock
 from palserver.site.settings import Settings
+from palserver.state.debug_log import DebugLog
 from palserver.store.sqlite import SqliteStore
 
 HOUR_S, DAY_S = 3600.0, 86_400.0

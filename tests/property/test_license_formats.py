@@ -9,17 +9,17 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from palclient.errors import LicenseFileError
-from palclient.formats.diagnostics import Diagnostic
-from palclient.formats.license.checks import check_expiry, check_servername
-from palclient.formats.license.feature_lines import FeatureLine, PackageLine
-from palclient.formats.license.hostid import is_hostid_of
-from palclient.formats.license.lexer import split_lines
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.server_lines import ServerLine
-from palclient.formats.license.signing import read_sign, signed_text
-from palclient.formats.options_file import OptionsFile, check_options, read_options_file
+from palclient.licenses.file.checks import check_expiry, check_servername
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.hostid import is_hostid_of
+from palclient.licenses.file.lexer import split_lines
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.server_lines import ServerLine
+from palclient.licenses.file.signing import read_sign, signed_text
+from palclient.licenses.options.reader import OptionsFile, check_options, read_options_file
 from palclient.models import Endpoint, ServerName
+from palclient.text.diagnostics import Diagnostic
 
 WORDS = (
     "SERVER server VENDOR DAEMON USE_SERVER FEATURE INCREMENT UPGRADE PACKAGE FEATURESET"

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from palclient import cli
 from palclient.cli.redirect.lists import read_path_list
 from palclient.errors import ConfigError
-from palclient.formats.text import decode, split_lines
+from palclient.text.decoding import decode, split_lines
 
 seeded = settings(derandomize=True, max_examples=150)
 

@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from typing import NamedTuple
 
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 from tests.proof.chaos.verdict import Violation
 from tests.servers import new_id
 

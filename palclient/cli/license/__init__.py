@@ -1,7 +1,7 @@
 """``palclient license``: check, show or write a license file, or create a key.
 
 Belongs here: options and output, one file per subcommand.
-Does not: the grammar, checks and signatures of license files (`formats.license`).
+Does not: the grammar, checks and signatures of license files (`licenses`).
 """
 
 from __future__ import annotations

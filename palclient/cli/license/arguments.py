@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import ArgumentTypeError
 from datetime import date
 
-from palclient.formats.license.feature_lines import MONTHS
+from palclient.licenses.file.feature_lines import MONTHS
 
 
 def parse_day(text: str) -> date:

@@ -7,7 +7,7 @@ from typing import Any
 
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result
-from palclient.formats.license.machine import machine_ids
+from palclient.licenses.machine import machine_ids
 
 
 def add_to(parts: Any) -> None:

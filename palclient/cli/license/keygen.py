@@ -26,7 +26,7 @@ def run(options: argparse.Namespace) -> int:
     Raises:
         ConfigError: the file exists or cannot be written, or the extra ``signing`` is missing.
     """
-    from palclient.formats.license.signing import new_key, write_key
+    from palclient.licenses.file.signing import new_key, write_key
 
     key = new_key()
     write_key(options.file, key)

@@ -14,20 +14,20 @@ from palclient.cli.exit_codes import ExitCode
 from palclient.cli.license.arguments import parse_day, parse_public_key
 from palclient.cli.output import pluralize, print_json, print_message, print_result
 from palclient.errors import ConfigError
-from palclient.formats.diagnostics import Diagnostic, DiagnosticLog, Token, format_diagnostic
-from palclient.formats.judgment import Finding, judge_files, judge_options, place_problems
-from palclient.formats.license.checks import check_servername
-from palclient.formats.license.joining import join_licenses
-from palclient.formats.license.lexer import split_lines
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.signing import read_key
-from palclient.formats.line_choice import check_ends
-from palclient.formats.options_file import (
+from palclient.licenses.file.checks import check_servername
+from palclient.licenses.file.joining import join_licenses
+from palclient.licenses.file.lexer import split_lines
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.signing import read_key
+from palclient.licenses.judgment import Finding, judge_files, judge_options, place_problems
+from palclient.licenses.line_choice import check_ends
+from palclient.licenses.options.reader import (
     OptionsFile,
     is_options_text,
     read_options_file,
 )
-from palclient.formats.site_files import explain_no_options, find_main, find_options, read_licenses
+from palclient.licenses.site_files import explain_no_options, find_main, find_options, read_licenses
+from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, format_diagnostic
 
 
 def add_to(parts: Any) -> None:

@@ -15,7 +15,6 @@ from palclient.cli.license.arguments import parse_expiry
 from palclient.cli.license.sign import report_written, write_license
 from palclient.cli.output import print_result
 from palclient.errors import ConfigError
-from palclient.formats.license.feature_lines import format_date
 from palclient.formats.servername import parse_servername
 from palclient.issuing import (
     BORROW_LIMIT_HOURS,
@@ -25,6 +24,7 @@ from palclient.issuing import (
     new_serial,
     sign_template,
 )
+from palclient.licenses.file.feature_lines import format_date
 
 
 def add_to(parts: Any) -> None:

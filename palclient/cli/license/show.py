@@ -10,10 +10,10 @@ from palclient.cli.arguments import file_name
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.license.lint import count_problems, encode_problem
 from palclient.cli.output import as_argument, print_json, print_message, print_result, print_table
-from palclient.formats.license.feature_lines import FeatureLine
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.server_lines import compute_silence_s
+from palclient.licenses.file.feature_lines import FeatureLine
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.server_lines import compute_silence_s
 from palclient.models import ROLES
 
 

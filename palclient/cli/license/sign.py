@@ -11,8 +11,8 @@ from palclient.cli.arguments import file_name
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_message, print_result
 from palclient.errors import ConfigError, explain
-from palclient.formats.license.reader import read_license_file
 from palclient.issuing import PublisherKey, sign_template
+from palclient.licenses.file.reader import read_license_file
 
 
 def add_to(parts: Any) -> None:

@@ -15,6 +15,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any
 
+from palclient.atomic_write import WriteOptions, create_file
 from palclient.cli.arguments import json_if_interrupted, parse_arguments
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import (
@@ -41,7 +42,6 @@ from palclient.errors import ConfigError, TriadUnavailable, explain
 from palclient.formats.registry_names import format_reg_file, is_value_path
 from palclient.formats.search_path import find_servers
 from palclient.formats.servername import parse_servername
-from palclient.redirect.atomic_write import WriteOptions, create_file
 from palclient.redirect.file_batches import Limits
 from palclient.redirect.plan import RedirectPlan, make_ini, make_request, name_run, read_undo_plan
 from palclient.redirect.planning import plan_files

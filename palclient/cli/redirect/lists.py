@@ -14,15 +14,15 @@ from contextlib import suppress
 from itertools import chain
 
 from palclient.cli.redirect.reports import LINE_LIMIT, find_rows, not_a_report
-from palclient.formats.excerpt import clip
-from palclient.formats.source import STDIN, read_chunks
-from palclient.formats.text import (
+from palclient.text.decoding import (
     SAVE_AS_UTF8,
     WIDE_OR_BINARY,
     decode,
     error_at,
     split_lines,
 )
+from palclient.text.excerpt import clip
+from palclient.text.source import STDIN, read_chunks
 
 LIST_LIMIT_BYTES = 256 << 20  # the JSON of a dry run of 100,000 files has 150 MB in UTF-16
 PATH_LIMIT = 32_767  # characters, as on Windows

@@ -7,10 +7,10 @@ from typing import Any
 
 from palclient.cli.arguments import file_name, integer, seconds
 from palclient.errors import ConfigError
-from palclient.formats.lexical import PORT_LIMIT
 from palclient.formats.registry_names import SHARED_VARIABLE, name_variable
 from palclient.platforms import registry
 from palclient.redirect.file_batches import MAX_JOBS
+from palclient.text.lexical import PORT_LIMIT
 
 EPILOG = """exit codes, of which the first that applies counts: 2 wrong usage, an invalid
 SERVERNAME, or --verify found the wrong servers; 5, 6 --verify: a server does not answer, or none is

@@ -24,11 +24,11 @@ from palclient.cli.output import (
 )
 from palclient.errors import ConfigError, explain
 from palclient.flexnet_settings import Outranking
-from palclient.formats.excerpt import printable
 from palclient.formats.registry_names import is_value_path
 from palclient.redirect.discovery import host_or_folder, is_unc
 from palclient.redirect.results import FileOutcome, RedirectReport, Status, Why
 from palclient.redirect.run_history import PastRun
+from palclient.text.excerpt import printable
 
 _THIS_MACHINE = "registry"  # in place of a machine's name
 _SHOWN = 20  # files of each kind in the summary; the CSV table and the JSON have all

@@ -13,9 +13,9 @@ from typing import NamedTuple
 from palclient.cli.output import print_message
 from palclient.cli.redirect.output import name_statuses, unescape_cell
 from palclient.errors import ConfigError
-from palclient.formats.excerpt import clip
-from palclient.formats.text import SAVE_AS_UTF8, WIDE_OR_BINARY, error_at, split_lines
 from palclient.redirect.results import Status, Why
+from palclient.text.decoding import SAVE_AS_UTF8, WIDE_OR_BINARY, error_at, split_lines
+from palclient.text.excerpt import clip
 
 LINE_LIMIT = 4 << 20  # characters, also of a cell, which may quote most of an INI file
 _TITLES_LIMIT = 100  # lines above the heading

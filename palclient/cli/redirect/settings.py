@@ -9,13 +9,13 @@ from contextlib import suppress
 from palclient.cli.output import print_message
 from palclient.errors import ConfigError
 from palclient.flexnet_settings import Outranking, find_outranking
-from palclient.formats.excerpt import printable
 from palclient.formats.ini import read_ini
 from palclient.formats.registry_names import SHARED_VARIABLE, SUFFIX, is_environment, is_value_path
 from palclient.formats.search_path import find_servers, names_only
 from palclient.platforms import registry
 from palclient.redirect.discovery import is_unc
 from palclient.redirect.results import FileOutcome, Status
+from palclient.text.excerpt import printable
 
 _SERVERNAME, _INI = "PALCLIENT_SERVERNAME", "PALCLIENT_INI"
 _KEPT = (

@@ -15,7 +15,7 @@ from fakeserver import FakeTriadError
 from fakeserver.__main__ import main
 from fakeserver.backends.network import Host, find_host, own_hostids
 from fakeserver.backends.triad_config import TriadOptions, plan_triad
-from palclient.formats.lexical import comparable_host
+from palclient.text.lexical import comparable_host
 from palserver.model.roles import Role
 from palserver.wire.codec import Refused
 from palserver.wire.guard import Guard

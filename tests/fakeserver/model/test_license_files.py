@@ -3,8 +3,8 @@
 import itertools
 
 from fakeserver.model.license_files import MISMATCH_LINES, serving_order
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.reader import read_license_file
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import read_license_file
 
 
 def read(text: str) -> LicenseFile:

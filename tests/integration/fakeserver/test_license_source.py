@@ -16,9 +16,9 @@ from fakeserver.__main__ import main
 from fakeserver.runtime import driver
 from palclient import CheckoutDenied, Client, cli
 from palclient.core.identity import compare_configuration
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.signing import new_key
-from palclient.formats.license.templates import sign_license
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.signing import new_key
+from palclient.licenses.file.templates import sign_license
 from tests.children import LIMIT_S, STEADY_S, wait_until
 from tests.integration.fakeserver.test_triad import ASKED, ask
 

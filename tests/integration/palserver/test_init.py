@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from palclient import ConfigError, PalError, checkout
-from palclient.formats.license.machine import machine_ids
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
+from palclient.licenses.machine import machine_ids
 from palserver.cli import init, main
-from palserver.site import account, machine, systemd
+from palserver.install import account, systemd
+from palserver.site import machine
 from palserver.site.files import read_files, with_defaults
 from palserver.site.settings import Settings
 from tests.children import LIMIT_S

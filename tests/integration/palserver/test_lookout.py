@@ -5,7 +5,7 @@ import asyncio
 import pytest
 import trustme
 
-from palclient.formats.license.server_lines import ServerLine
+from palclient.licenses.file.server_lines import ServerLine
 from palserver.triad import lookout
 from palserver.triad.alerts import waiting_cause
 from palserver.triad.roster import Presence, Roster

@@ -13,14 +13,14 @@ import trustme
 
 from palclient import Client, TriadUnavailable, cli
 from palclient.errors import ConfigError
-from palclient.formats.license.signing import new_key, write_key
+from palclient.licenses.file.signing import new_key, write_key
 from palserver import cli as server_cli
 from palserver.cli import run
 from palserver.process import Server
 from palserver.site import machine
-from palserver.site.admin_channel import send_command
 from palserver.site.files import read_files
 from palserver.site.settings import Settings
+from palserver.state.admin_channel import send_command
 from palserver.store.seat_file import SeatFile
 from tests.children import LIMIT_S, wait_until
 from tests.licenses import signed

@@ -8,7 +8,7 @@ import uuid
 
 import pytest
 
-from palserver.site import standard_error
+from palserver.state import standard_error
 from tests.children import LIMIT_S, clean_environment, wait_until
 
 pytestmark = pytest.mark.real

@@ -15,11 +15,12 @@ import pytest
 import trustme
 
 from palclient import Client, cli
-from palclient.formats.license.signing import read_key
+from palclient.licenses.file.signing import read_key
 from palserver import cli as server_cli
+from palserver.install import systemd
 from palserver.process import Server
-from palserver.site import state_folder, systemd
 from palserver.site.settings import Settings
+from palserver.state import state_folder
 from tests.children import LIMIT_S
 from tests.servers import HOST, PalServer, palserver
 from tests.systems import is_private, needs_linux, needs_posix

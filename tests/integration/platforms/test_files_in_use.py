@@ -5,7 +5,7 @@ import os
 import pytest
 
 from palclient import Client, ConfigError, cli, file_in_use
-from palclient.formats.license.signing import new_key, write_key
+from palclient.licenses.file.signing import new_key, write_key
 from tests.systems import is_private, windows_only
 from tests.windows_events import unshared
 

@@ -5,8 +5,8 @@ import sys
 import pytest
 
 from palclient.errors import ConfigError
-from palserver.site import state_folder
-from palserver.site.state_folder import claim_folder
+from palserver.state import state_folder
+from palserver.state.state_folder import claim_folder
 from tests.systems import windows_only
 
 pytestmark = windows_only

@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from palserver.site import admin_channel
+from palserver.state import admin_channel
 from tests.children import LIMIT_S
 from tests.hostile import LINGER
 from tests.servers import HOST, PalServer

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from palclient import cli
 from palclient.cli.license.arguments import parse_day, parse_expiry
 from palclient.errors import ConfigError
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.signing import (
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.signing import (
     Signature,
     SigningKey,
     check_signature,
@@ -27,7 +27,7 @@ from palclient.formats.license.signing import (
     require_cryptography,
     write_key,
 )
-from palclient.formats.license.templates import sign_license
+from palclient.licenses.file.templates import sign_license
 from tests.docs.pages import REFERENCE, examples
 
 NEW = [

@@ -11,9 +11,9 @@ import pytest
 
 from palclient import AsyncClient, CheckoutDenied, Client, LeaseLost, SeatsTaken, TriadUnavailable
 from palclient.core.flow import Outcome
+from palclient.platforms.clock import monotonic
 from palclient.runtime import event_loop, process_exit, threads
 from palclient.runtime.renewal_thread import RenewalThread
-from palclient.transport import monotonic
 from tests.palclient.core import script
 from tests.palclient.core.virtual_runner import Reply
 

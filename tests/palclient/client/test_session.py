@@ -14,10 +14,11 @@ from palclient.core.flow import Call
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.topology import NodeAnswered
 from palclient.models import ROLES, Grant
+from palclient.platforms.clock import monotonic
+from palclient.platforms.locks import Nudged
 from palclient.runtime.threads import run
-from palclient.transport import Transport, monotonic
+from palclient.transport import Transport
 from palclient.transport.remote_exchange import RemoteExchange
-from palclient.transport.threads import Nudged
 from tests import hostile
 from tests.palclient.core.script import grant, node_info, request
 

@@ -10,7 +10,7 @@ import pytest
 
 from palclient.client import borrowed_files
 from palclient.core.borrowing import Owner, SeatFile
-from palclient.formats.license.machine import machine_ids
+from palclient.licenses.machine import machine_ids
 from palclient.platforms import machine, macos
 from tests.systems import needs_posix, windows_only
 
@@ -31,7 +31,7 @@ MAC = {
 @pytest.fixture
 def mac(monkeypatch):
     """Stand in for a Mac on which ``uuid`` finds the address that all have."""
-    for module in ("palclient.platforms.machine", "palclient.formats.license.machine"):
+    for module in ("palclient.platforms.machine", "palclient.licenses.machine"):
         monkeypatch.setattr(f"{module}.sys", SimpleNamespace(platform="darwin"))
     monkeypatch.setattr(macos, "_run", lambda program, *_: MAC[program])
     monkeypatch.setattr(uuid, "getnode", lambda: 0xACDE48001122)

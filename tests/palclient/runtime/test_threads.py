@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from palclient.core.flow import Answered, Call, Event, Flow, HttpRequest, Step
 from palclient.models import Endpoint
+from palclient.platforms.locks import Nudged
 from palclient.runtime.flow_run import FlowRun
 from palclient.transport.remote_exchange import Received, RemoteExchange
-from palclient.transport.threads import Nudged
 
 
 class Nudges:

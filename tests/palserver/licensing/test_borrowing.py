@@ -8,8 +8,8 @@ from datetime import datetime
 import pytest
 
 from fakeserver.model.events import Answer, ReloadOptions
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.options_file import read_options_file
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.options.reader import read_options_file
 from palserver.licensing.served_lines import licensed_lines
 from palserver.model.license_lines import LicensedLine
 from palserver.model.requests import Checkout, Renew, Return, Usage

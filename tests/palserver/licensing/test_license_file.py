@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
-from palclient.formats.license.model import LicenseFile
-from palclient.formats.license.reader import read_license_file
-from palclient.formats.license.signing import Signature, check_signature, new_key
-from palclient.formats.license.templates import sign_license
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.signing import Signature, check_signature, new_key
+from palclient.licenses.file.templates import sign_license
 from palserver.licensing.license_file import (
     BAD_FILE,
     BAD_SIGNATURE,

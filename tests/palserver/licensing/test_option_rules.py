@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from fakeserver.model.events import Answer, ReloadOptions
-from palclient.formats.options_file import OptionsFile, read_options_file
+from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palserver.licensing.option_rules import HolderKind, OptionRules
 from palserver.model.license_lines import LicensedLine, covers, refusal, summary, valid_spans
 from palserver.model.requests import Checkout, Renew, Request, Return, Usage

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from fakeserver.model.events import ReloadOptions
-from palclient.formats.options_file import read_options_file
+from palclient.licenses.options.reader import read_options_file
 from palserver.licensing import seat_counts
 from palserver.licensing.seat_counts import SeatCounts
 from palserver.model.requests import Checkout, Renew, Request, Return

@@ -3,9 +3,9 @@
 import pytest
 
 from palclient import cli, read_license_file, read_options_file
-from palclient.formats.license import packages
-from palclient.formats.license.signing import new_key
-from palclient.formats.license.templates import sign_license
+from palclient.licenses.file import packages
+from palclient.licenses.file.signing import new_key
+from palclient.licenses.file.templates import sign_license
 from palserver.licensing.served_lines import licensed_lines, not_enforced, not_served
 from tests.palserver.licensing.master import HEAD
 

@@ -8,7 +8,7 @@ from configparser import ConfigParser
 
 import pytest
 
-from palclient.formats.license.reader import read_license_file
+from palclient.licenses.file.reader import read_license_file
 from palserver.cli import main
 from palserver.model.timing import smallest_ttl_s
 from palserver.triad.configuration import lease_s, safe_ttl_s

@@ -16,7 +16,7 @@ from typing import Any, Generic, Literal, Self
 
 from fakeserver import FakeTriad
 from fakeserver.model.errors import FakeTriadError
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 from palserver.model.timing import failover_s
 from tests.proof.chaos.episodes import DOUBLED, WAIT_S, AnySetup, T
 from tests.proof.chaos.gauges import Gauges

@@ -18,7 +18,7 @@ from typing import Any, Generic, Protocol, Self, TypeVar
 from fakeserver import FakeNode, FakeTriad
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.journal import Journal
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 from palserver.model.roles import ROLES
 from tests.proof.chaos.members import Member, Stuck
 

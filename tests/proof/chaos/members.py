@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 
 ROOT = Path(__file__).resolve().parents[3]
 EXIT_LIMIT_S = 10.0

@@ -29,7 +29,7 @@ from typing import TypeVar
 from palclient import AsyncClient, AsyncLease, CheckoutDenied, Client, Lease, PalError
 from palclient.events import Event, Returned
 from palclient.models import LeaseState
-from palclient.transport import monotonic
+from palclient.platforms.clock import monotonic
 from tests.proof.chaos.habits import CROWD, HABITS, READ_S, WIDE, Habit
 
 C = TypeVar("C")

@@ -11,7 +11,7 @@ from fakeserver.model.events import ReloadOptions
 from palclient.core.protocol import encode
 from palclient.errors import PalError
 from palclient.events import Waiting
-from palclient.formats.options_file import read_options_file
+from palclient.licenses.options.reader import read_options_file
 from palclient.values import replace
 from palserver.model.timing import failover_s
 from tests.proof.simulation.clients import VirtualClient

@@ -30,7 +30,7 @@ from palclient.core import borrowing, lease_record, protocol, routing, server_se
 from palclient.core.borrowing import SeatFile, _read_time
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
-from palclient.formats.license.signing import Signature
+from palclient.licenses.file.signing import Signature
 from palclient.transport import signed, signed_license
 from palserver.licensing import allocation, service
 from palserver.licensing.queue import WaitQueue

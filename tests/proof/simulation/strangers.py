@@ -17,8 +17,8 @@ from fakeserver.http.messages import Request
 from fakeserver.http.server import _signed
 from palclient import values
 from palclient.core.flow import Answered, Call, Failed
-from palclient.formats.license.signing import SigningKey, new_key
-from palclient.formats.license.templates import sign_license
+from palclient.licenses.file.signing import SigningKey, new_key
+from palclient.licenses.file.templates import sign_license
 from palclient.transport.signed import SignedExchange, SignedTransport, new_verifier
 from palserver.wire.codec import Reply, write_reply
 from palserver.wire.guard import Signer

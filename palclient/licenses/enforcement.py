@@ -1,0 +1,200 @@
+"""Name what a license or options file says and our servers do not enforce.
+
+``palclient license lint`` and the start of both servers report these.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from palclient.licenses.file.feature_lines import TERMS, FeatureLine, PackageLine, is_served
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.packages import COMPONENTS_LIMIT, enabled_packages, entitlements
+from palclient.licenses.options.names import GROUP_TYPES
+from palclient.licenses.options.reader import OptionRule, OptionsFile
+from palclient.licenses.versions import version_key
+from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
+from palclient.text.excerpt import clip
+
+# Keywords that describe a license or permit something. An unknown one may restrict it.
+_HARMLESS = frozenset(
+    "ASSET_INFO AUTH CK DIST_INFO ISSUER KEY NOTICE SIGN SIGN2 SN SORT TS_OK USER_INFO"
+    " VENDOR_INFO".split()
+)
+_EVERYBODY = frozenset({"ALL_USERS", "ALL_HOSTS", "ALL_DISPLAYS", "ALL_GROUPS"})
+_PACKAGE_TERMS = frozenset({"COMPONENTS", "ISSUED", "SUPERSEDE"})
+_FEATURE_TERMS = TERMS - {"COMPONENTS", "HOSTID", "OPTIONS", "TRIAL_DAYS"}
+_RESTRICTIONS = frozenset(
+    "HOSTID HOST_BASED LINGER MINIMUM OPTIONS PLATFORMS TZ USER_BASED VM_PLATFORMS".split()
+)
+
+
+def unenforced_restrictions(line: FeatureLine | PackageLine) -> tuple[str, ...]:
+    """Return the keywords of a line that may limit its use, and that no server here enforces."""
+    enforced = _FEATURE_TERMS if isinstance(line, FeatureLine) else _PACKAGE_TERMS
+    found: dict[str, None] = {}
+    for written, value in line.attributes:
+        key, words = written.upper(), value.upper().split()
+        is_note = written.islower() and key not in _RESTRICTIONS
+        is_anywhere = key == "HOSTID" and not {"ANY", "DEMO"}.isdisjoint(words)
+        is_known = key == "OPTIONS" and words == ["SUITE"] and isinstance(line, PackageLine)
+        if not (key in enforced or key in _HARMLESS or is_note or is_anywhere or is_known):
+            found[clip(f"{key}={value}" if key == "OPTIONS" else key)] = None
+    return tuple(found)
+
+
+def not_served(license_file: LicenseFile, *, strict: bool = False) -> Iterator[tuple[int, str]]:
+    """Yield the FEATURE, INCREMENT and UPGRADE lines that add no seats: line number and reason.
+
+    ``strict`` is the policy of palserver, which serves no line with an unenforced restriction.
+    """
+    vendors = {vendor.name for vendor in license_file.vendors}
+    of_package = {p.line: unenforced_restrictions(p) for p in license_file.packages}
+    inherited = {line.line: of_package[p.line] for line, p, _ in enabled_packages(license_file)}
+    first: dict[str, int] = {}
+    for feature in license_file.features:
+        name, number = feature.name, feature.line
+        restrictions = unenforced_restrictions(feature) + inherited.get(number, ())
+        if feature.superseded_by:
+            yield number, f"line {feature.superseded_by} supersedes it"
+        elif feature.count is None:
+            yield number, "an uncounted license needs no server"
+        elif not is_served(feature, vendors):
+            yield number, f"no VENDOR line names {feature.vendor}"
+        elif feature.kind == "UPGRADE":
+            yield number, "UPGRADE is parsed but not enforced"
+        elif feature.kind == "FEATURE" and first.setdefault(name, number) != number:
+            yield number, f"only the first FEATURE line of {name} counts"
+        elif strict and restrictions:
+            yield (
+                number,
+                f"{name} is restricted by {', '.join(restrictions)}, which is not enforced",
+            )
+
+
+def check_license_enforced(license_file: LicenseFile) -> tuple[Diagnostic, ...]:
+    """Warn of everything in a server's license that is not enforced as it is written."""
+    log = DiagnosticLog()
+    lines: list[FeatureLine | PackageLine] = [*license_file.packages]
+    lines += [line for line in license_file.features if not line.superseded_by]
+    for line in lines if license_file.servers else ():
+        for what, advice in _check_line(line):
+            log.warning(Token(line=line.line), what, advice)
+    suites = {line.line for line, package, _ in enabled_packages(license_file) if is_suite(package)}
+    for line in license_file.features:
+        if line.attribute("SUITE_DUP_GROUP") and line.line not in suites:
+            what = f"SUITE_DUP_GROUP of {clip(line.name)} has no effect."
+            log.warning(Token(line=line.line), what, "The line enables no suite.")
+    for number, reason in unused_packages(license_file):
+        log.warning(Token(line=number), f"The components are not served: {reason}.", _ASK)
+    return sorted_diagnostics(log)
+
+
+_ASK = "Ask the vendor if you need them."
+
+
+def _check_line(line: FeatureLine | PackageLine) -> Iterator[tuple[str, str]]:
+    name = clip(line.name)
+    if isinstance(line, FeatureLine) and line.count is None:
+        yield f"{name} is uncounted, so it is not served.", "palclient needs a line with a count."
+        return
+    if isinstance(line, FeatureLine) and line.kind == "UPGRADE":
+        yield f"UPGRADE of {name} is not enforced.", "Its seats keep their old version."
+        return
+    for key in unenforced_restrictions(line):
+        advice = "palserver does not serve this line. Ask the vendor for one without it."
+        yield f"{key} of {name} is not enforced.", advice
+    for key in ("DUP_GROUP", "SUITE_DUP_GROUP"):
+        if "V" in (line.attribute(key) or "").upper():
+            advice = "Clients send no vendor data (V), so each checkout takes its own seats."
+            yield f"{key} of {name} is not enforced.", advice
+    if line.attribute("OVERDRAFT") == "":
+        yield f"OVERDRAFT of {name} is not enforced.", "It needs a number of seats."
+    yield from _check_spelling(line)
+
+
+def _check_spelling(line: FeatureLine | PackageLine) -> Iterator[tuple[str, str]]:
+    name, seen = clip(line.name), set()
+    for key, _ in line.attributes:
+        if key.upper() not in TERMS:
+            continue
+        if key.islower() and line.has_own_signature:
+            advice = "The signature does not cover keywords in lower case."
+            yield f"{key} of {name} is ignored.", advice
+        elif key.upper() in seen:
+            yield f"The second {key} of {name} is ignored.", "Only the first one counts."
+        else:
+            seen.add(key.upper())
+
+
+def is_suite(package: PackageLine) -> bool:
+    """SUITE_RESERVED is a suite, too; only its reservation is not enforced."""
+    return "SUITE" in (package.attribute("OPTIONS") or "").upper()
+
+
+def unused_packages(license_file: LicenseFile) -> Iterator[tuple[int, str]]:
+    """Yield line number and reason where a licensed package gives its components no seats."""
+    enabled: set[int] = set()
+    for line, package, fits in enabled_packages(license_file):
+        enabled.add(package.line)
+        if not fits:
+            yield line.line, f"the file has more than {COMPONENTS_LIMIT} components"
+    names = {line.name for line in license_file.features}
+    for package in license_file.packages:
+        if package.line not in enabled and package.name in names:
+            reason = "has its vendor and version, or another PACKAGE line takes its place"
+            yield package.line, f"no line of {clip(package.name)} {reason}"
+
+
+def check_options_enforced(
+    options: OptionsFile, license_file: LicenseFile | None
+) -> tuple[Diagnostic, ...]:
+    """Warn of rules that are not enforced as they are written."""
+    log = DiagnosticLog()
+    versions: defaultdict[str | None, set[object]] = defaultdict(set)
+    for each in entitlements(license_file) if license_file else ():
+        versions[each.name].add(version_key(each.version))
+    for_all: dict[object, OptionRule] = {}
+    for rule in options.enforced_rules:
+        at, key = Token(line=rule.line), rule.qualifier[0] if rule.qualifier else ""
+        if rule.type == "PROJECT":
+            advice = "Clients name no project, so the line matches nobody."
+            log.warning(at, "PROJECT is not enforced.", advice)
+        if key and key != "VERSION":
+            advice = "The line has no effect. Name the feature alone."
+            log.warning(at, f"The qualifier {clip(key)}= is not enforced.", advice)
+        elif key and len(versions[rule.feature]) > 1:
+            advice = "The line applies to all seats of the feature."
+            log.warning(at, "The qualifier VERSION= is not enforced.", advice)
+        if rule.limits_each:
+            for_all.setdefault((rule.feature, rule.type), rule)
+        elif rule.keyword == "MAX":
+            before = for_all.get((rule.feature, rule.type))
+            if before and (rule.count or 0) > (before.count or 0):
+                what = f"This MAX cannot raise the limit for {before.name}."
+                log.warning(at, what, f"Move it above line {before.line}.")
+    for number, what, advice in _find_idle_rules(options):
+        log.warning(Token(line=number), what, advice)
+    return sorted_diagnostics(log)
+
+
+def _find_idle_rules(options: OptionsFile) -> Iterator[tuple[int, str, str]]:
+    """Yield the lines that name everybody in a form that has no effect, or that others replace."""
+    has_groups = any(group.kind == "GROUP" for group in options.groups)
+    seen: dict[object, int] = {}
+    for rule in options.rules:
+        if rule.limits_each:
+            if rule.type == "GROUP" and not has_groups:
+                yield rule.line, "This MAX limits nobody.", "The file has no GROUP line."
+        elif rule.type not in GROUP_TYPES and (rule.name or "").upper() in _EVERYBODY:
+            advice = "Only MAX knows USER ALL_USERS and GROUP ALL_GROUPS, in capitals."
+            yield rule.line, f"{rule.name} is read as the name of one {rule.type}.", advice
+        elif rule.keyword in {"LINGER", "MAX_BORROW_HOURS"}:
+            key = rule.keyword, rule.feature, rule.qualifier
+            before = seen.setdefault(key, rule.line)
+            if before != rule.line:
+                idle, used = rule.line, before
+                if rule.keyword == "MAX_BORROW_HOURS":
+                    idle, used, seen[key] = before, rule.line, rule.line
+                yield idle, f"This {rule.keyword} has no effect.", f"Line {used} counts."

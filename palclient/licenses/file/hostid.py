@@ -1,0 +1,92 @@
+"""Host IDs: what binds a license to a machine."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+
+from palclient.text.diagnostics import DiagnosticLog, Token
+from palclient.text.excerpt import clip
+from palclient.text.lexical import parse_ipv6
+
+FORMS = (
+    "A host ID is an Ethernet address without separators (12 hexadecimal digits), a number of up to"
+    " 8 hexadecimal digits, ANY, or a form such as INTERNET=10.0.0.7."
+)
+
+_match_hex = re.compile(r"[0-9A-Fa-f]+").fullmatch
+_HEX_LENGTHS = frozenset({*range(1, 9), 12, 16})  # a 32-bit number, an Ethernet address, an EUI-64
+_match_ethernet = re.compile(r"[0-9A-Fa-f]{1,2}(?:[:-][0-9A-Fa-f]{1,2}){5}").fullmatch
+_match_ipv4 = re.compile(r"(?:[0-9]{1,3}|\*)(?:\.(?:[0-9]{1,3}|\*)){3}").fullmatch
+
+
+def check_hostid(at: Token, text: str, log: DiagnosticLog, *, of_server: bool = False) -> None:
+    """Check one or more host IDs, separated by blanks; log what is wrong at the token ``at``."""
+    for hostid in text.split() or [""]:
+        fault = find_id_error(hostid)
+        if fault is not None:
+            log.error(at, f"Invalid host ID '{clip(hostid)}': {fault}.", FORMS)
+        elif _match_hex(hostid) and len(hostid) not in _HEX_LENGTHS:
+            what = f"Host ID {clip(hostid)} has {len(hostid)} digits."
+            log.warning(at, what, "An Ethernet address has 12 digits, other numbers at most 8.")
+        elif of_server and hostid.upper() == "DEMO":
+            advice = "DEMO is for uncounted FEATURE lines; ANY matches every server."
+            log.error(at, "A server cannot have the host ID DEMO.", advice)
+
+
+def find_id_error(text: str) -> str | None:
+    """Return what is wrong with one host ID in a few words, or None.
+
+    Valid are hexadecimal digits, ``#`` and decimal digits, ANY, DEMO, and KEYWORD=VALUE. Only the
+    values of INTERNET= and DISK_SERIAL_NUM= are checked; others are the vendor's business.
+    """
+    key, sign, value = text.partition("=")
+    if not sign:
+        if _match_ethernet(text):
+            return f"write it without separators, {re.sub('[:-]', '', text)}"
+        is_number = _match_hex(text) or (text.startswith("#") and text[1:].isdecimal())
+        known = is_number or text.upper() in {"ANY", "DEMO"}
+        return None if known else "neither a number nor a known keyword"
+    if not value:
+        return f"no value after {key}="
+    if key.upper() == "INTERNET" and not _is_internet(value):
+        return f"{clip(value)} is not an IP address"
+    if key.upper() == "DISK_SERIAL_NUM" and not _match_hex(value):
+        return f"{clip(value)} is not hexadecimal"
+    return None
+
+
+def _is_internet(value: str) -> bool:
+    if ":" in value:
+        return parse_ipv6(value) is not None
+    octets = value.split(".")
+    return bool(_match_ipv4(value)) and all(one == "*" or int(one) < 256 for one in octets)
+
+
+def is_hostid_of(hostid: str, own: Collection[str]) -> bool:
+    """Return whether a license's host ID names a machine with the host IDs ``own``.
+
+    ``hostid`` may be several, separated by blanks; one that matches is enough.
+    """
+    owned = {normalize_hostid(one) for one in own}
+    return any(_matches(normalize_hostid(one), owned) for one in hostid.split())
+
+
+def _matches(wanted: str, owned: set[str]) -> bool:
+    if "*" not in wanted:
+        return wanted == "any" or wanted in owned
+    pattern = re.compile(re.escape(wanted).replace(r"\*", "[^.]+"))
+    return any(pattern.fullmatch(one) for one in owned)
+
+
+def normalize_hostid(text: str) -> str:
+    """Return what all spellings of a host ID have in common.
+
+    Case, the dashes of ``ID=``, and decimal or hexadecimal notation do not matter.
+    """
+    if text.startswith("#") and text[1:].isdecimal() and len(text) < 40:
+        return f"{int(text[1:]):x}".rjust(8, "0")
+    key, sign, value = text.lower().partition("=")
+    if key == "id" and sign:
+        return f"id={value.replace('-', '')}"
+    return f"{key}{sign}{value}"

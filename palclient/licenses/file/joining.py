@@ -1,0 +1,126 @@
+"""Join the license files of one server into one text.
+
+Clients check one text, and a signature covers the SERVER lines of that text. So the files follow
+each other, and what must not count twice is replaced by empty lines: each line keeps its number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from itertools import pairwise
+
+from palclient.licenses.file.feature_lines import FeatureLine
+from palclient.licenses.file.hostid import normalize_hostid
+from palclient.licenses.file.lexer import read_records, split_lines
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import KEYWORDS, read_license_file
+from palclient.licenses.file.server_lines import ServerLine
+from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
+from palclient.text.excerpt import clip
+from palclient.text.lexical import comparable_host
+
+# It ends any line that the file before it has left open.
+_BETWEEN = ("", "# Another file")
+
+_OTHER_SERVERS = (
+    "Take this file away, or serve it with a palserver of its own. If it is meant for these"
+    " servers, ask the publisher to issue it for their host IDs and keys."
+)
+
+
+def join_licenses(files: Sequence[LicenseFile], main: LicenseFile | None = None) -> LicenseFile:
+    """Return all lines of these files under one set of SERVER lines, without copies.
+
+    A single file is returned as it is. `LicenseFile.locate` says where a line comes from.
+    The SERVER lines are those of ``main``, which is one of the files.
+    """
+    if len(files) == 1:
+        return files[0]
+    # An administrator writes host and port into the license, and rarely into its add-ons.
+    head = main or min(files, key=lambda f: (not f.servers, not any(map(_is_base, f.features))))
+    lines: list[str] = []
+    parts = []
+    log = DiagnosticLog()
+    vendors: set[str] = set()
+    first: dict[object, int] = {}
+    for file in (head, *(each for each in files if each is not head)):
+        offset = len(lines)
+        parts.append((offset + 1, file.path))
+        dropped = {each.line for each in file.vendors if each.name in vendors}
+        vendors.update(each.name for each in file.vendors)
+        if file is not head:
+            dropped.update(each.line for each in file.servers)
+        for line in file.features:
+            if (original := first.setdefault(_content(line), offset + line.line)) <= offset:
+                dropped.add(line.line)
+                what = f"{clip(line.name)} is a copy of line {original}, and adds no seats."
+                log.warning(Token(line=offset + line.line), what, "Delete one of the two.")
+        _check_part(file, head, offset, log)
+        lines += [*_without(file.text, dropped), *_BETWEEN]
+    joined = _read(lines[: -len(_BETWEEN)])
+    problems = (*sorted_diagnostics(log), *joined.problems)
+    return replace(joined, path=head.path, parts=tuple(parts), problems=problems)
+
+
+def drop_lines(joined: LicenseFile, numbers: Collection[int]) -> LicenseFile:
+    """Read the text again without the lines that begin at these numbers."""
+    return _read(_without(joined.text, numbers))
+
+
+def _check_part(file: LicenseFile, head: LicenseFile, offset: int, log: DiagnosticLog) -> None:
+    """Report what the joined text no longer shows."""
+
+    def repeat(problem: Diagnostic) -> None:
+        report = log.error if problem.severity == "error" else log.warning
+        at = Token(line=offset + problem.line, column=problem.column)
+        report(at, problem.message, problem.advice)
+
+    is_empty = not (file.servers or file.features or file.packages)
+    for problem in file.problems:
+        is_of_encoding = problem.line == 1 and "UTF-" in problem.message
+        is_of_servers = file is not head and problem in file.server_errors
+        if is_of_encoding or is_of_servers or (is_empty and problem.line == 1):
+            repeat(problem)
+    if file is head or not file.servers or file.server_errors:
+        return
+    at, own = Token(line=offset + file.servers[0].line), head.servers[0].line
+    if sorted(map(_machine, file.servers)) != sorted(map(_machine, head.servers)):
+        log.error(at, f"This file is for other servers than line {own}.", _OTHER_SERVERS)
+    elif [replace(s, line=0) for s in file.servers] != [replace(s, line=0) for s in head.servers]:
+        what = f"The SERVER lines differ from those at line {own}, which count."
+        advice = (
+            "Write the same hosts and ports into all files, in the same order, and with the same"
+            " PRIMARY_IS_MASTER and HEARTBEAT_INTERVAL. None of that is signed."
+        )
+        log.warning(at, what, advice)
+
+
+def _machine(server: ServerLine) -> tuple[list[str], str]:
+    """Return what a signature covers; the host, if that fits every machine."""
+    hostids = sorted(map(normalize_hostid, server.hostid.split()))
+    return hostids, server.key or (comparable_host(server.host) if "any" in hostids else "")
+
+
+def _is_base(line: FeatureLine) -> bool:
+    return line.kind == "FEATURE"
+
+
+def _content(line: FeatureLine) -> object:
+    """Return a line without what an administrator may change. It includes the signature."""
+    attributes = [(key.upper(), value) for key, value in line.attributes if not key.islower()]
+    return replace(line, attributes=tuple(attributes), line=0, superseded_by=None), line.sign
+
+
+def _without(text: str, dropped: Collection[int]) -> list[str]:
+    """Return the lines of a text; the records that begin at these numbers become empty."""
+    lines = split_lines(text)
+    starts = [each.tokens[0].line for each in read_records(text, KEYWORDS, DiagnosticLog())]
+    for start, end in pairwise([*starts, len(lines) + 1]):
+        if start in dropped:
+            lines[start - 1 : end - 1] = [""] * (end - start)
+    return lines
+
+
+def _read(lines: Sequence[str]) -> LicenseFile:
+    return read_license_file("\n".join(lines).encode("utf-8", "replace"))

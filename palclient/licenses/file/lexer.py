@@ -1,0 +1,221 @@
+"""License and options files as text: decoding, joined lines, and tokens.
+
+Any text gives records; what is wrong with it is logged. Only files with NUL bytes are refused.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from itertools import accumulate
+
+from palclient.errors import LicenseFileError
+from palclient.text.diagnostics import DiagnosticLog, Token
+from palclient.text.excerpt import clip
+from palclient.text.lexical import LINE_END
+from palclient.text.source import FileKind, Source, read_source, refuse_nul
+
+SIZE_LIMIT_BYTES = 4 << 20  # ten thousand FEATURE lines of 400 bytes, more than any vendor sells
+
+_LICENSE = FileKind(
+    content="license content",
+    limit_bytes=SIZE_LIMIT_BYTES,
+    error=LicenseFileError,
+    save_as="Request the file again, or save it as plain text (ANSI or UTF-8 without BOM).",
+)
+
+_BLANKS = " \t\v\f"
+_TOKEN = re.compile(rf'(?:[^{_BLANKS}\n"]|"[^"]*+(?:"|\Z))+')
+_match_comment = re.compile(rf"[{_BLANKS}]*+#").match
+# Inside a record, '#' and digits are a host ID.
+_match_decimal_id = re.compile(rf"[{_BLANKS}]*+#\d+(?:[{_BLANKS}]|\Z)").match
+_match_inline_comment = re.compile(r"#(?!\d+\Z)").match
+# How the rest of a line starts that was broken without a backslash.
+_match_rest = re.compile(rf'[{_BLANKS}]|"|(?!(?i:SERVERNAME)=)[A-Za-z_]++=').match
+# Inside a token: a quoted text that continues on the next line.
+_BREAK = re.compile(rf"\n[{_BLANKS}]*+")
+# Typographic blanks, quotes and dashes; the last seven are those of Windows' code page.
+_TYPOGRAPHIC = re.compile("[\u00a0\u2010-\u201f\u2007\u200b\u202f\ufeff\uff1d\x91-\x97]")
+# A comment at the end of these lines is an error: no server starts, or finds the daemon.
+_HEAD = frozenset("SERVER VENDOR DAEMON USE_SERVER".split())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Record:
+    """One logical line, whose parts may be on several lines of the file: at least one token."""
+
+    tokens: tuple[Token, ...]
+
+    @property
+    def keyword(self) -> str:
+        """The first token, in capitals."""
+        return self.tokens[0].upper
+
+    @property
+    def rest(self) -> tuple[Token, ...]:
+        """The tokens after the keyword."""
+        return self.tokens[1:]
+
+
+def read_text(source: Source, log: DiagnosticLog) -> tuple[str, str | None]:
+    """Return the text of a file (``str``, ``PathLike``) or of content (``bytes``), and the path.
+
+    The text is UTF-8 if the bytes are valid UTF-8, else Latin-1.
+
+    Raises:
+        LicenseFileError: The file cannot be read, is larger than 4 MiB, or has NUL bytes.
+    """
+    return read_decoded(source, log)[:2]
+
+
+def read_decoded(source: Source, log: DiagnosticLog) -> tuple[str, str | None, bool]:
+    """Return the same as `read_text`, and whether the file is UTF-8."""
+    raw, path, _ = read_source(source, _LICENSE)
+    if raw.startswith((b"\xff\xfe", b"\xfe\xff")):
+        advice = "Save it as plain text (ANSI or UTF-8 without BOM)."
+        log.error(Token(), "License servers do not read UTF-16 files.", advice)
+        return raw.decode("utf-16", "replace").replace("\0", "\ufffd"), path, False
+    refuse_nul(raw, path, _LICENSE)
+    if raw.startswith(b"\xef\xbb\xbf"):
+        advice = "License servers may ignore its first line; save it without BOM."
+        log.warning(Token(), "The file starts with a UTF-8 byte order mark (BOM).", advice)
+        raw = raw[3:]
+    try:
+        return raw.decode("utf-8"), path, True
+    except UnicodeDecodeError:
+        return raw.decode("latin-1"), path, False
+
+
+def split_lines(text: str) -> list[str]:
+    """Return the lines of a file as ``Diagnostic.line`` counts them."""
+    return LINE_END.split(text)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Line:
+    """One line of the file, without the backslash that continues it."""
+
+    text: str
+    number: int
+    is_continued: bool = False
+
+
+def read_records(
+    text: str,
+    keywords: frozenset[str],
+    log: DiagnosticLog,
+    is_rest: Callable[[str, str], bool] = lambda _keyword, _line: False,
+) -> Iterator[Record]:
+    """Yield the logical lines of a file, without comments and empty lines.
+
+    A line that starts with one of ``keywords`` starts a record even after a backslash, unless
+    ``is_rest`` says of the open record's keyword and the line that it belongs there.
+    """
+    parts: list[_Line] = []
+    in_comment = in_quotes = False
+    for line in _read_lines(text, log):
+        is_open = bool(parts) and parts[-1].is_continued
+        starts = _get_keyword(line.text) in keywords
+        if starts and is_open:
+            starts = not is_rest(_get_keyword(parts[0].text), line.text)
+        is_comment = (in_comment and not starts) or bool(
+            _match_comment(line.text) and not (is_open and _match_decimal_id(line.text))
+        )
+        in_comment = is_comment and line.is_continued and not is_open
+        if is_comment and is_open:
+            continue
+        joinable = parts and not is_comment and (is_open or _get_keyword(parts[0].text) in keywords)
+        if joinable and _joins(line, is_open=is_open, starts=starts, in_quotes=in_quotes, log=log):
+            parts.append(line)
+        else:
+            yield from _read_record(parts, log)
+            parts = [] if is_comment or not line.text else [line]
+            in_quotes = False
+        in_quotes ^= line.text.count('"') % 2 == 1
+    yield from _read_record(parts, log)
+
+
+def _read_lines(text: str, log: DiagnosticLog) -> Iterator[_Line]:
+    for number, line in enumerate(split_lines(text), start=1):
+        body = line.rstrip(f"{_BLANKS}\x1a")  # Ctrl-Z: the end of a DOS file
+        if not body.endswith("\\"):
+            yield _Line(text=body, number=number)
+            continue
+        if body != line.rstrip("\x1a") and not _match_comment(line):
+            log.warning(
+                Token(line=number, column=len(body)),
+                "Blanks after the backslash.",
+                "Delete them: a backslash continues the line only as its last character.",
+            )
+        yield _Line(text=body[:-1].rstrip(_BLANKS), number=number, is_continued=True)
+
+
+def _joins(
+    line: _Line, *, is_open: bool, starts: bool, in_quotes: bool, log: DiagnosticLog
+) -> bool:
+    """Return whether ``line`` continues the record before it.
+
+    ``is_open`` says that the record ends with a backslash, ``in_quotes`` that it ends inside
+    quotes; the line ``starts`` with a keyword.
+    """
+    at = Token(line=line.number, column=len(line.text) - len(line.text.lstrip(_BLANKS)) + 1)
+    if is_open and starts:
+        what = f"The backslash above makes this {_get_keyword(line.text)} line part of that line."
+        log.warning(at, what, "Delete the backslash at the end of the line above.")
+    if is_open or starts or not line.text or not (in_quotes or _match_rest(line.text)):
+        return is_open and not starts
+    what = "This line continues the one above, which does not end with a backslash."
+    log.warning(at, what, "End the line above with a backslash.")
+    return True
+
+
+def _get_keyword(text: str) -> str:
+    return next(iter(text.upper().split(None, 1)), "")
+
+
+def _read_record(parts: list[_Line], log: DiagnosticLog) -> Iterator[Record]:
+    """Yield the record that the lines form, if they have a token."""
+    offsets = list(accumulate((len(part.text) + 1 for part in parts), initial=0))
+    tokens = []
+    for match in _TOKEN.finditer("\n".join(part.text for part in parts)):
+        index = bisect_right(offsets, match.start()) - 1
+        column = match.start() - offsets[index] + 1
+        tokens.append(_read_token(match[0], parts[index].number, column, log))
+    if tokens:
+        yield Record(tokens=_without_comments(tokens, log))
+
+
+def _without_comments(tokens: list[Token], log: DiagnosticLog) -> tuple[Token, ...]:
+    """Drop the tokens after a ``#`` on their line, which would become members of a group."""
+    comments: dict[int, int] = {}
+    for index, token in enumerate(tokens):
+        if index and _match_inline_comment(token.text) and not token.is_quoted:
+            comments.setdefault(token.line, index)
+    report = log.error if tokens[0].upper in _HEAD else log.warning
+    for index in comments.values():
+        advice = "Older license servers read it as part of the line; write it on its own line."
+        report(tokens[index], "Comment at the end of a line.", advice)
+    return tuple(
+        token for index, token in enumerate(tokens) if index < comments.get(token.line, len(tokens))
+    )
+
+
+def _read_token(raw: str, line: int, column: int, log: DiagnosticLog) -> Token:
+    key, sign, value = raw.partition("=")
+    if not sign or '"' in key:
+        key = value = ""
+    text = raw
+    if '"' in raw:
+        text, value = (_BREAK.sub(" ", part.replace('"', "")) for part in (raw, value))
+    token = Token(
+        text=text, line=line, column=column, key=key, value=value, is_quoted=raw.startswith('"')
+    )
+    if raw.count('"') % 2:
+        log.error(token, "Unclosed quote.", 'Write the closing " after the text.')
+    typographic = _TYPOGRAPHIC.search(raw) if '"' not in raw else None
+    if typographic is not None:
+        what = f"Typographic character U+{ord(typographic[0]):04X} in {clip(text)}."
+        log.error(token, what, "Retype the blank, quote or hyphen as plain ASCII.")
+    return token

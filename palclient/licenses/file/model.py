@@ -1,0 +1,66 @@
+"""The content of a license file as a value."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.lexer import split_lines
+from palclient.licenses.file.server_lines import ServerLine, VendorLine
+from palclient.text.diagnostics import Diagnostic, format_diagnostic
+
+DEFAULT_INTERVAL_S = 20  # T10
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LicenseFile:
+    """A license file; all its lines are in the order of the file.
+
+    ``features`` has the FEATURE, INCREMENT and UPGRADE lines. Invalid lines appear only in
+    ``problems``. With ``server_errors``, the errors of SERVER lines, no server can start.
+
+    If several files were joined, ``parts`` has the first line and the path of each.
+    """
+
+    servers: tuple[ServerLine, ...] = ()
+    vendors: tuple[VendorLine, ...] = ()
+    use_server: bool = False
+    features: tuple[FeatureLine, ...] = ()
+    packages: tuple[PackageLine, ...] = ()
+    problems: tuple[Diagnostic, ...] = ()
+    server_errors: tuple[Diagnostic, ...] = ()
+    path: str | None = None
+    text: str = field(default="", repr=False, compare=False)
+    parts: tuple[tuple[int, str | None], ...] = field(default=(), repr=False, compare=False)
+
+    @property
+    def errors(self) -> tuple[Diagnostic, ...]:
+        """The problems that keep a server from starting or from serving a line."""
+        return tuple(problem for problem in self.problems if problem.severity == "error")
+
+    @property
+    def is_triad(self) -> bool:
+        """Whether there are three SERVER lines."""
+        return len(self.servers) == 3
+
+    @property
+    def primary_is_master(self) -> bool:
+        """Whether the first SERVER line has PRIMARY_IS_MASTER."""
+        return bool(self.servers) and self.servers[0].primary_is_master
+
+    @property
+    def heartbeat_interval_s(self) -> int:
+        """The heartbeat interval of the first SERVER line, or the default of 20 s."""
+        interval_s = self.servers[0].heartbeat_interval_s if self.servers else None
+        return DEFAULT_INTERVAL_S if interval_s is None else interval_s
+
+    def locate(self, line: int) -> tuple[str | None, int]:
+        """Return the path of the file that a line comes from, and its number there."""
+        begun = [part for part in self.parts if part[0] <= line]
+        first, path = begun[-1] if begun else (1, self.path)
+        return path, line - first + 1
+
+    def explain(self, problem: Diagnostic) -> str:
+        """Return a problem with its position, its line and a caret, and the advice."""
+        name = self.path or "license file"
+        return format_diagnostic(problem, name=name, lines=split_lines(self.text))

@@ -1,0 +1,166 @@
+"""License files: bytes to a ``LicenseFile`` with all its diagnostics.
+
+Any text gives a ``LicenseFile``; its invalid parts are reported in ``problems``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import TypeVar
+
+from palclient.licenses.file.checks import (
+    Draft,
+    check_features,
+    check_packages,
+    check_servers,
+    check_vendors,
+    drop_copies,
+)
+from palclient.licenses.file.feature_lines import read_feature, read_package
+from palclient.licenses.file.lexer import Record, read_records, read_text
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.server_lines import read_server, read_vendor
+from palclient.licenses.file.supersede import mark_superseded
+from palclient.text.diagnostics import DiagnosticLog, Token, sorted_diagnostics, suggest
+from palclient.text.excerpt import clip
+from palclient.text.source import Source
+
+Line = TypeVar("Line")
+
+KEYWORDS = frozenset(
+    "SERVER VENDOR DAEMON USE_SERVER FEATURE INCREMENT UPGRADE PACKAGE FEATURESET".split()
+)
+_HEAD = frozenset("SERVER VENDOR DAEMON".split())
+_ANY_KEYWORD = "|".join(sorted(KEYWORDS))
+# A keyword, also right after the port, or the signature, that ended the line before. In lower case
+# it may also be the end of a value: /srv/lic1server.
+_match_joined = re.compile(
+    rf"(?i:(?:[0-9]+|SIGN=[0-9A-F]*)?({_ANY_KEYWORD}))|.*[0-9]({_ANY_KEYWORD})", re.DOTALL
+).fullmatch
+
+
+def read_license_file(source: Source) -> LicenseFile:
+    r"""Read a license file. Blocks while it reads.
+
+    Args:
+        source: A path (``str`` or ``PathLike``), or the content itself (``bytes``).
+
+    Raises:
+        LicenseFileError: The file cannot be read, is larger than 4 MiB, or has NUL bytes.
+
+    >>> license = read_license_file(b"SERVER lic1 0A0027000001 27000\nVENDOR palisade")
+    >>> license.servers[0].host, license.servers[0].port, license.vendors[0].name, license.problems
+    ('lic1', 27000, 'palisade', ())
+    """
+    log, server_log = DiagnosticLog(), DiagnosticLog()
+    text, path = read_text(source, log)
+    draft = Draft()
+    is_whole = True
+    server_lines: set[int] = set()
+    for record in read_records(text, KEYWORDS, log):
+        if _report_joined_lines(record, log, server_log):
+            is_whole = False
+        elif record.keyword == "SERVER":
+            _add_server(record, draft, server_log)
+            server_lines |= {token.line for token in record.tokens}
+        else:
+            _add(record, draft, log)
+    drop_copies(draft, log)
+    # Otherwise lines are missing only because others were joined.
+    if is_whole:
+        marked = mark_superseded(line for _, line in draft.features if line)
+        draft.features = [(record, line and next(marked)) for record, line in draft.features]
+        check_servers(draft, server_log)
+        check_vendors(draft, log)
+        check_features(draft, log)
+        check_packages(draft, log)
+    return LicenseFile(
+        servers=tuple(line for _, line in draft.servers if line is not None),
+        vendors=tuple(line for _, line in draft.vendors if line is not None),
+        use_server=draft.use_server is not None,
+        features=tuple(line for _, line in draft.features if line is not None),
+        packages=tuple(line for _, line in draft.packages if line is not None),
+        problems=sorted_diagnostics(log, server_log),
+        server_errors=(
+            *(error for error in log.errors if error.line in server_lines),
+            *server_log.errors,
+        ),
+        path=path,
+        text=text,
+    )
+
+
+def _report_joined_lines(record: Record, log: DiagnosticLog, server_log: DiagnosticLog) -> bool:
+    """Report a line into which others were copied without their line ends; return whether it is.
+
+    Such a line has a keyword in the middle, as in ``SERVER lic1 ANY 27000 VENDOR palisade``.
+    """
+    if record.keyword not in KEYWORDS:
+        return False
+    # A host, a feature or a vendor may have the name of a keyword.
+    first = 1 if record.keyword == "USE_SERVER" else 2 if record.keyword in _HEAD else 5
+    found = [
+        (token, (match[1] or match[2]).upper())
+        for token in record.tokens[first:]
+        if not token.is_quoted and (match := _match_joined(token.text))
+    ]
+    if found:
+        at, keyword = found[0]
+        what = f"Several lines run together: the {keyword} line starts here."
+        advice = "Write each line on its own; only the other lines were checked."
+        has_server = "SERVER" in {record.keyword, *(keyword for _, keyword in found)}
+        (server_log if has_server else log).error(at, what, advice)
+    return bool(found)
+
+
+def _add_server(record: Record, draft: Draft, log: DiagnosticLog) -> None:
+    first = record.tokens[0]
+    if draft.features:
+        log.warning(first, "SERVER line after a FEATURE line.", "Put the SERVER lines first.")
+    if draft.use_server is not None:
+        advice = "Clients ignore what follows USE_SERVER; put it after the SERVER lines."
+        log.warning(first, "SERVER line after USE_SERVER.", advice)
+    draft.servers.append((record, read_server(record, log)))
+
+
+def _add(record: Record, draft: Draft, log: DiagnosticLog) -> None:
+    keyword, first = record.keyword, record.tokens[0]
+    if keyword in {"VENDOR", "DAEMON"}:
+        draft.vendors.append((record, read_vendor(record, log)))
+    elif keyword == "USE_SERVER":
+        draft.use_server = draft.use_server or first
+        if record.rest:
+            log.warning(record.rest[0], "USE_SERVER takes no arguments.", "Delete them.")
+    elif keyword in {"FEATURE", "INCREMENT", "UPGRADE"}:
+        draft.features.append((record, _read_if_valid(read_feature, record, log)))
+    elif keyword == "PACKAGE":
+        draft.packages.append((record, _read_if_valid(read_package, record, log)))
+    elif keyword != "FEATURESET":  # an old line that only the vendor daemon reads
+        _report_keyword(first, log)
+
+
+def _read_if_valid(
+    read: Callable[[Record, DiagnosticLog], Line | None], record: Record, log: DiagnosticLog
+) -> Line | None:
+    """Return the value of a line, or None if it has any error: then it licenses nothing.
+
+    An error in an optional field counts, too. The signature covers all fields.
+    """
+    line = read(record, log)
+    return None if log.has_error(record.tokens) else line
+
+
+def _report_keyword(token: Token, log: DiagnosticLog) -> None:
+    what = f"Unknown keyword {clip(token.text)}."
+    advice = (
+        "A license file has SERVER, VENDOR, USE_SERVER, FEATURE, INCREMENT, UPGRADE and PACKAGE"
+        " lines, and comments that start with '#'."
+    )
+    if token.key.upper() == "SERVERNAME":
+        advice = "SERVERNAME belongs in an INI file."
+        log.error(token, what, f"{advice} Write a line SERVER HOST HOSTID PORT per server.")
+    elif suggestion := suggest(token.upper, KEYWORDS):
+        log.error(token, what, f"{suggestion} {advice}")
+    else:  # mostly a covering letter
+        log.warning(token, f"{what[:-1]}; the line is ignored.", advice)

@@ -1,0 +1,206 @@
+"""SERVER and VENDOR lines of a license file: tokens to values (T10, T13)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+
+from palclient.licenses.file.hostid import FORMS, check_hostid
+from palclient.licenses.file.lexer import Record
+from palclient.text.diagnostics import DiagnosticLog, Token
+from palclient.text.excerpt import clip
+from palclient.text.lexical import PORT_LIMIT, PORT_RULE, is_number
+
+# T10: more than the limit is an error, more than usual a warning.
+HEARTBEAT_LIMIT_S, HEARTBEAT_USUAL_S = 120, 30
+
+# Placeholders for a host name in templates. ``this_host`` is valid: clients replace it.
+_match_placeholder = re.compile(
+    r"[^<>{}$%]*[<>{}$%].*|(?:your|put|insert|enter|replace)[ ._-].*(?:host|server|name|here).*"
+    r"|(?:your[._-]?)?(?:host|server|computer)[._-]?name|change[._-]?me"
+    r"|your(?:host|server|computer)|\[[^:]*\]",
+    re.IGNORECASE,
+).fullmatch
+INTERVAL_KEYS = frozenset({"HEARTBEAT_INTERVAL", "SERVER_TIMEOUT"})
+_match_public_key = re.compile("[0-9a-f]{64}").fullmatch
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerLine:
+    """A SERVER line; ``heartbeat_interval_s`` is HEARTBEAT_INTERVAL or SERVER_TIMEOUT, or None.
+
+    ``hostid`` is as written, without quotes; several are separated by blanks. Without a ``port``
+    the server takes the first free one of 27000 to 27009. ``key`` is the public key with
+    which this server signs its answers, 64 hexadecimal digits.
+    """
+
+    host: str
+    hostid: str
+    port: int | None = None
+    primary_is_master: bool = False
+    heartbeat_interval_s: int | None = None
+    key: str | None = None
+    line: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VendorLine:
+    """A VENDOR or DAEMON line: the daemon's name, path, options file and port, None if absent."""
+
+    name: str
+    path: str | None = None
+    options: str | None = None
+    port: int | None = None
+    line: int = 0
+
+
+def read_server(record: Record, log: DiagnosticLog) -> ServerLine | None:
+    """Read a SERVER line; return None if it names no host. It still counts as one (T12)."""
+    tokens = _join_placeholder(record.rest)
+    if not tokens:
+        log.error(record.tokens[0], "SERVER line without a host.", "Write: SERVER HOST HOSTID PORT")
+        return None
+    host, hostid, options = tokens[0], "", tokens[1:]
+    if "@" in host.text or "," in host.text:
+        advice = "PORT@HOST is for clients. Write a line SERVER HOST HOSTID PORT for each server."
+        log.error(host, f"{clip(host.text)} is not a host.", advice)
+    elif _match_placeholder(host.text):
+        advice = "Replace it, brackets included, by the name of the license server."
+        log.error(host, f"{clip(host.text)} is a placeholder, not a host.", advice)
+    second = tokens[1] if len(tokens) > 1 else host
+    is_option = second.upper == "PRIMARY_IS_MASTER" or second.key.upper() in INTERVAL_KEYS
+    if second is host or is_option:
+        log.error(second, f"{clip(host.text)} has no host ID.", f"Add it after the host. {FORMS}")
+    else:
+        hostid, options = second.text, tokens[2:]
+        check_hostid(second, hostid, log, of_server=True)
+    key, options = _take_key(options, log)
+    port, is_master, interval_s = _read_options(options, log)
+    return ServerLine(
+        host=host.text,
+        hostid=hostid,
+        port=port,
+        primary_is_master=is_master,
+        heartbeat_interval_s=interval_s,
+        key=key,
+        line=record.tokens[0].line,
+    )
+
+
+def _take_key(
+    tokens: tuple[Token, ...], log: DiagnosticLog
+) -> tuple[str | None, tuple[Token, ...]]:
+    """Return the value of ``KEY=``, if there is one, and the other options."""
+    others = tuple(token for token in tokens if token.key.upper() != "KEY")
+    for token in tokens:
+        if token.key.upper() == "KEY":
+            if _match_public_key(token.value.lower()):
+                return token.value.lower(), others
+            advice = "palclient license keygen prints it, 64 hexadecimal digits."
+            log.error(token, f"{clip(token.text)} is not a public key.", advice)
+    return None, others
+
+
+def _join_placeholder(tokens: tuple[Token, ...]) -> tuple[Token, ...]:
+    """Join the words of a placeholder such as ``<name of your server>``."""
+    ends = [index for index, token in enumerate(tokens[:9]) if token.text.endswith(">")]
+    if not ends or not tokens[0].text.startswith("<"):
+        return tokens
+    text = " ".join(token.text for token in tokens[: ends[0] + 1])
+    return replace(tokens[0], text=text), *tokens[ends[0] + 1 :]
+
+
+def _read_options(
+    tokens: tuple[Token, ...], log: DiagnosticLog
+) -> tuple[int | None, bool, int | None]:
+    """Return the port, whether PRIMARY_IS_MASTER is set, and the heartbeat interval (seconds)."""
+    port, is_master, interval_s = None, False, None
+    has_port = False
+    early: Token | None = None
+    for token in tokens:
+        if token.text.isdecimal() and not has_port:
+            has_port, port = True, _read_port(token, token.text, log)
+            if early is not None:
+                advice = f"Write: SERVER HOST HOSTID {clip(token.text)} {clip(early.text)}"
+                log.error(early, f"{clip(early.key or early.text)} before the port.", advice)
+            continue
+        if token.upper == "PRIMARY_IS_MASTER":
+            is_master = True
+        elif token.key.upper() in INTERVAL_KEYS:
+            interval_s = _read_interval(token, log)
+        elif token.upper in INTERVAL_KEYS:
+            advice = f"Write it without blanks: {clip(token.text)}=20"
+            log.error(token, f"{clip(token.text)} has no value.", advice)
+            break
+        else:
+            advice = "Valid options are the port, PRIMARY_IS_MASTER and HEARTBEAT_INTERVAL=SECONDS."
+            log.error(token, f"Unexpected {clip(token.text)} on a SERVER line.", advice)
+            continue
+        early = early or (None if has_port else token)
+    return port, is_master, interval_s
+
+
+def compute_silence_s(interval_s: int) -> int:
+    """Return after how many seconds without a heartbeat a server counts as lost (T10)."""
+    return 4 * max(interval_s, 1) - 1
+
+
+def _read_interval(token: Token, log: DiagnosticLog) -> int | None:
+    """Read a heartbeat interval: 0 to 120 s, and more than 30 s is a warning (T10)."""
+    if not is_number(token.value):
+        what = f"{clip(token.key)} must be a number of seconds, got '{clip(token.value)}'."
+        log.error(token, what, f"Write {token.key}=20, for example.")
+        return None
+    interval_s = int(token.value)
+    silence_s = compute_silence_s(interval_s)
+    effect = f"A server would count as lost after {silence_s} s without a heartbeat."
+    if interval_s > HEARTBEAT_LIMIT_S:
+        what = f"{clip(token.key)} must be at most {HEARTBEAT_LIMIT_S}, got {interval_s}."
+        log.error(token, what, f"{effect} Write {token.key}=20, or omit it.")
+    elif interval_s > HEARTBEAT_USUAL_S:
+        log.warning(token, f"{clip(token.key)} of {interval_s} s is long.", f"{effect} Use 20.")
+    return interval_s
+
+
+def _read_port(at: Token, text: str, log: DiagnosticLog) -> int | None:
+    if is_number(text) and 0 < int(text) <= PORT_LIMIT:
+        return int(text)
+    log.error(at, f"Invalid port {clip(text)}.", PORT_RULE)
+    return None
+
+
+def read_vendor(record: Record, log: DiagnosticLog) -> VendorLine | None:
+    """Read ``VENDOR name [path] [[OPTIONS=]file] [[PORT=]port]``; return None without a name."""
+    first = record.tokens[0]
+    if not record.rest:
+        what = f"{record.keyword} line without a name."
+        log.error(first, what, "Write the second name of the FEATURE lines.")
+        return None
+    fields: dict[str, tuple[Token, str]] = {}
+    for token in record.rest[1:]:
+        name, value = _read_vendor_field(token, fields)
+        if name in fields:
+            what = f"Unexpected {clip(token.text)} on a {record.keyword} line."
+            log.warning(token, what, "Valid options are a path, OPTIONS=FILE and PORT=NUMBER.")
+        else:
+            fields[name] = token, value
+    for name, (token, value) in fields.items():
+        if name != "PORT" and re.search("[<>]", value):
+            advice = "Replace it, brackets included, by the path on the license server."
+            log.error(token, f"{clip(value)} is a placeholder, not a file.", advice)
+    path, options = (fields[name][1] if name in fields else None for name in ("PATH", "OPTIONS"))
+    port = _read_port(*fields["PORT"], log) if "PORT" in fields else None
+    name = record.rest[0].text
+    return VendorLine(name=name, path=path, options=options, port=port, line=first.line)
+
+
+def _read_vendor_field(token: Token, taken: Collection[str]) -> tuple[str, str]:
+    """Return the name of a field, which may follow from its place, and its value."""
+    # Not token.key: the field may be quoted as a whole.
+    name, _, value = token.text.partition("=")
+    if value and name.upper() in {"OPTIONS", "PORT"}:
+        return name.upper(), value
+    if token.text.isdecimal() and not token.is_quoted:
+        return "PORT", token.text
+    return "OPTIONS" if "PATH" in taken else "PATH", token.text

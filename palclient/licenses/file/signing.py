@@ -1,0 +1,237 @@
+"""Ed25519 signatures on license lines, in this project's own ``SIGN=`` form.
+
+docs/reference/license-file.md describes the form. Signing needs the extra ``signing``. Only the
+vendor can check a vendor's own signatures.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass
+from enum import Enum
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+from palclient.errors import ConfigError, explain
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.hostid import normalize_hostid
+from palclient.licenses.file.model import LicenseFile
+from palclient.platforms.files import open_private
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import (
+        Ed25519PrivateKey,
+        Ed25519PublicKey,
+    )
+    from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
+
+_KEY_ADVICE = (
+    "Create a key with palclient license keygen FILE, or with openssl genpkey -algorithm ed25519"
+)
+
+
+class Signature(Enum):
+    """The result of checking the signature of a line."""
+
+    FITS = "fits"
+    ALTERED = "altered"  #: the line, a host ID or the signature was changed
+    STRANGER = "stranger"  #: valid, but made with another key
+    FOREIGN = "foreign"  #: a vendor's form, which only the vendor can check
+    MISSING = "missing"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SigningKey:
+    """A key pair: the private key of the library ``cryptography``, and the 32 public bytes."""
+
+    private: Ed25519PrivateKey
+    public: bytes
+
+    def sign_for(self, license_file: LicenseFile, line: FeatureLine | PackageLine) -> str:
+        """Return the ``SIGN=`` value for a line of ``license_file``."""
+        return written_sign(self.public, self.private.sign(signed_text(license_file, line)))
+
+
+def _with_public(private: Ed25519PrivateKey) -> SigningKey:
+    return SigningKey(private=private, public=private.public_key().public_bytes_raw())
+
+
+def require_cryptography() -> None:
+    """Raise ``ConfigError`` if the extra ``signing`` is not installed, or is too old."""
+    try:
+        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+        _ = Ed25519PublicKey.public_bytes_raw
+    except (ImportError, AttributeError) as error:
+        why = "is too old" if isinstance(error, AttributeError) else "is not installed"
+        what = f"License signatures need the package cryptography, which {why}."
+        raise ConfigError(what, advice="Run: pip install cryptography") from error
+
+
+def new_key() -> SigningKey:
+    """Create a random key pair.
+
+    Raises:
+        ConfigError: The extra ``signing`` is not installed.
+    """
+    require_cryptography()
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    return _with_public(Ed25519PrivateKey.generate())
+
+
+def write_key(path: str, key: SigningKey) -> None:
+    """Write a key pair to a new file that only its owner can read (PEM, PKCS 8, no password).
+
+    Raises:
+        ConfigError: The file exists or cannot be written.
+    """
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+    content = key.private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    try:
+        with open(path, "xb", opener=open_private) as file:
+            file.write(content)
+    except OSError as error:
+        raise ConfigError(
+            f"{path}: the key cannot be written: {explain(error)}.",
+            path=path,
+            advice="Choose a new file in a directory that you can write to.",
+        ) from error
+
+
+def read_private_key(path: str, advice: str) -> PrivateKeyTypes:
+    """Read a private key without a password. Blocks; needs the package ``cryptography``.
+
+    Raises:
+        ConfigError: The file cannot be read, or has something else, which the message names.
+    """
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import (
+        load_der_private_key,
+        load_pem_private_key,
+    )
+
+    from palclient.text.pem import explain_no_key, is_der, read_pem
+
+    content = read_pem(path, "key")
+    try:
+        return (load_der_private_key if is_der(content) else load_pem_private_key)(content, None)
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        what = f"not a private key: {explain_no_key(content)}"
+        if isinstance(error, TypeError) or b",ENCRYPTED" in content:
+            what, advice = "the key has a password", "Remove it: openssl pkey -in FILE -out NEW"
+        raise ConfigError(f"{path}: {what}.", path=path, advice=advice) from error
+
+
+def read_key(path: str) -> SigningKey:
+    """Read a key pair that `write_key` or OpenSSL wrote.
+
+    Raises:
+        ConfigError: The file cannot be read, has no Ed25519 key, or has a password; or the extra
+            ``signing`` is not installed.
+    """
+    require_cryptography()
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    private = read_private_key(path, _KEY_ADVICE)
+    if not isinstance(private, Ed25519PrivateKey):
+        raise ConfigError(f"{path}: not an Ed25519 key.", path=path, advice=_KEY_ADVICE)
+    return _with_public(private)
+
+
+def check_signature(
+    license_file: LicenseFile, line: FeatureLine | PackageLine, *, by: bytes | None = None
+) -> Signature:
+    """Check the signature of a line; ``by`` is the public key that must have made it, None for any.
+
+    Raises:
+        ConfigError: The extra ``signing`` is needed and not installed.
+    """
+    parts = read_sign(line.sign or "")
+    if parts is None:
+        return Signature.FOREIGN if line.sign else Signature.MISSING
+    if not _is_signed_by(*parts, signed_text(license_file, line)):
+        return Signature.ALTERED
+    return Signature.STRANGER if by not in {None, parts[0]} else Signature.FITS
+
+
+@lru_cache(maxsize=64)
+def _read_public(public_key: bytes) -> Ed25519PublicKey:
+    """Return the key as an object. Kept, since that takes a third of the time of a check."""
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+    return Ed25519PublicKey.from_public_bytes(public_key)
+
+
+def _is_signed_by(public_key: bytes, signature: bytes, text: bytes) -> bool:
+    require_cryptography()
+    from cryptography.exceptions import InvalidSignature
+
+    try:
+        _read_public(public_key).verify(signature, text)
+    except (InvalidSignature, ValueError):  # ValueError: not 32 bytes
+        return False
+    return True
+
+
+def verify(public_key: str, signature: str, text: bytes) -> bool:
+    """Return whether a signature of ``text`` fits; key and signature are hexadecimal.
+
+    Raises:
+        ConfigError: The extra ``signing`` is not installed.
+    """
+    try:
+        return _is_signed_by(bytes.fromhex(public_key), bytes.fromhex(signature), text)
+    except ValueError:
+        return False
+
+
+_match_sign = re.compile("ed25519:([0-9a-f]{64}):([0-9a-f]{128})").fullmatch
+
+
+def signed_text(license_file: LicenseFile, line: FeatureLine | PackageLine) -> bytes:
+    """Return the bytes that the signature of a line covers: JSON in ASCII.
+
+    They contain the sorted host IDs and keys of the SERVER lines, and the line without ``SIGN`` and
+    without keywords in lower case, which administrators may change. Hosts, ports, the order of
+    SERVER lines, blanks, quotes and line ends are not signed (docs/reference/license-file.md).
+    """
+    kind = line.kind if isinstance(line, FeatureLine) else "PACKAGE"
+    fields: list[object] = [line.name, line.vendor, line.version]
+    if isinstance(line, FeatureLine):
+        fields += [line.from_version, line.expiry.isoformat() if line.expiry else None, line.count]
+    attributes = [
+        [key.upper(), value]
+        for key, value in line.attributes
+        if not key.islower() and key.upper() != "SIGN"
+    ]
+    hostids = sorted(
+        " ".join(
+            [
+                *sorted(map(normalize_hostid, server.hostid.split())),
+                *([f"key={server.key}"] if server.key else []),
+            ]
+        )
+        for server in license_file.servers
+    )
+    return json.dumps(
+        ["palclient license 1", hostids, kind, fields, attributes], separators=(",", ":")
+    ).encode("ascii")
+
+
+def read_sign(sign: str) -> tuple[bytes, bytes] | None:
+    """Return the public key and signature of a ``SIGN=`` value of this project's own form.
+
+    Both are empty if it is damaged. The result is None for a vendor's form, which has no colon.
+    """
+    if ":" not in sign:
+        return None
+    match = _match_sign(sign)
+    return (bytes.fromhex(match[1]), bytes.fromhex(match[2])) if match else (b"", b"")
+
+
+def written_sign(public_key: bytes, signature: bytes) -> str:
+    """Return ``ed25519:KEY:SIGNATURE``, both in hexadecimal digits."""
+    return f"ed25519:{public_key.hex()}:{signature.hex()}"

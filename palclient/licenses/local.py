@@ -1,0 +1,51 @@
+"""Local licenses: uncounted lines that a computer checks by itself, without a server."""
+
+from __future__ import annotations
+
+import re
+
+from palclient.licenses.file.feature_lines import FeatureLine
+from palclient.text.excerpt import clip
+
+TRIAL_DAYS_LIMIT = 3650
+
+# A client enforces these, or they limit nothing on one computer. Any other may be a restriction.
+_UNDERSTOOD = frozenset(
+    "ASSET_INFO BORROW CK DIST_INFO DUP_GROUP HOSTID ISSUED ISSUER NOTICE SIGN SN SORT START"
+    " SUPERSEDE TRIAL_DAYS TS_OK USER_INFO VENDOR_INFO VENDOR_STRING".split()
+)
+_match_checked_id = re.compile(r"(?i)[0-9a-f]{12}|ANY|DEMO|HOSTNAME=[^*]+").fullmatch
+
+
+def find_trial_days(line: FeatureLine) -> int | None:
+    """Return for how many days after its first use a local license lasts, if it says so."""
+    days = line.attribute("TRIAL_DAYS")
+    return None if days is None else int(days)
+
+
+def is_trial(line: FeatureLine) -> bool:
+    """Whether a local license is a trial."""
+    return "DEMO" in (line.hostid or "").upper().split() or bool(line.attribute("TRIAL_DAYS"))
+
+
+def explain_not_local(line: FeatureLine) -> str:
+    """Return why a line is no local license, whoever has signed it; empty if it is one."""
+    hostids, days = (line.hostid or "").split(), line.attribute("TRIAL_DAYS")
+    signed = (key.upper() for key, _ in line.attributes if not key.islower())
+    if line.count is not None:
+        return "it is counted, so it needs a license server"
+    if line.kind == "UPGRADE":
+        return "it is an UPGRADE line"
+    if line.superseded_by:
+        return f"line {line.superseded_by} supersedes it"
+    if unknown := [clip(key) for key in signed if key not in _UNDERSTOOD]:
+        return f"it is restricted by {', '.join(unknown)}, which cannot be checked"
+    if not hostids or not all(map(_match_checked_id, hostids)):
+        return f"HOSTID={clip(' '.join(hostids))} is not a form that can be checked"
+    if days is not None and not (
+        re.fullmatch("[0-9]{1,4}", days) and 0 < int(days) <= TRIAL_DAYS_LIMIT
+    ):
+        return f"TRIAL_DAYS must be from 1 to {TRIAL_DAYS_LIMIT}, not {clip(days)}"
+    if is_trial(line) and days is None and line.expiry is None:
+        return "it is a trial without an end"
+    return ""

@@ -1,0 +1,127 @@
+"""Whom the TYPE and NAME of a line of an options file mean.
+
+A client is looked up by its names, so the cost does not grow with the lines of the file.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from fnmatch import fnmatchcase
+from unicodedata import normalize
+
+from palclient.text.lexical import list_spellings
+
+GROUP_TYPES = ("GROUP", "HOST_GROUP")
+
+Target = tuple[str, str]
+"""The TYPE and NAME of a line."""
+
+is_like_address = re.compile(r"[0-9]{1,3}\.|.*:").match
+# No display, one of X11 on this computer (also through ssh), or the path of a socket or terminal.
+_match_local = re.compile(r"\Z|(?:localhost|unix|127\.0\.0\.1)?(?=:)|(?=/)").match
+
+
+def full_display(display: str, host: str) -> str:
+    """Return a display with the name of its host, if it names none itself.
+
+    >>> [full_display(each, "pc1") for each in ("", ":0", "localhost:10.0", "lab:0")]
+    ['pc1', 'pc1:0', 'pc1:10.0', 'lab:0']
+    """
+    local = _match_local(display)
+    return host + display[local.end() :] if local else display
+
+
+class _Names:
+    """Names in which ``*`` matches any text, each with the targets that list it."""
+
+    def __init__(self) -> None:
+        self._exact: defaultdict[str, list[Target]] = defaultdict(list)
+        # By the length of the longer fixed end, negative for the last; then by its text.
+        self._patterns: dict[int, dict[str, list[tuple[str, Target]]]] = {}
+
+    def add(self, name: str, target: Target) -> None:
+        if "*" not in name:
+            self._exact[name].append(target)
+            return
+        first, *_, last = name.split("*")
+        length, end = (len(first), first) if len(first) >= len(last) else (-len(last), last)
+        pattern = name.replace("[", "[[]").replace("?", "[?]")
+        self._patterns.setdefault(length, {}).setdefault(end, []).append((pattern, target))
+
+    def find(self, name: str) -> Iterator[Target]:
+        yield from self._exact.get(name, ())
+        for length, by_end in self._patterns.items():
+            for pattern, target in by_end.get(name[length:] if length < 0 else name[:length], ()):
+                if fnmatchcase(name, pattern):
+                    yield target
+
+
+class NameMatcher:
+    """Finds the ``targets`` that mean a client. ``groups`` has the members by type and name.
+
+    Unless ``has_exact_hosts``, a host name without a domain matches the same name with any.
+    """
+
+    def __init__(
+        self,
+        targets: Iterable[Target],
+        groups: Mapping[Target, Sequence[str]],
+        *,
+        ignores_group_case: bool,
+        has_exact_hosts: bool,
+    ) -> None:
+        self._ignores_group_case, self._has_exact_hosts = ignores_group_case, has_exact_hosts
+        self._names: defaultdict[str, _Names] = defaultdict(_Names)
+        # The hosts that the file names with a domain, without it.
+        self._short: defaultdict[str, _Names] = defaultdict(_Names)
+        for target in dict.fromkeys(targets):
+            kind, name = target
+            for member in groups.get(target, ()) if kind in GROUP_TYPES else (name,):
+                listed = list_spellings(self._fold(kind, member))[0]
+                self._names[kind].add(listed, target)
+                if (short := self._without_domain(kind, listed)) and "*" not in short:
+                    self._short[kind].add(short, target)
+
+    def find(self, client: Mapping[str, str]) -> set[Target]:
+        """Return what means a client. It may have user, host, display, address and project."""
+        found: set[Target] = set()
+        for kind, names in self._names.items():
+            for name in filter(None, _names_of(kind, client)):
+                own = self._fold(kind, name)
+                for spelling in list_spellings(own):
+                    found.update(names.find(spelling))
+                if short := self._without_domain(kind, own):
+                    found.update(names.find(short))
+                elif kind in self._short:
+                    found.update(self._short[kind].find(own))
+        return found
+
+    def _fold(self, kind: str, name: str) -> str:
+        # An address has letters only in IPv6, where their case means nothing.
+        is_folded = kind == "INTERNET" or (self._ignores_group_case and kind in GROUP_TYPES)
+        # macOS writes an accent as a character of its own.
+        return normalize("NFC", name.lower() if is_folded else name)
+
+    def _without_domain(self, kind: str, name: str) -> str:
+        """Return the short form of a host name with a domain; empty for all else."""
+        if self._has_exact_hosts or kind not in {"HOST", "HOST_GROUP", "DISPLAY"}:
+            return ""
+        return name.partition(".")[0] if "." in name and not is_like_address(name) else ""
+
+
+def _names_of(kind: str, client: Mapping[str, str]) -> tuple[str | None, ...]:
+    """Return what of a client a type names."""
+    match kind:
+        case "USER" | "GROUP":
+            return (client.get("user"),)
+        case "HOST" | "HOST_GROUP":
+            return client.get("host"), client.get("address")
+        case "INTERNET":
+            return (client.get("address"),)
+        case "DISPLAY":
+            display = client.get("display", "")
+            full = full_display(display, client.get("host", ""))
+            return display, full, re.split("[:/]", full)[0]
+    return (client.get("project"),)

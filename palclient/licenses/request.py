@@ -1,0 +1,123 @@
+"""The request file, in which a customer tells the publisher what a server's license needs."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import asdict, dataclass
+
+from palclient.errors import ConfigError
+from palclient.formats.servername import parse_servername
+from palclient.licenses.file.hostid import find_id_error
+from palclient.text.decoding import decode
+from palclient.text.lexical import PORT_LIMIT
+from palclient.text.source import Source, read_chunks
+from palclient.values import quoted
+
+FORMAT = 1
+SIZE_LIMIT_BYTES = 1 << 20
+
+_NEW_REQUEST = "Ask the customer for the file request.json that `palserver init` writes."
+# A number, or KEYWORD=VALUE. It has no wildcard, and nothing that separates a list.
+_match_one_id = re.compile(r"#?[0-9A-Fa-f]+|[A-Za-z_]+=[A-Za-z0-9_.:-]+").fullmatch
+_match_ids = re.compile(r"[A-Za-z0-9_.:*#= -]*[A-Za-z0-9*]").fullmatch
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Server:
+    """A license server, as its SERVER line names it. Raises ConfigError for an invalid member.
+
+    Attributes:
+        name: The host name or address by which clients reach it.
+        hostid: The host ID of its machine. Here, but not in a request, it may be ``ANY`` or a list,
+            so do not pass a customer's text unchecked.
+        port: None for the first free one of 27000 to 27009.
+        key: Its public key in 64 hexadecimal digits. Applications with ``publisher_keys`` accept
+            only servers that have one.
+    """
+
+    name: str
+    hostid: str
+    port: int | None = None
+    key: str | None = None
+
+    def __post_init__(self) -> None:
+        if not _is_host(self.name):
+            raise ConfigError(f"name must be one host name or address, got {quoted(self.name)}.")
+        if not _is_hostids(self.hostid):
+            raise ConfigError(f"hostid must be a host ID, got {quoted(self.hostid)}.")
+        if self.port is not None and not (type(self.port) is int and 0 < self.port <= PORT_LIMIT):
+            raise ConfigError(f"port must be from 1 to {PORT_LIMIT}, got {quoted(self.port)}.")
+        if self.key is not None and not _is_key(self.key):
+            raise ConfigError(f"key must have 64 hexadecimal digits, got {quoted(self.key)}.")
+
+    @classmethod
+    def from_request(cls, source: Source) -> Server:
+        """Read the file that ``palserver init`` wrote, from its path or its bytes.
+
+        Raises:
+            ConfigError: It cannot be read, is no request, or names more than one machine.
+        """
+        path = None if isinstance(source, bytes) else str(source)
+        members = _read_members(source, path)
+        try:
+            if members.get("key") is None:
+                raise ConfigError("it has no key.")  # noqa: TRY301 - all get the file's name below
+            check_one_machine(members.get("hostid"))
+            return cls(**{name: members.get(name) for name in ("name", "hostid", "port", "key")})  # type: ignore[arg-type]
+        except ConfigError as error:
+            message = f"{path or 'The request'}: {error.message}"
+            raise ConfigError(message, path=path, advice=_NEW_REQUEST) from None
+
+    def as_request(self) -> bytes:
+        """Return the content of a request file for this server."""
+        return json.dumps({"palserver_request": FORMAT, **asdict(self)}, indent=2).encode() + b"\n"
+
+
+def check_one_machine(hostid: object) -> None:
+    """Raise ConfigError unless a customer's host ID names exactly one machine."""
+    fault = find_id_error(hostid) if isinstance(hostid, str) and hostid else None
+    if fault or not (isinstance(hostid, str) and _match_one_id(hostid)):
+        why = f" ({fault})" if fault else ""
+        raise ConfigError(
+            f"hostid must be the host ID of one machine, got {quoted(hostid)}{why}.",
+            advice="`palclient license hostid` prints it. ANY, DEMO, wildcards and lists would"
+            " license other machines, too.",
+        )
+
+
+def _read_members(source: Source, path: str | None) -> dict[str, object]:
+    name = path or "The request"
+    if not isinstance(source, bytes):
+        source = b"".join(read_chunks(name, "request", SIZE_LIMIT_BYTES))
+    # Mail programs indent with no-break spaces, also in a code page of Windows.
+    text = re.sub("[\xa0\udca0]", " ", "".join(decode([source], name)))
+    try:
+        members = json.loads(text) if len(source) <= SIZE_LIMIT_BYTES else None
+    except (ValueError, RecursionError):
+        members = None
+    version = members.get("palserver_request") if isinstance(members, dict) else None
+    if type(version) is int and version > FORMAT:
+        message = f"{name}: a newer version of palserver wrote this request."
+        raise ConfigError(message, path=path, advice="Upgrade palclient.")
+    if version != FORMAT:
+        raise ConfigError(f"{name}: this is not a request.", path=path, advice=_NEW_REQUEST)
+    return dict(members or {})
+
+
+def _is_host(name: object) -> bool:
+    if not (isinstance(name, str) and re.fullmatch(r"[A-Za-z0-9_.:-]+", name)):
+        return False
+    try:
+        parse_servername(f"27000@[{name}]" if ":" in name else f"27000@{name}")
+    except ConfigError:
+        return False
+    return True
+
+
+def _is_hostids(text: object) -> bool:
+    return isinstance(text, str) and _match_ids(text) is not None
+
+
+def _is_key(key: object) -> bool:
+    return isinstance(key, str) and re.fullmatch("[0-9a-fA-F]{64}", key) is not None

@@ -1,0 +1,1 @@
+"""Read the report that FLEXnet's ``lmutil lmstat`` prints."""

@@ -1,0 +1,22 @@
+"""The clock by which clients and servers time leases. It counts while the machine sleeps."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+
+# The reading is in seconds. It must include the time that the machine sleeps, since leases
+# expire meanwhile. On Linux CLOCK_BOOTTIME does. On macOS CLOCK_MONOTONIC does, unlike
+# time.monotonic(). On Windows time.monotonic() does.
+if sys.platform == "linux":
+    monotonic: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+elif sys.platform == "win32":
+    monotonic = time.monotonic
+else:
+    monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+
+
+# Sockets and locks refuse an infinite timeout.
+LONGEST_WAIT_S = 86400.0

@@ -1,0 +1,144 @@
+"""Write and install the systemd unit of a server."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from palclient.errors import ConfigError, PalError
+from palserver.install.program import own_command
+from palserver.state.state_folder import SERVICE_FOLDER
+
+UNITS = Path("/etc/systemd/system")
+USUAL_LICENSE = Path("/etc/palserver/license.dat")
+SYSTEMCTL_S = 120
+NOTIFY_S = 5.0
+
+_ADVICE = "This needs root, on a machine with systemd. Without --install the unit is printed."
+
+# With KillMode=mixed the server stops its etcd member itself, after it has handed over.
+_UNIT = """\
+[Unit]
+Description=palserver license server
+Wants=network-online.target
+After=network-online.target
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+User={user}
+ExecStart={start}
+ExecReload={reload}
+KillMode=mixed
+Restart=on-failure
+RestartSec=2
+{state}UMask=0077
+LimitNOFILE=65536
+NoNewPrivileges=yes
+PrivateDevices=yes
+ProtectSystem=yes
+ProtectKernelTunables=yes
+ProtectKernelModules=yes
+ProtectControlGroups=yes
+RestrictNamespaces=yes
+RestrictSUIDSGID=yes
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def unit(flags: Sequence[str], state_dir: Path, user: str) -> str:
+    """Return a unit for ``palserver run`` with these flags."""
+    command = [*own_command(), "run", *flags]
+    reload = [*own_command(), "reread", "--state-dir", str(state_dir)]
+    state = ""
+    if state_dir.parent == SERVICE_FOLDER.parent:
+        state = f"StateDirectory={_word(state_dir.name)}\nStateDirectoryMode=0700\n"
+    return _UNIT.format(user=user, start=_line(command), reload=_line(reload), state=state)
+
+
+def _line(command: Sequence[str]) -> str:
+    if re.search(r"""['"\\]""", command[0]):
+        raise ConfigError(
+            f"systemd starts no program with a quote or a backslash in its path: {command[0]}",
+            advice="Move it to another folder, such as /opt/palserver.",
+        )
+    # Variables are expanded in the arguments only.
+    arguments = [_word(each.replace("$", "$$")) for each in command[1:]]
+    return " ".join([_word(command[0]), *arguments])
+
+
+def _word(text: str) -> str:
+    """Quote as systemd.syntax(7) says."""
+    if not text.isprintable():
+        raise ConfigError(f"A unit cannot contain {text!r}.", advice="Use another name.")
+    if re.fullmatch(r"[\w/.:,@=+-]+", text):
+        return text
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'
+
+
+def notify_ready() -> None:
+    """Tell systemd, if it asks, that the server listens: see sd_notify(3)."""
+    if sys.platform == "linux" and (name := os.environ.get("NOTIFY_SOCKET")):
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+            manager.settimeout(NOTIFY_S)
+            manager.sendto(b"READY=1", re.sub("^@", "\0", name))
+
+
+def install(name: str, text: str, prepare: Callable[[], None] = lambda: None) -> Path:
+    """Write a unit, call ``prepare``, and wait until it serves. Returns its file.
+
+    Raises:
+        PalError: It cannot be installed, or does not start.
+    """
+    path = UNITS / f"{name}.service"
+    # It fails without systemd or the right to use it, before anything is written.
+    _systemctl("daemon-reload")
+    try:
+        if path.exists():
+            _check_ours(path)
+        prepare()
+        path.write_text(text, "utf-8")
+    except OSError as error:
+        raise PalError(f"Cannot write {path}: {error.strerror}.", advice=_ADVICE) from error
+    _systemctl("enable", path.name)
+    try:
+        _systemctl("restart", path.name)
+    except PalError as error:
+        advice = f"`journalctl -u {name}` has the cause and the remedy. systemd keeps trying."
+        raise PalError(f"{path} is installed, but does not start.", advice=advice) from error
+    return path
+
+
+def uninstall(name: str) -> Path:
+    """Stop and remove a unit. Returns its file. Raises PalError."""
+    path = UNITS / f"{name}.service"
+    try:
+        _check_ours(path)
+        _systemctl("disable", "--now", path.name)
+        path.unlink()
+    except OSError as error:
+        raise PalError(f"Cannot remove {path}: {error.strerror}.") from error
+    _systemctl("daemon-reload")
+    return path
+
+
+def _check_ours(path: Path) -> None:
+    if not re.search(rb'palserver"? run', path.read_bytes()):
+        raise ConfigError(f"{path} is not a unit of palserver.", advice="Use another --name.")
+
+
+def _systemctl(*arguments: str) -> None:
+    command = ["systemctl", *arguments]
+    try:
+        subprocess.run(command, capture_output=True, text=True, check=True, timeout=SYSTEMCTL_S)
+    except (OSError, subprocess.SubprocessError) as error:
+        cause = str(getattr(error, "stderr", "") or error).strip()
+        raise PalError(f"`{' '.join(command)}` failed: {cause}", advice=_ADVICE) from error

@@ -1,0 +1,78 @@
+"""The folder with a server's seats, history and log. Whoever can read it is the administrator."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from palclient.errors import ConfigError
+from palclient.folders import find_state_directory
+from palclient.platforms.files import make_private_directory, open_private, restrict, try_lock
+from palclient.platforms.owners import explain_unwritable
+from palserver.state import admin_channel
+
+SERVICE_FOLDER = (
+    Path(os.environ.get("PROGRAMDATA", r"C:\ProgramData"), "palserver", "palserver")
+    if os.name == "nt"
+    else Path("/var/lib/palserver")
+)
+"""That of a service with an account of its own."""
+
+_OTHER_FOLDER = "The folder of --state-dir must be on a local disk, and belong to this user."
+
+
+def default_state_dir() -> Path:
+    """Return this user's state folder, or that of the service if only this exists."""
+    own = find_state_directory("palserver")
+    return SERVICE_FOLDER if not own.exists() and os.access(SERVICE_FOLDER, os.R_OK) else own
+
+
+def used_state_dir() -> Path:
+    """Return this user's folder or that of the service: where a server runs, or last ran."""
+
+    def use(folder: Path) -> tuple[bool, float]:
+        # A start and a stop both change the folder's time.
+        return (folder / admin_channel.NAME).exists(), folder.stat().st_mtime
+
+    own = default_state_dir()
+    readable = [each for each in (own, SERVICE_FOLDER) if os.access(each, os.R_OK | os.X_OK)]
+    return max(readable, key=use, default=own)
+
+
+def make_own_folder(folder: Path) -> None:
+    """Create a missing folder as private. Raises OSError, or ConfigError for a foreign one."""
+    if sys.platform == "win32":
+        from palserver.state.windows_owner import take_over
+
+        take_over(folder, SERVICE_FOLDER.parent)
+    make_private_directory(folder)
+
+
+@contextmanager
+def claim_folder(folder: Path) -> Iterator[None]:
+    """Create the folder if it is missing, and keep other servers out. Raises ConfigError."""
+    try:
+        make_own_folder(folder)
+        # A folder that has other uses keeps its permissions. Each file of the server is private.
+        if not any(folder.iterdir()) and os.access(folder, os.W_OK):
+            restrict(folder)
+        lock = open(folder / "lock", "ab", opener=open_private)  # noqa: SIM115
+    except OSError as error:
+        raise ConfigError(
+            f"Cannot use the state folder {folder}: {error.strerror or error}.",
+            advice=f"{explain_unwritable(folder, 'lock')} {_OTHER_FOLDER}".strip(),
+        ) from error
+    with lock:
+        is_locked = try_lock(lock)
+        if is_locked is None:
+            advice = "Name a folder on a local disk: --state-dir DIR"
+            raise ConfigError(f"Files in {folder} cannot be locked.", advice=advice)
+        if not is_locked:
+            raise ConfigError(
+                f"Another palserver is already running with the state folder {folder}.",
+                advice="Stop it first. A server for another license needs its own --state-dir.",
+            )
+        yield
