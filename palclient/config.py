@@ -105,9 +105,10 @@ class Config(Value):
         warnings: The warnings about that file.
         tls: Whether to use TLS.
         proxy: Whether to use a proxy.
-        ignored: A message for each TLS, CAFILE or PROXY without effect, with its file and line.
+        ignored: A message for each setting without effect, such as TLS or PROXY, with its file and line.
         access_key: The access key, or None. Only its ``source`` can be printed.
         site_file: The path, ``mtime_ns`` and size of the site's file, if its settings count too.
+        key_warning: The message in ``ignored`` about an unusable access key; else empty.
     """
 
     servername: ServerName
@@ -122,6 +123,7 @@ class Config(Value):
     ignored: tuple[str, ...] = ()
     access_key: AccessKey | None = None
     site_file: tuple[str, int | None, int] | None = field(default=None, repr=False)
+    key_warning: str = field(default="", repr=False)
 
     def list_warnings(self) -> list[str]:
         """Return ``warnings`` and ``ignored``, each with its file and line."""
@@ -197,11 +199,12 @@ def find_servername(
         config = replace(config, ignored=_list_bypassed(config, ini, search, environment))
     of_proxy = _choose_document(document, site, "PROXY")
     route, ignored = read_proxy_settings(proxy, environment.environ, of_proxy)
-    key = read_access_key(
+    key, key_warning = read_access_key(
         access_key, environment.environ, _choose_document(document, site, INI_KEY)
     )
+    ignored = (*config.ignored, *ignored, *filter(None, [key_warning]))
     return replace(
-        config, tls=tls, proxy=route, ignored=(*config.ignored, *ignored), access_key=key
+        config, tls=tls, proxy=route, ignored=ignored, access_key=key, key_warning=key_warning
     )
 
 

@@ -268,7 +268,8 @@ def describe_process() -> Holder:
 
 def _get_display() -> str:
     """Return the display of X11, or in a session of Remote Desktop the computer that shows it."""
-    remote = os.environ.get("CLIENTNAME", "")
+    # On other systems a variable of that name is the user's own, and names no display.
+    remote = os.environ.get("CLIENTNAME", "") if sys.platform == "win32" else ""
     return os.environ.get("DISPLAY") or ("" if remote == "Console" else remote)
 
 

@@ -24,6 +24,7 @@ class CurrentKey:
                 found = self._find_config()
                 # The client stays with its servers, which must not get the key for others.
                 is_same = found.servername == self._config.servername
-                if is_same and found.tls.argument == self._config.tls.argument:
+                is_same = is_same and found.tls.argument == self._config.tls.argument
+                if is_same and not found.key_warning:
                     self._config = found
         return self._config.access_key

@@ -25,13 +25,20 @@ from palclient.core import reports
 from palclient.core.flow import Flow, Result
 from palclient.core.identity import compare_identity
 from palclient.core.lease_table import BorrowedLease, LeaseRecord, LeaseTable
-from palclient.core.protocol import CheckoutRequest
+from palclient.core.protocol import UNAUTHORIZED, CheckoutRequest
 from palclient.core.reports import UsagePage
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
 from palclient.core.signatures import Verifier
 from palclient.core.topology import Knowledge, new_topology
-from palclient.errors import ConfigError, NoServerReachable, PalError, SeatsTaken, TriadUnavailable
+from palclient.errors import (
+    CheckoutDenied,
+    ConfigError,
+    NoServerReachable,
+    PalError,
+    SeatsTaken,
+    TriadUnavailable,
+)
 from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned
 from palclient.folders import has_borrowed_files
 from palclient.models import BorrowedSeat, Counters, FeatureUsage, TriadStatus
@@ -405,7 +412,7 @@ class Session:
             self._returns.finish(lease_id, checkout_id)
 
     def _explain_errors(self, flow: Flow[Result]) -> Flow[Result]:
-        """Run the flow, and add to its error what is wrong with SERVERNAME."""
+        """Run the flow, and add to its error what is wrong with SERVERNAME or the access key."""
         try:
             return (yield from flow)
         except TriadUnavailable as error:
@@ -413,6 +420,10 @@ class Session:
             self._names.check_silent(findings)
             if isinstance(error, NoServerReachable) and self.config.proxy.hint:
                 error.advice += f" {self.config.proxy.hint}"
+            raise
+        except CheckoutDenied as error:
+            if error.reason == UNAUTHORIZED and self.config.key_warning:
+                error.advice = f"{self.config.key_warning}\n{error.advice}"
             raise
 
     def _keep_returning(self) -> None:

@@ -15,6 +15,7 @@ ACCESS_KEY_VARIABLE = "PALCLIENT_ACCESS_KEY"
 INI_KEY = "LICENSE_ACCESS_KEY"
 # Our own limit, far below that of servers and proxies for a header.
 MAX_CHARACTERS = 1000
+_RULE = "one word of ASCII letters, digits and signs"
 
 
 def is_sendable(text: str) -> bool:
@@ -34,7 +35,7 @@ class AccessKey:
     def __init__(self, text: str, source: str) -> None:
         if not is_sendable(text):
             raise ConfigError(
-                f"The access key ({source}) must be one word of ASCII letters, digits and signs.",
+                f"The access key ({source}) must be {_RULE}.",
                 advice="Copy it again, as the administrator of the license server sent it.",
             )
         self._text, self.source = text, source
@@ -65,20 +66,25 @@ def parse_access_key(value: object, source: str = "argument access_key=") -> Acc
 
 def read_access_key(
     given: str | AccessKey | None, environ: Mapping[str, str], document: IniDocument | None
-) -> AccessKey | None:
-    """Return the key that is given, the variable's, or that beside SERVERNAME.
+) -> tuple[AccessKey | None, str]:
+    """Return the key that is given, the variable's, or that beside SERVERNAME; and a warning.
 
-    Raises ConfigError.
+    An unusable value in the file gives no key and the warning: the line may be older than access
+    keys, and belong to the application. Raises ConfigError for any other unusable key.
     """
     variable = f"variable {ACCESS_KEY_VARIABLE}"
     key = parse_access_key(given) or parse_access_key(environ.get(ACCESS_KEY_VARIABLE), variable)
     own = None if document is None else document.find()
     if key is not None or document is None or own is None:
-        return key
+        return key, ""
     entry = document.find(INI_KEY, section=own.section)
     if entry is None:
-        return None
-    return parse_access_key(entry.value, f"{document.path}, line {entry.line}")
+        return None, ""
+    place = f"{document.path}, line {entry.line}"
+    try:
+        return parse_access_key(entry.value, place), ""
+    except ConfigError:
+        return None, f"{place}: {INI_KEY} is ignored: a key is {_RULE}."
 
 
 def refuse_appended(document: IniDocument) -> None:

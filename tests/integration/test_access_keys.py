@@ -43,7 +43,7 @@ def _shows_no_key(tmp_path, monkeypatch, capsys, caplog):
 
 def write_ini(folder, server, more):
     path = folder / "client.ini"
-    path.write_text(f"[Network]\nSERVERNAME={server.servername}{more}\n")
+    path.write_text(f"[Network]\nSERVERNAME={server.servername}{more}\n", "utf-8")
     return path
 
 
@@ -103,7 +103,6 @@ def test_a_new_key_below_the_old_one_gets_a_warning(server, tmp_path):
     [
         f"LICENSE_ACCESS_KEY={KEY}",
         f"\nTLS=noLICENSE_ACCESS_KEY={KEY}",
-        f"\nLICENSE_ACCESS_KEY={KEY} x",
     ],
 )
 def test_no_slip_in_the_file_is_quoted(server, tmp_path, more):
@@ -178,9 +177,35 @@ def test_a_new_key_in_the_file_costs_no_second_shared_seat(tmp_path, first):
                 assert (after.id, server.pool()["in_use"]) == (before.id, 1)
 
 
-def test_the_key_for_other_servers_is_not_sent_and_a_broken_file_is_ignored(server, tmp_path):
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"[Network]\nSERVERNAME=1@127.0.0.1\nLICENSE_ACCESS_KEY={WRONG}\n",
+        f"[Network]\nSERVERNAME=OURS\nTLS=yes\nLICENSE_ACCESS_KEY={WRONG}\n",
+        f"[Network]\nSERVERNAME=OURS\nLICENSE_ACCESS_KEY={WRONG} half\n",
+        "",
+    ],
+    ids=["for other servers", "only for TLS", "unusable", "broken file"],
+)
+def test_a_running_program_keeps_its_key_if_the_new_one_is_not_for_it(server, tmp_path, text):
     ini = write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={KEY}")
     with Client(ini=ini) as client:
-        for text in (ini.read_text(), f"SERVERNAME=1@127.0.0.1\nLICENSE_ACCESS_KEY={WRONG}", ""):
-            ini.write_text(text)
-            client.checkout("F").checkin()
+        client.checkout("F").checkin()
+        ini.write_text(text.replace("OURS", server.servername))
+        with client.checkout("F") as lease:
+            assert lease.valid
+
+
+def test_an_unusable_key_in_the_file_is_a_warning_until_a_server_asks(server, tmp_path, caplog):
+    """A program of 0.2.0 may have a line of that name for a purpose of its own."""
+    line = f"\nLICENSE_ACCESS_KEY={KEY} für Köln"
+    with PalServer(tmp_path / "open") as unguarded:
+        ini = write_ini(tmp_path, unguarded.start(), line)
+        with Client(ini=ini) as client, client.checkout("F") as lease:
+            assert lease.valid
+    assert "line 3: LICENSE_ACCESS_KEY is ignored" in caplog.text
+    with Client(ini=write_ini(tmp_path, server, line)) as client:
+        for call in (lambda: client.checkout("F"), client.usage):
+            with pytest.raises(CheckoutDenied, match="line 3: LICENSE_ACCESS_KEY is") as caught:
+                call()
+            assert "-secret-" not in str(caught.value)

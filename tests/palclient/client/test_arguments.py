@@ -88,12 +88,21 @@ def test_invalid_names_from_the_environment_are_adapted(
     assert (holder.user, holder.host, holder.app) == ("ann?", "unknown", "two?lines")
 
 
-@pytest.mark.parametrize("remote, display", [("THIN3", "THIN3"), ("Console", "")])
-def test_on_a_terminal_server_the_display_is_the_remote_computer(monkeypatch, remote, display):
-    """Otherwise DUP_GROUP=D would give all its sessions one seat."""
+@pytest.mark.parametrize(
+    "system, remote, display",
+    [("win32", "THIN3", "THIN3"), ("win32", "Console", ""), ("linux", "Acme Ltd", "")],
+)
+def test_on_a_terminal_server_the_display_is_the_remote_computer(
+    monkeypatch, system, remote, display
+):
+    """Otherwise DUP_GROUP=D would give all its sessions one seat. Only Windows sets CLIENTNAME."""
+    monkeypatch.setenv("USER", "ann")
     monkeypatch.delenv("DISPLAY", raising=False)
     monkeypatch.setenv("CLIENTNAME", remote)
-    assert Client("1@a")._shared.open().holder.display == display
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.platform", system)
+        holder = describe_process()
+    assert holder.display == display
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: the password database")
