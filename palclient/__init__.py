@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from palclient.diagnosis.checks import Check as Check
     from palclient.diagnosis.doctor import Diagnosis as Diagnosis
     from palclient.diagnosis.doctor import doctor as doctor
+    from palclient.dialog.product import Product as Product
+    from palclient.errors import ActivationRefused as ActivationRefused
     from palclient.errors import CheckoutDenied as CheckoutDenied
     from palclient.errors import CheckoutTimeout as CheckoutTimeout
     from palclient.errors import ClientClosed as ClientClosed
@@ -108,10 +110,11 @@ _NAMES = {
     "diagnosis.catalog": "Verdict",
     "diagnosis.checks": "Check",
     "diagnosis.doctor": "Diagnosis doctor",
+    "dialog.product": "Product",
     "errors": "CheckoutDenied CheckoutTimeout ClientClosed ConfigError FeatureNotLicensed IniError"
     " LeaseForked LeaseLost LicenseFileError NoQuorum NoServerReachable"
     " PalError ProtocolError SeatsTaken ServerNameError TriadUnavailable"
-    " LocalLicenseRefused",
+    " ActivationRefused LocalLicenseRefused",
     "events": "Acquired Event Lost MasterChanged Reacquired Recovered Resumed Returned"
     " Suspect Waiting",
     "text.diagnostics": "Diagnostic Problem",

@@ -348,6 +348,25 @@ class ClientClosed(PalError):
     _for_user = mark("The program has given its license back. Start it again to get one.")
 
 
+class ActivationRefused(PalError):
+    """The publisher's shop has refused a key. ``Product.activate`` raises it.
+
+    The license dialog shows the message as it is, so write it for the user.
+    """
+
+    _for_user = mark("This key was not accepted. Check it, or ask your supplier.")
+    _text = ""
+
+    def __init__(self, message: str = "", *, advice: str = "", code: int | None = None) -> None:
+        super().__init__(message, advice=advice, code=code)
+        self._text = str(message).strip()
+
+    @property
+    def user_message(self) -> str:
+        """The message; a general sentence if that is empty."""
+        return self._text or translate(self._for_user)
+
+
 def explain(error: Exception) -> str:
     """Return the text of a system error without its number and path, to quote it in a message."""
     if getattr(error, "winerror", None) in {2, 3}:

@@ -74,6 +74,7 @@ EXAMPLES: list[PalError] = [
     LeaseForked("What.", reason="forked", last_confirmed_s_ago=1.5),
     ProtocolError("What.", code=-42),
     ClientClosed("What.", advice="Do."),
+    errors.ActivationRefused("What."),
 ]
 TREE = {
     "PalError": "Exception",
@@ -93,6 +94,7 @@ TREE = {
     "LeaseForked": "LeaseLost",
     "ProtocolError": "PalError",
     "ClientClosed": "PalError",
+    "ActivationRefused": "PalError",
 }
 
 

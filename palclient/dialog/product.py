@@ -1,0 +1,59 @@
+"""``Product``: what a publisher tells the license dialog about its program."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
+
+from palclient.errors import ConfigError
+from palclient.values import as_int, quoted
+
+
+def is_link(text: str) -> bool:
+    """Return whether the dialog may open this. Other schemes can start programs."""
+    return re.fullmatch(r"(?i:https://|mailto:)[^\s/]\S*", text) is not None and text.isprintable()
+
+
+@dataclass(frozen=True)
+class Product:
+    """A program as its users know it, for ``acquire`` and ``show_license``.
+
+    Attributes:
+        name: Shown in place of the name of the feature.
+        buy_url: What the Buy button opens, an ``https:`` or ``mailto:`` address. ``{computer_id}``
+            in it is replaced by the ID of the computer.
+        support: Whom to ask, such as an address for mail, a web page or a telephone number.
+        activate: ``activate(key, computer_id)`` returns the text of a license from the publisher's
+            shop, or raises ``ActivationRefused``. It runs on a worker thread.
+        remind_days: In this many last days of a trial or a local license, ``acquire`` reminds the
+            user once a day; 0 for never.
+
+    Raises:
+        ConfigError: A member is invalid.
+    """
+
+    name: str
+    _: KW_ONLY
+    buy_url: str | None = None
+    support: str | None = None
+    activate: Callable[[str, str], str | bytes] | None = None
+    remind_days: int = 7
+
+    def __post_init__(self) -> None:
+        link, days = self.buy_url, as_int(self.remind_days)
+        is_openable = not link or (isinstance(link, str) and is_link(link))
+        for member, is_right, rule in (
+            ("name", isinstance(self.name, str) and self.name.strip(), "a text that is not empty"),
+            (
+                "buy_url",
+                is_openable,
+                "an address without blanks that starts with https: or mailto:",
+            ),
+            ("support", isinstance(self.support, str | None), "a text"),
+            ("activate", self.activate is None or callable(self.activate), "a function"),
+            ("remind_days", days is not None and days >= 0, "a whole number from 0"),
+        ):
+            if not is_right:
+                given = quoted(getattr(self, member))
+                raise ConfigError(f"The {member} of a Product must be {rule}, got {given}.")
