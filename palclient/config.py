@@ -105,7 +105,7 @@ class Config(Value):
         warnings: The warnings about that file.
         tls: Whether to use TLS.
         proxy: Whether to use a proxy.
-        ignored: A message for each setting without effect, such as TLS or PROXY, with its file and line.
+        ignored: A message for each setting without effect, such as TLS, with its file and line.
         access_key: The access key, or None. Only its ``source`` can be printed.
         site_file: The path, ``mtime_ns`` and size of the site's file, if its settings count too.
         key_warning: The message in ``ignored`` about an unusable access key; else empty.
