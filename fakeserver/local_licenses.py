@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from socket import gethostname
 from typing import Any
 
 from palclient.client import borrowing
 from palclient.issuing import Feature, PublisherKey, issue_license
-from palclient.licenses.machine import machine_ids
+from palclient.licenses.computer import computer_id
 
 OTHER_MACHINE = "0200DEADBEEF"
 
@@ -35,8 +34,8 @@ class LocalLicenses:
 
     def write(self, feature: str, *, other_machine: bool = False, **terms: Any) -> Path:
         """Write a license for this computer or another; ``terms`` are those of ``Feature``."""
-        own = next((each.hostid for each in machine_ids()), f"HOSTNAME={gethostname()}")
-        return self._issue(Feature(feature, **terms), OTHER_MACHINE if other_machine else own)
+        hostid = OTHER_MACHINE if other_machine else computer_id()
+        return self._issue(Feature(feature, **terms), hostid)
 
     def write_trial(self, feature: str, *, days: int = 30, **terms: Any) -> Path:
         """Write a trial that ends ``days`` after its first use."""

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from palclient.client.async_client import AsyncClient as AsyncClient
     from palclient.client.async_client import AsyncLease as AsyncLease
     from palclient.client.client import Client as Client
+    from palclient.client.install import install_license as install_license
     from palclient.client.lease import Lease as Lease
     from palclient.config import Config as Config
     from palclient.config import find_servername as find_servername
@@ -63,6 +64,7 @@ if TYPE_CHECKING:
     from palclient.formats.ini import IniDocument as IniDocument
     from palclient.formats.ini import read_ini as read_ini
     from palclient.formats.servername import parse_servername as parse_servername
+    from palclient.licenses.computer import computer_id as computer_id
     from palclient.licenses.file.feature_lines import Component as Component
     from palclient.licenses.file.feature_lines import FeatureLine as FeatureLine
     from palclient.licenses.file.feature_lines import PackageLine as PackageLine
@@ -104,6 +106,7 @@ _NAMES = {
     "_api": "acheckout checkout seat",
     "client.async_client": "Acquiring AsyncClient AsyncLease",
     "client.client": "Client",
+    "client.install": "install_license",
     "client.lease": "Lease",
     "config": "Config find_servername",
     "core.retry": "RetryPolicy",
@@ -119,6 +122,7 @@ _NAMES = {
     " Suspect Waiting",
     "text.diagnostics": "Diagnostic Problem",
     "formats.ini": "IniDocument read_ini",
+    "licenses.computer": "computer_id",
     "licenses.file.feature_lines": "Component FeatureLine PackageLine",
     "licenses.file.model": "LicenseFile",
     "licenses.file.reader": "read_license_file",

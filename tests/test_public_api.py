@@ -26,7 +26,7 @@ NAMES = (
     " install_translation save_servername"
     " read_license_file read_lmstat read_options_file FileChange FileOutcome RedirectPlan"
     " RedirectReport plan_redirect undo_redirect seat doctor Diagnosis Check Verdict"
-    " LocalLicenseRefused ActivationRefused Product"
+    " computer_id install_license LocalLicenseRefused ActivationRefused Product"
     " Acquiring BorrowedSeat RedirectInterrupted FeatureNotLicensed"
 ).split()
 

@@ -6,12 +6,12 @@ Loaded only by programs that pass ``license_file``.
 from __future__ import annotations
 
 import os
-import socket
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from math import inf
+from typing import Literal
 
 from palclient.client import borrowing
 from palclient.client.use_record import UseRecord
@@ -20,18 +20,20 @@ from palclient.core.flow import Flow, Result
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.errors import ConfigError, LocalLicenseRefused, PalError
+from palclient.licenses.computer import computer_id, is_this_computer
 from palclient.licenses.file.feature_lines import FeatureLine, parse_date
-from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import Signature, check_signature, read_sign
 from palclient.licenses.local import explain_not_local, find_trial_days, is_trial
-from palclient.licenses.machine import machine_ids
 from palclient.licenses.versions import version_key
 from palclient.models import Grant
 from palclient.platforms.clock import monotonic
 
 DAY_S = 86_400
+
+# Which lines of a file count; None stands for all.
+Kind = Literal["trial", "bought"] | None
 
 # FLEXnet's error number for each cause. Of several lines, the one that came furthest is reported.
 _CODES = {
@@ -49,6 +51,8 @@ _CODES = {
     "ended": -10,
     "clock": -88,
 }
+# A license that is refused for one of these causes may be good on another day.
+_PASSING = frozenset({"not-started", "clock", "state"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,10 +63,34 @@ class LocalLicense:
     ends_at: float
     uses: UseRecord
 
+    @property
+    def is_trial(self) -> bool:
+        """Whether it is a trial."""
+        return is_trial(self.line)
+
+    @property
+    def licensee(self) -> str:
+        """To whom it is licensed, as the publisher has signed it; empty if it does not say."""
+        return self.line.attribute("NOTICE") or self.line.attribute("VENDOR_STRING") or ""
+
+    @property
+    def last_day(self) -> date | None:
+        """The last valid day in UTC; None for a permanent license."""
+        return _day_of(self.ends_at - 1) if self.ends_at < inf else None
+
     def note_use(self) -> None:
         """Record the time, so that a clock that is set back is noticed. Raises ConfigError."""
         if self.ends_at < inf:
             self.uses.note(min(borrowing.read_clock(), self.ends_at))
+
+
+@dataclass(frozen=True, slots=True)
+class _Objection:
+    """Why a line cannot be used. ``ended`` is the license, if its end is to be recorded."""
+
+    cause: str
+    why: str
+    ended: LocalLicense | None = None
 
 
 class LocalUse:
@@ -88,7 +116,7 @@ class LocalUse:
             role=None,
             cluster="",
             term=0,
-            license_expires=str(_day_of(found.ends_at - 1)) if left_s < inf else "",
+            license_expires=str(found.last_day or ""),
             vendor_string=line.attribute("VENDOR_STRING") or "",
             is_local=True,
         )
@@ -121,9 +149,11 @@ def refusing_flow(flow: Flow[Result], refusal: LocalLicenseRefused) -> Flow[Resu
         return (yield from flow)
 
 
-def begin_use(path: str, feature: str, version: str, keys: tuple[bytes, ...]) -> LocalLicense:
+def begin_use(
+    path: str, feature: str, version: str, keys: tuple[bytes, ...], *, only: Kind = None
+) -> LocalLicense:
     """Do what `find_license` does, and record the use. That starts a trial."""
-    found = find_license(path, feature, version, keys)
+    found = find_license(path, feature, version, keys, only=only)
     try:
         found.note_use()
     except ConfigError as error:
@@ -135,7 +165,12 @@ def begin_use(path: str, feature: str, version: str, keys: tuple[bytes, ...]) ->
 
 
 def find_license(
-    path: str | os.PathLike[str], feature: str, version: str, keys: tuple[bytes, ...]
+    path: str | os.PathLike[str],
+    feature: str,
+    version: str,
+    keys: tuple[bytes, ...],
+    *,
+    only: Kind = None,
 ) -> LocalLicense:
     """Return the best line of a file for this feature. Blocks for reading it; starts no trial.
 
@@ -143,43 +178,108 @@ def find_license(
         LocalLicenseRefused: No line can be used.
     """
     name = os.fspath(path)
+    read = _read(name, feature)
+    lines = [line for line in read.features if line.name == feature]
+    if only:
+        lines = [line for line in lines if is_trial(line) == (only == "trial")]
+    verdicts = {line: _judge(read, line, version, keys) for line in lines}
+    objections = {line: each for line, each in verdicts.items() if isinstance(each, _Objection)}
+    for objection in objections.values():
+        if objection.ended:
+            with suppress(ConfigError):
+                objection.ended.note_use()
+    if usable := [each for each in verdicts.values() if isinstance(each, LocalLicense)]:
+        return max(usable, key=lambda each: (not each.is_trial, each.ends_at))
+    raise _explain(name, read, feature, objections)
+
+
+def check_installable(
+    source: str | bytes,
+    feature: str,
+    version: str,
+    keys: tuple[bytes, ...],
+    *,
+    among: Collection[str] | None = None,
+) -> LicenseFile:
+    """Read a license that could serve this computer, now or later. Records nothing.
+
+    An empty ``feature`` stands for any. With ``among``, only lines with these signatures count.
+
+    Raises:
+        LocalLicenseRefused: No line could ever be used.
+    """
+    read, objections = _read(source, feature), {}
+    for line in read.features:
+        if feature in {"", line.name} and (among is None or line.sign in among):
+            verdict = _judge(read, line, version, keys)
+            if isinstance(verdict, LocalLicense) or verdict.cause in _PASSING:
+                return read
+            objections[line] = verdict
+    raise _explain(read.path or "", read, feature, objections)
+
+
+def has_trial_ended(line: FeatureLine, keys: tuple[bytes, ...]) -> bool:
+    """Return whether a line of this publisher is a trial that this user has used up."""
+    signer = (read_sign(line.sign or "") or [b""])[0]
+    if signer not in keys or explain_not_local(line):
+        return False
+    verdict = _judge_time(line, signer)
+    return isinstance(verdict, _Objection) and verdict.cause == "trial-ended"
+
+
+def read_today() -> date:
+    """Return the day in UTC by which local licenses are judged."""
+    return _day_of(borrowing.read_clock())
+
+
+def _read(source: str | bytes, feature: str) -> LicenseFile:
+    name = source if isinstance(source, str) else ""
     try:
-        read = read_license_file(name)
+        return read_license_file(source)
     except ConfigError as error:
         if isinstance(error.__cause__, FileNotFoundError):
             raise _refusal(name, feature, "missing", "there is no such file") from None
         why = error.message.removeprefix(name).lstrip(":, ").rstrip(".")
         raise _refusal(name, feature, "unreadable", why) from error
-    verdicts = [_judge(read, line, version, keys) for line in read.features if line.name == feature]
-    if usable := [each for each in verdicts if isinstance(each, LocalLicense)]:
-        return max(usable, key=lambda each: (not is_trial(each.line), each.ends_at))
-    refusals = [each for each in verdicts if not isinstance(each, LocalLicense)]
-    refusals += [("unreadable", f"line {e.line}: {e.message.rstrip('.')}") for e in read.errors[:1]]
-    none = "no-line", f"it has no line for {feature}"
-    cause, why = max(refusals, key=lambda each: list(_CODES).index(each[0]), default=none)
-    raise _refusal(name, feature, cause, why)
+
+
+def _explain(
+    path: str, read: LicenseFile, feature: str, objections: dict[FeatureLine, _Objection]
+) -> LocalLicenseRefused:
+    """Return the error for a file without a usable line. What was bought goes before a trial."""
+    found = [(not is_trial(line), line.name, each) for line, each in objections.items()]
+    # The damaged line may be the bought one, unless no other line even mentions the feature.
+    may_be_bought = read.text.count(f" {feature} ") > sum(
+        line.name == feature for line in read.features
+    )
+    for error in read.errors[:1]:
+        why = f"line {error.line}: {error.message.rstrip('.')}"
+        found.append((may_be_bought, feature, _Objection("unreadable", why)))
+    if not found:
+        return _refusal(path, feature, "no-line", f"it has no line for {feature or 'any feature'}")
+    _, name, best = max(found, key=lambda each: (each[0], list(_CODES).index(each[2].cause)))
+    return _refusal(path, name, best.cause, best.why)
 
 
 def _judge(
     read: LicenseFile, line: FeatureLine, version: str, keys: tuple[bytes, ...]
-) -> LocalLicense | tuple[str, str]:
-    """Return the license of a line, or else a cause and its words."""
+) -> LocalLicense | _Objection:
     signature, signer = check_signature(read, line), (read_sign(line.sign or "") or [b""])[0]
     if signature is Signature.ALTERED:
-        return "changed", f"line {line.line} was changed after it was signed"
+        return _Objection("changed", f"line {line.line} was changed after it was signed")
     if signer not in keys:
-        return "other-publisher", "it is signed by another publisher, or not at all"
+        return _Objection("other-publisher", "it is signed by another publisher, or not at all")
     if why := explain_not_local(line):
-        return "not-local", f"line {line.line} is no local license: {why}"
-    own = [*(each.hostid for each in machine_ids()), f"HOSTNAME={socket.gethostname()}"]
-    if not is_hostid_of(line.hostid or "", [*own, "DEMO"]):
-        return "other-machine", f"it is for another machine, {line.hostid}; this one is {own[0]}"
+        return _Objection("not-local", f"line {line.line} is no local license: {why}")
+    if not is_this_computer(line.hostid or ""):
+        why = f"it is for another machine, {line.hostid}; this one is {computer_id()}"
+        return _Objection("other-machine", why)
     if not version_key(version) or version_key(version) > version_key(line.version):
-        return "version", f"it covers versions up to {line.version}, not {version}"
+        return _Objection("version", f"it covers versions up to {line.version}, not {version}")
     return _judge_time(line, signer)
 
 
-def _judge_time(line: FeatureLine, signer: bytes) -> LocalLicense | tuple[str, str]:
+def _judge_time(line: FeatureLine, signer: bytes) -> LocalLicense | _Objection:
     now, days = borrowing.read_clock(), find_trial_days(line)
     # Another file with a trial of this feature does not start it again.
     uses = UseRecord(f"{signer.hex()} {line.vendor} {line.name}" if days else line.sign or "")
@@ -189,28 +289,30 @@ def _judge_time(line: FeatureLine, signer: bytes) -> LocalLicense | tuple[str, s
             uses.read()
     except ConfigError as error:
         if days:
-            return "state", f"the start of the trial is not known: {error.message.rstrip('.')}"
+            why = f"the start of the trial is not known: {error.message.rstrip('.')}"
+            return _Objection("state", why)
     if days:
         ends_at = min(ends_at, (uses.first_at or now) + days * DAY_S)
     found, used_at = LocalLicense(line=line, ends_at=ends_at, uses=uses), uses.used_at or 0.0
     if now < used_at - CLOCK_SLACK_S:
         shown, last = _format_time(now), _format_time(used_at)
-        return "clock", f"the clock was set back: it shows {shown}, but it has shown {last}"
+        why = f"the clock was set back: it shows {shown}, but it has shown {last}"
+        return _Objection("clock", why)
     if max(now, used_at) >= ends_at:
-        # Only a trial that has begun: an ended file must not use up a later one.
-        if uses.first_at or not days:
-            with suppress(ConfigError):
-                found.note_use()
         cause, what = ("trial-ended", "trial") if is_trial(line) else ("ended", "license")
-        return cause, f"the {what} has ended: its last day was {_day_of(ends_at - 1)} (UTC)"
+        why = f"the {what} has ended: its last day was {found.last_day} (UTC)"
+        # Only a trial that has begun: an ended file must not use up a later one.
+        return _Objection(cause, why, found if uses.first_at or not days else None)
     starts = parse_date(line.attribute("START") or "")
     if starts and now < _start_of(starts):
-        return "not-started", f"it starts on {starts} (UTC)"
+        return _Objection("not-started", f"it starts on {starts} (UTC)")
     return found
 
 
 def _refusal(path: str, feature: str, cause: str, why: str) -> LocalLicenseRefused:
-    message = f"{feature}: the license file {path} cannot be used: {why}."
+    what = f"license file {path}" if path else "new license"
+    message = f"{feature}: the {what}" if feature else f"The {what}"
+    message += f" cannot be used: {why}."
     return LocalLicenseRefused(message, feature=feature, reason=cause, code=_CODES[cause])
 
 

@@ -107,15 +107,15 @@ class Work:
 
     def install_license(self, chosen: str) -> None:
         """Check a file, and copy it to ``license_file``. Raises PalError."""
-        from palclient.dialog.license_file import install_license
+        from palclient.client.install import install_for
 
         assert self.license_file is not None
         version = self._arguments["version"]
-        install_license(Path(chosen), Path(self.license_file), self.feature, version, self._keys)
+        install_for(Path(chosen), self.license_file, self._keys, self.feature, version)
 
     def look_around(self) -> Surroundings:
         """Read the configuration and the ID of this computer."""
-        from palclient.licenses.machine import machine_ids
+        from palclient.licenses.computer import computer_id
         from palclient.user_settings import find_user_file
 
         servers, source, can_save = "", "", False
@@ -125,12 +125,11 @@ class Work:
             servers, source = str(config.servername), config.source
         with suppress(ConfigError):
             can_save = self._is_searched and bool(find_user_file(self._app, self._names))
-        ids = machine_ids()
         return Surroundings(
             servers=servers,
             source=source,
             can_save=can_save,
-            computer_id=ids[0].hostid if ids else f"HOSTNAME={self._holder.host}",
+            computer_id=computer_id(),
         )
 
     def describe(

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+from datetime import date
 
-from palclient.licenses.file.feature_lines import FeatureLine
+from palclient.licenses.file.feature_lines import NEVER, FeatureLine, parse_date
 from palclient.text.excerpt import clip
 
 TRIAL_DAYS_LIMIT = 3650
@@ -12,7 +13,7 @@ TRIAL_DAYS_LIMIT = 3650
 # A client enforces these, or they limit nothing on one computer. Any other may be a restriction.
 _UNDERSTOOD = frozenset(
     "ASSET_INFO BORROW CK DIST_INFO DUP_GROUP HOSTID ISSUED ISSUER NOTICE SIGN SN SORT START"
-    " SUPERSEDE TRIAL_DAYS TS_OK USER_INFO VENDOR_INFO VENDOR_STRING".split()
+    " SUPERSEDE TRIAL_DAYS TRIAL_ID TS_OK USER_INFO VENDOR_INFO VENDOR_STRING".split()
 )
 _match_checked_id = re.compile(r"(?i)[0-9a-f]{12}|ANY|DEMO|HOSTNAME=[^*]+").fullmatch
 
@@ -21,6 +22,12 @@ def find_trial_days(line: FeatureLine) -> int | None:
     """Return for how many days after its first use a local license lasts, if it says so."""
     days = line.attribute("TRIAL_DAYS")
     return None if days is None else int(days)
+
+
+def find_issue_day(line: FeatureLine) -> date | None:
+    """Return the day on which the publisher signed a line, if the line says so."""
+    day = parse_date(line.attribute("ISSUED") or "")
+    return None if day == NEVER else day
 
 
 def is_trial(line: FeatureLine) -> bool:

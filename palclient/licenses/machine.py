@@ -29,6 +29,16 @@ class MachineId(Value):
     interface: str
     lasting: bool
 
+    @property
+    def warning(self) -> str:
+        """Why a license should not be bound to this address; empty if nothing speaks against it."""
+        if self.lasting:
+            return ""
+        return (
+            f"{self.interface} is a virtual interface, as in a container: give it a fixed"
+            " address, or the license is void when it is created again."
+        )
+
 
 def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:
     """Return the host IDs of this machine, the one to prefer first.

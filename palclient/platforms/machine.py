@@ -26,6 +26,22 @@ def read_machine_id() -> str:
     return ""
 
 
+def read_firmware_uuid() -> str:
+    """Return the UUID in the firmware; empty if it has none.
+
+    It is empty on Linux, where only root can read it: all users must get the same answer.
+    """
+    with suppress(OSError):
+        if sys.platform == "win32":
+            from palclient.platforms.smbios import find_uuid
+            from palclient.platforms.windows.machine import read_smbios_tables
+
+            return find_uuid(read_smbios_tables())
+        if sys.platform == "darwin":
+            return macos.read_platform_uuid()
+    return ""
+
+
 def read_user_id() -> str:
     """Return the number of this user, or on Windows the name."""
     if sys.platform == "win32":

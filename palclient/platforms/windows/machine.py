@@ -14,6 +14,8 @@ from palclient.platforms.windows.api import check, declare
 _ETHERNET, _WIFI = 6, 71
 _IS_HARDWARE, _IS_FILTER, _HAS_CONNECTOR = 1, 2, 4
 _NOT_PRESENT = 6
+_RAW_SMBIOS = int.from_bytes(b"RSMB")
+_SMBIOS_HEADER_BYTES = 8
 
 
 class _Interface(ctypes.Structure):
@@ -46,6 +48,14 @@ def read_machine_guid() -> str:
         winreg.HKEY_LOCAL_MACHINE, r"SOFTWARE\Microsoft\Cryptography", 0, access
     ) as key:
         return str(winreg.QueryValueEx(key, "MachineGuid")[0])
+
+
+def read_smbios_tables() -> bytes:
+    """Return the firmware's tables, which every user may read. Raises OSError."""
+    read = declare("kernel32.GetSystemFirmwareTable", ULONG, ULONG, ULONG, LPVOID, ULONG)
+    buffer = ctypes.create_string_buffer(check(read(_RAW_SMBIOS, 0, None, 0)))
+    check(read(_RAW_SMBIOS, 0, buffer, len(buffer)))
+    return buffer.raw[_SMBIOS_HEADER_BYTES:]
 
 
 def read_adapters() -> list[tuple[str, bytes, bool]]:

@@ -1,0 +1,103 @@
+"""Put a license into ``license_file``, beside the licenses that the file already has."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection
+from datetime import date
+from functools import partial
+from pathlib import Path
+
+from palclient.atomic_write import create_file, replace_file
+from palclient.client.arguments import check_keys, check_license_file
+from palclient.client.local_license import check_installable, has_trial_ended, read_today
+from palclient.errors import ConfigError, LicenseFileError, explain
+from palclient.licenses.file.feature_lines import FeatureLine
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.local import find_issue_day
+from palclient.licenses.local_merge import list_signed, merge_licenses
+
+
+def install_license(
+    text: str | bytes,
+    *,
+    license_file: str | os.PathLike[str],
+    publisher_keys: Collection[str],
+) -> None:
+    """Add a local license or a trial to ``license_file``, in one step. Blocks for the disk.
+
+    The file and its folder are created if needed. Lines of the file that could still serve any
+    computer are kept. A license that starts later is accepted, and no trial begins. A running
+    lease takes up the license at ``lease.refresh()``, or when its present source ends.
+
+    Args:
+        text: The license itself, not its path: a file's bytes, or the text of a mail.
+        license_file: As for ``checkout``.
+        publisher_keys: As for ``checkout``.
+
+    Raises:
+        LocalLicenseRefused: The license could never serve this computer. Nothing is changed.
+        ConfigError: An argument is invalid, or the file cannot be written. Nothing is changed.
+    """
+    keys = check_keys(publisher_keys)
+    target = check_license_file(license_file, keys)
+    if target is None:
+        raise ConfigError("license_file must be a path, got None.")
+    given: object = text
+    if isinstance(given, str):
+        given = given.encode(errors="replace")
+    if not isinstance(given, bytes):
+        raise ConfigError(
+            f"The license must be a str or bytes, not {type(given).__name__}.",
+            advice="For a file, pass Path(name).read_bytes().",
+        )
+    install_for(given, target, keys)
+
+
+def install_for(
+    source: bytes | Path,
+    target: str,
+    keys: tuple[bytes, ...],
+    feature: str = "",
+    version: str = "0",
+) -> None:
+    """Do what `install_license` does; with a ``feature``, only if the license is for that."""
+    new = check_installable(
+        source if isinstance(source, bytes) else str(source), feature, version, keys
+    )
+    path = Path(target)
+    try:
+        old = _read_present(path)
+        merged = merge_licenses(old, new, partial(_is_spent, new, keys))
+        if merged is None:
+            raise OSError("its licenses cannot be combined with the new one")  # noqa: TRY301
+        # A SUPERSEDE line of the present file may void the new license.
+        check_installable(merged.encode(), feature, version, keys, among=list_signed(new))
+        if merged != old.text:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            (replace_file if path.exists() else create_file)(target, merged.encode())
+    except OSError as error:
+        message = f"The license is not copied to {target}: {explain(error)}."
+        raise ConfigError(message, path=target, reason="not-copied") from error
+
+
+def _read_present(path: Path) -> LicenseFile:
+    """Read the file. Raises OSError if it may have licenses that cannot be read just now."""
+    try:
+        return read_license_file(path)
+    except LicenseFileError as error:
+        cause = error.__cause__
+        if isinstance(cause, OSError) and not isinstance(cause, FileNotFoundError):
+            raise cause from None
+        return LicenseFile()
+
+
+def _is_spent(new: LicenseFile, keys: tuple[bytes, ...], line: FeatureLine) -> bool:
+    """Return whether a line of the present file has surely ended."""
+    # A clock that is ahead must not delete a paid license, so the publisher's date has to agree.
+    issued = max(filter(None, map(find_issue_day, new.features)), default=date.min)
+    is_replaced = any(each.name == line.name for each in new.features)
+    return line.is_expired(min(issued, read_today())) or (
+        is_replaced and has_trial_ended(line, keys)
+    )

@@ -1,0 +1,71 @@
+"""The ID of this computer for local licenses, which does not depend on its network adapters."""
+
+from __future__ import annotations
+
+import hmac
+import socket
+from collections.abc import Iterator
+
+from palclient.licenses.machine import machine_ids
+from palclient.platforms import machine
+from palclient.platforms.smbios import is_unique
+
+
+def computer_id() -> str:
+    """Return the ID that a local license for this computer names: twelve hexadecimal digits.
+
+    It stays the same with or without a dock, Wi-Fi or a VPN, and is the same for all users. It is a
+    digest of the firmware's UUID on Windows and macOS, else of the system's machine id. Without
+    both it is the address of a network adapter, and without that a digest of the host name.
+    Blocks for some milliseconds.
+    """
+    return next(_list_ids())
+
+
+def explain_weak_id() -> str:
+    """Return why `computer_id` may change or name other computers, too; empty if it does not."""
+    if any(_list_system_ids()):
+        return ""
+    if adapters := machine_ids():
+        return adapters[0].warning
+    return "This computer has no ID of its own: a license is void when its host name changes."
+
+
+def is_this_computer(hostids: str) -> bool:
+    """Return whether one of the host IDs of a local license, separated by blanks, fits here."""
+    wanted = set(hostids.upper().split())
+    names = {each.removeprefix("HOSTNAME=") for each in wanted if each.startswith("HOSTNAME=")}
+    if wanted & {"ANY", "DEMO"} or _read_name() in map(_without_domain, names):
+        return True
+    return any(own in wanted for own in _list_ids())
+
+
+def _list_ids() -> Iterator[str]:
+    """Yield the best ID first. The others count, too: a license may be older than the best ID."""
+    yield from _list_system_ids()
+    yield from (own.hostid for own in machine_ids())
+    yield _digest(_read_name())
+
+
+def _list_system_ids() -> Iterator[str]:
+    for read in (machine.read_firmware_uuid, machine.read_machine_id):
+        if is_unique(text := read()):
+            yield _digest(text.replace("-", "").lower())
+
+
+def _digest(text: str) -> str:
+    """Hide a value that other software relies on, too. Issued licenses depend on this formula."""
+    digits = bytearray(hmac.digest(text.encode(errors="replace"), b"palclient computer", "sha256"))
+    # No adapter can have a multicast address, so none can be set up to pass for this computer.
+    digits[0] |= 1
+    return digits[:6].hex().upper()
+
+
+def _read_name() -> str:
+    return _without_domain(socket.gethostname().upper())
+
+
+def _without_domain(name: str) -> str:
+    """Drop what the network sets. Of an IP address, the first part would name many computers."""
+    host = name.partition(".")[0]
+    return name if host.isdecimal() else host
