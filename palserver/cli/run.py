@@ -41,6 +41,11 @@ def add_arguments(parser: argparse.ArgumentParser, *, needs_license: bool = True
         "--tls-key": "its private key, if that is in another file",
     }.items():
         add(flag, metavar="FILE", type=key_file if flag == "--access-keys" else path, help=meaning)
+    add(
+        "--allow-plain",
+        action="store_true",
+        help="with --tls-cert, also serve clients without TLS, on the same port",
+    )
     add_state_dir(parser)
     add(
         "--listen",

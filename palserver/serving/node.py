@@ -27,6 +27,7 @@ from palserver.model.problems import Outcome, utc_text
 from palserver.model.requests import Checkout, ClientCall, Status
 from palserver.model.seats import SeatRecord
 from palserver.model.timing import HOUR_S, LONG_AGO
+from palserver.serving import plain_clients
 from palserver.serving.configuration import guard_of, node_config, with_clock
 from palserver.serving.master import Master, Pending
 from palserver.site.access_keys import key_alerts
@@ -74,6 +75,7 @@ class Node:
         self.events = EventLog(settings.state_dir)
         self.denials: Counter[tuple[str, str]] = Counter()
         self._folded = Denials()
+        self.plain_clients = plain_clients.PlainClients()
         self.notices: dict[str, Sequence[Alert]] = {}
         self.debug_log, self._port = debug_log, port
         self._master: Master | None = None
@@ -84,7 +86,7 @@ class Node:
         self._answers: dict[int, Pending] = {}
         self._numbers = count(1)
         self._incarnation = int(clock.wall_s() * 1000)
-        self._warned_at: dict[Alert, float] = {}
+        self._warned_at: dict[tuple[str, str], float] = {}
         self._settled_at = LONG_AGO
         store.on_change = self._follow_store
         self.configure(files)
@@ -269,6 +271,7 @@ class Node:
             *([HISTORY_FAILS] if self.history.file.is_failing else []),
             *([FAILS] if self.events.is_failing else []),
             *key_alerts(self.settings),
+            *self.plain_clients.alerts(self.settings, is_master=bool(self.master)),
             *(alert for alerts in self.notices.values() for alert in alerts),
             *self.files.alerts_at(clock.wall_s()),
         ]
@@ -354,11 +357,16 @@ class Node:
 
     def _warn(self) -> None:
         """Log each alert when it appears, and then daily; and when none of its kind is left."""
-        kinds = {each.kind for each in self._warned_at}
-        self._warned_at = {each: self._warned_at.get(each, LONG_AGO) for each in self.alerts()}
-        for kind in sorted(kinds - {each.kind for each in self._warned_at}):
+        alerts = {_topic_of(alert): alert for alert in self.alerts()}
+        for kind in sorted({kind for kind, _ in self._warned_at} - {kind for kind, _ in alerts}):
             log.info("The %s warnings are over.", kind)
-        for alert, warned_at in self._warned_at.items():
-            if clock.elapsed_s() >= warned_at + REMIND_S:
-                self._warned_at[alert] = clock.elapsed_s()
+        self._warned_at = {topic: self._warned_at.get(topic, LONG_AGO) for topic in alerts}
+        for topic, alert in alerts.items():
+            if clock.elapsed_s() >= self._warned_at[topic] + REMIND_S:
+                self._warned_at[topic] = clock.elapsed_s()
                 log.warning("%s", alert.text)
+
+
+def _topic_of(alert: Alert) -> tuple[str, str]:
+    """Return what makes an alert new. A count that changes with each client would fill the log."""
+    return alert.kind, "" if alert.kind == plain_clients.KIND else alert.text

@@ -46,7 +46,13 @@ def read_access_keys(path: Path | None) -> frozenset[bytes]:
 
 def key_alerts(settings: Settings) -> list[Alert]:
     """Warn if the keys travel without TLS. A reverse proxy is expected to provide it."""
-    if not settings.access_keys or settings.tls_cert or settings.trusted_proxy:
+    if not settings.access_keys:
         return []
+    if settings.tls_cert and settings.allow_plain:
+        advice = "Give all clients TLS=yes, remove --allow-plain, and then change the keys."
+    elif settings.tls_cert or settings.trusted_proxy:
+        return []
+    else:
+        advice = "Add --tls-cert."
     what = "Access keys travel without TLS, so anybody on the network can read them."
-    return [Alert(kind="access-keys", text=f"{what} Add --tls-cert.")]
+    return [Alert(kind="access-keys", text=f"{what} {advice}")]

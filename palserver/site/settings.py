@@ -32,6 +32,7 @@ class Settings:
     access_keys: Path | None = None
     tls_cert: Path | None = None
     tls_key: Path | None = None
+    allow_plain: bool = False
     max_connections: int | None = None
     trusted_proxy: tuple[str, ...] = ()
     alias: tuple[str, ...] = ()

@@ -35,6 +35,9 @@ IDLE_S = 3600
 
 CLOSE = b"connection", b"close"
 
+SEAT_PATHS = b"/v1/checkouts", b"/v1/renewals", b"/v1/returns", b"/v1/borrows"
+"""What tells a program from a monitor or a browser."""
+
 
 class Owner(Protocol):
     """What a connection needs of its `WebServer`."""
@@ -108,6 +111,7 @@ class Connection(HttpToolsProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection."""
         self._web.forget(self)
+        self._web.node.plain_clients.discard(self)
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
@@ -150,6 +154,8 @@ class Connection(HttpToolsProtocol):
             self._plain_head = b"\r\n".join([*lines, b"", b""])
         else:
             super().on_headers_complete()
+            if self._web.node.files.tls and not self.tls and self.url.startswith(SEAT_PATHS):
+                self._web.node.plain_clients.add(self, self.address)
             cycle = self.cycle
             cycle.transport = self._replies  # type: ignore[assignment]
             # Older releases of uvicorn neither read this header field nor send it.

@@ -214,9 +214,9 @@ class WebServer:
     async def _open(self, connection: Connection, sock: socket.socket) -> None:
         """Give a socket to its connection; with TLS, when the handshake has its turn."""
         try:
-            if self.node.files.tls:
-                await self._await_handshake(connection, sock)
-            connection.is_waiting, tls = False, self.node.files.tls
+            has_tls = self.node.files.tls and await self._await_handshake(connection, sock)
+            connection.is_waiting = False
+            tls = self.node.files.tls if has_tls else None
             if tls:
                 tls.sslobject_class = handshakes.TimedTls
             await asyncio.get_running_loop().connect_accepted_socket(
@@ -234,10 +234,18 @@ class WebServer:
             if not connection.client:
                 self.forget(connection)
 
-    async def _await_handshake(self, connection: Connection, sock: socket.socket) -> None:
+    async def _await_handshake(self, connection: Connection, sock: socket.socket) -> bool:
+        """Wait for the turn of a handshake. Returns False for a client that may go without."""
         try:
+            if self.node.settings.allow_plain:
+                # Until its first byte, it is a silent connection that `_make_room` may close.
+                connection.is_waiting = False
+                if not await handshakes.begins_with_tls(sock, connections.REQUEST_S):
+                    return False
+                connection.is_waiting = True
             await handshakes.await_turn(self.scheduler, connection.address, sock)
         except BaseException:
             sock.close()
             raise
         self._guests[connection] = time.monotonic()
+        return True

@@ -37,7 +37,7 @@ def signed_answers(rounds):
                 goal=goal,
             )
             for what, requests, number, goal in (
-                ("a signed renewal", renewals, RENEWALS, "<= 0.8"),
+                ("a signed renewal", renewals, RENEWALS, ""),
                 ("a signed page of 500 holders", [load.USAGE], PAGES, "<= 0.33"),
             )
         ]

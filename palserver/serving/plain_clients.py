@@ -1,0 +1,57 @@
+"""Count the clients that ``--allow-plain`` serves without TLS, for its standing warning."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Hashable
+
+from palserver import clock
+from palserver.model.alerts import Alert
+from palserver.model.problems import utc_text
+from palserver.site.settings import Settings
+
+KIND = "plain"
+
+ADDRESSES_LIMIT = 20_000
+"""How many addresses the log names in one run."""
+
+log = logging.getLogger("palserver")
+
+
+class PlainClients:
+    """The open connections without TLS that were used for seats. A running program has one."""
+
+    def __init__(self) -> None:
+        self._connections: set[Hashable] = set()
+        self._logged: set[str] = set()
+        self._none_since_s = clock.wall_s()
+
+    def add(self, connection: Hashable, address: str) -> None:
+        """Note a request. Its address goes into the log, since every client sees the warning."""
+        self._connections.add(connection)
+        if address not in self._logged and len(self._logged) < ADDRESSES_LIMIT:
+            self._logged.add(address)
+            log.info("The client at %s uses no TLS.", address)
+
+    def discard(self, connection: Hashable) -> None:
+        """Note that a connection has ended."""
+        if connection in self._connections:
+            self._connections.remove(connection)
+            self._none_since_s = clock.wall_s()
+
+    def alerts(self, settings: Settings, *, is_master: bool) -> list[Alert]:
+        """Return the warning. Only a master has the connections of running programs."""
+        if not settings.allow_plain:
+            return []
+        if not settings.tls_cert:
+            return [Alert(kind=KIND, text="--allow-plain is set, but TLS is off. Add --tls-cert.")]
+        if count := len(self._connections):
+            clients = "1 client is" if count == 1 else f"{count} clients are"
+            found = f"{clients} still connected without TLS; the log has the addresses."
+        elif is_master:
+            since = utc_text(self._none_since_s)[:16].replace("T", " ")
+            found = f"This server has had no client without TLS since {since} UTC."
+        else:
+            found = "The master counts the clients without TLS."
+        advice = "Remove the setting when all clients have TLS=yes."
+        return [Alert(kind=KIND, text=f"--allow-plain is set. {found} {advice}")]
