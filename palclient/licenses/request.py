@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 
 from palclient.errors import ConfigError
 from palclient.formats.servername import parse_servername
 from palclient.licenses.file.hostid import find_id_error
-from palclient.text.decoding import decode
+from palclient.licenses.file.wrong_formats import WORDS, find_binary_format, find_text_format
+from palclient.text.decoding import BLANK_LOOKALIKES, QUOTE_LOOKALIKES, decode_whole
 from palclient.text.lexical import PORT_LIMIT
 from palclient.text.source import Source, read_chunks
 from palclient.values import quoted
@@ -90,19 +92,40 @@ def _read_members(source: Source, path: str | None) -> dict[str, object]:
     name = path or "The request"
     if not isinstance(source, bytes):
         source = b"".join(read_chunks(name, "request", SIZE_LIMIT_BYTES))
-    # Mail programs indent with no-break spaces, also in a code page of Windows.
-    text = re.sub("[\xa0\udca0]", " ", "".join(decode([source], name)))
-    try:
-        members = json.loads(text) if len(source) <= SIZE_LIMIT_BYTES else None
-    except (ValueError, RecursionError):
-        members = None
-    version = members.get("palserver_request") if isinstance(members, dict) else None
+    found = _find_request(source, name) if len(source) <= SIZE_LIMIT_BYTES else None
+    members = found if isinstance(found, dict) else {}
+    version = members.get("palserver_request")
     if type(version) is int and version > FORMAT:
         message = f"{name}: a newer version of palserver wrote this request."
         raise ConfigError(message, path=path, advice="Upgrade palclient.")
     if version != FORMAT:
         raise ConfigError(f"{name}: this is not a request.", path=path, advice=_NEW_REQUEST)
-    return dict(members or {})
+    return members
+
+
+def _find_request(raw: bytes, name: str) -> object:
+    """Return the JSON of a request, also from the text of a mail; None if there is none."""
+    key = find_binary_format(raw)
+    text, encoding = ("", "") if key else decode_whole(raw, name)
+    with suppress(ValueError, RecursionError):
+        return json.loads(text)
+    if encoding == "Latin-1":
+        text = text.encode("latin-1").decode("cp1252", "replace")
+    text = text.translate(BLANK_LOOKALIKES | QUOTE_LOOKALIKES)
+    found: list[object] = []
+    for braces in re.findall(r"\{[^{}]*+\}", text):
+        # No value has a blank, so a wrapped line is joined without one.
+        with suppress(ValueError, RecursionError):
+            members = json.loads(re.sub(r"(?<![ \t])[ \t]*+[\r\n][>\s]*+", "", braces))
+            if "palserver_request" in members and members not in found[:2]:
+                found.append(members)
+    if len(found) > 1:
+        advice = "Save each request in a file of its own."
+        raise ConfigError(f"{name}: there are several requests in it.", advice=advice)
+    key = key or find_text_format(text, has_features=False)[0]
+    if key and not found:
+        raise ConfigError(f"{name}: {WORDS[key][0]}", advice=_NEW_REQUEST)
+    return found[0] if found else None
 
 
 def _is_host(name: object) -> bool:

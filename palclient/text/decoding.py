@@ -9,6 +9,7 @@ from __future__ import annotations
 import codecs
 import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import chain
 
 from palclient.errors import ConfigError
@@ -31,6 +32,19 @@ _OVERLAP = 3  # characters: a trace may begin in one chunk and end in the next
 # `copy a+b` leaves the BOM of each part, and ends with Ctrl-Z.
 _SEAMS = "\ufeff\x1a"
 _LINE = re.compile(r"[^\r\n]*+(?:\r\n?|\n)|[^\r\n]+")
+
+# For `str.translate`: what mail programs and word processors put in place of blanks and quotes.
+BLANK_LOOKALIKES: dict[int, str] = {
+    **dict.fromkeys([0xA0, *range(0x2000, 0x200B), 0x202F, 0x3000], " "),
+    **dict.fromkeys([0xAD, *range(0x200B, 0x2010), *range(0x202A, 0x202F), 0x2060, 0xFEFF], ""),
+}
+QUOTE_LOOKALIKES: dict[int, str] = dict.fromkeys(map(ord, "\u201c\u201d\u201e\xab\xbb"), '"')
+
+# Those of Windows, of its console, and of other systems.
+_CODE_PAGES = (
+    "cp1252 utf-8 cp1250 cp1251 cp1253 cp1254 cp1255 cp1256 cp1257 cp1258 cp874 cp932 gbk cp949"
+    " cp950 cp850 cp437 cp852 cp866 mac-roman iso8859-15 iso8859-2 koi8-r".split()
+)
 
 
 def error_at(name: str, line: int, what: str, advice: str = "") -> ConfigError:
@@ -64,7 +78,7 @@ def decode(
     """
     rest = filter(None, chunks)
     head = next(rest, b"")
-    wide = _detect_wide(head)
+    wide = detect_wide(head)
     codec, errors = (wide, "strict") if wide else narrow
     head = head.removeprefix("\ufeff".encode(wide or "utf-8"))
     decoder = codecs.getincrementaldecoder(codec)(errors)
@@ -87,7 +101,37 @@ def decode(
             yield text
 
 
-def _detect_wide(head: bytes) -> str:
+def decode_whole(raw: bytes, name: str) -> tuple[str, str]:
+    """Return the text of a file without its BOM, and the encoding.
+
+    That is UTF-16 or UTF-32 if the file begins so, ``UTF-8`` if it is valid, and else ``Latin-1``,
+    which keeps each byte for `list_readings`.
+
+    Raises:
+        ConfigError: The file mixes encodings, or is not text.
+    """
+    text = "".join(decode([raw], name, narrow=("Latin-1", "strict")))
+    if wide := detect_wide(raw):
+        return text, wide
+    try:
+        return text.encode("latin-1").decode(), "UTF-8"
+    except UnicodeDecodeError:
+        return text, "Latin-1"
+
+
+def list_readings(text: str) -> list[str]:
+    """Return a text, and what it may have been before it was read in a wrong code page."""
+    readings = [text]
+    if not text.isascii():
+        # The second: an editor has opened UTF-8 as Western text, and saved that.
+        for wrong, right in (*(("latin-1", each) for each in _CODE_PAGES), ("cp1252", "utf-8")):
+            with suppress(UnicodeError, LookupError):  # LookupError: a frozen program lacks it
+                readings.append(text.encode(wrong).decode(right))
+    return list(dict.fromkeys(readings))
+
+
+def detect_wide(head: bytes) -> str:
+    """Return the codec of a file that begins as UTF-16 or UTF-32, else an empty text."""
     for codec in _WIDE:
         if head.startswith("\ufeff".encode(codec)):
             return codec

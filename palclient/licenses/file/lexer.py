@@ -11,7 +11,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import accumulate
 
-from palclient.errors import LicenseFileError
+from palclient.errors import ConfigError, LicenseFileError
+from palclient.licenses.file.wrong_formats import WORDS, find_binary_format
+from palclient.text.decoding import decode_whole, detect_wide
 from palclient.text.diagnostics import DiagnosticLog, Token
 from palclient.text.excerpt import clip
 from palclient.text.lexical import LINE_END
@@ -59,33 +61,35 @@ class Record:
         return self.tokens[1:]
 
 
-def read_text(source: Source, log: DiagnosticLog) -> tuple[str, str | None]:
-    """Return the text of a file (``str``, ``PathLike``) or of content (``bytes``), and the path.
+def read_decoded(source: Source, log: DiagnosticLog) -> tuple[str, str | None, bool]:
+    """Return the text of a file or of content (``bytes``), the path, and whether it is Unicode.
 
-    The text is UTF-8 if the bytes are valid UTF-8, else Latin-1.
+    A file that is not UTF-8, UTF-16 or UTF-32 is read as Latin-1.
 
     Raises:
-        LicenseFileError: The file cannot be read, is larger than 4 MiB, or has NUL bytes.
+        LicenseFileError: The file cannot be read, is larger than 4 MiB, or is not text.
     """
-    return read_decoded(source, log)[:2]
-
-
-def read_decoded(source: Source, log: DiagnosticLog) -> tuple[str, str | None, bool]:
-    """Return the same as `read_text`, and whether the file is UTF-8."""
     raw, path, _ = read_source(source, _LICENSE)
-    if raw.startswith((b"\xff\xfe", b"\xfe\xff")):
-        advice = "Save it as plain text (ANSI or UTF-8 without BOM)."
-        log.error(Token(), "License servers do not read UTF-16 files.", advice)
-        return raw.decode("utf-16", "replace").replace("\0", "\ufffd"), path, False
-    refuse_nul(raw, path, _LICENSE)
-    if raw.startswith(b"\xef\xbb\xbf"):
+    name, wide = path or _LICENSE.content, detect_wide(raw)
+    if not wide:
+        if b"\0" in raw and (key := find_binary_format(raw)):
+            what, advice = WORDS[key]
+            raise LicenseFileError(f"{name}: {what}", path=path, advice=advice, reason=key)
+        refuse_nul(raw, path, _LICENSE)
+    try:
+        text, encoding = decode_whole(raw, name)
+    except ConfigError as error:
+        what = f"The file begins as {wide}, but here it has another encoding or is cut off."
+        text = raw.decode(wide, "replace").removeprefix("\ufeff").replace("\0", "\ufffd")
+        log.error(Token(line=error.line or 1), what, error.advice)  # noqa: TRY400 - no logger
+        return text, path, True
+    if wide:
+        advice = "Older versions and other license servers do not read it; save it as UTF-8."
+        log.warning(Token(), f"The file is {wide[:6]}.", advice)
+    elif raw.startswith(b"\xef\xbb\xbf"):
         advice = "License servers may ignore its first line; save it without BOM."
         log.warning(Token(), "The file starts with a UTF-8 byte order mark (BOM).", advice)
-        raw = raw[3:]
-    try:
-        return raw.decode("utf-8"), path, True
-    except UnicodeDecodeError:
-        return raw.decode("latin-1"), path, False
+    return text, path, encoding != "Latin-1"
 
 
 def split_lines(text: str) -> list[str]:

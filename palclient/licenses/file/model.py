@@ -20,6 +20,7 @@ class LicenseFile:
     ``problems``. With ``server_errors``, the errors of SERVER lines, no server can start.
 
     If several files were joined, ``parts`` has the first line and the path of each.
+    ``wrong_format`` says why a file that is not plain text fails, such as ``rtf`` or ``html``.
     """
 
     servers: tuple[ServerLine, ...] = ()
@@ -32,6 +33,7 @@ class LicenseFile:
     path: str | None = None
     text: str = field(default="", repr=False, compare=False)
     parts: tuple[tuple[int, str | None], ...] = field(default=(), repr=False, compare=False)
+    wrong_format: str = field(default="", repr=False, compare=False)
 
     @property
     def errors(self) -> tuple[Diagnostic, ...]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TypeVar
 
 from palclient.licenses.file.checks import (
@@ -18,10 +19,12 @@ from palclient.licenses.file.checks import (
     drop_copies,
 )
 from palclient.licenses.file.feature_lines import read_feature, read_package
-from palclient.licenses.file.lexer import Record, read_records, read_text
+from palclient.licenses.file.lexer import Record, read_decoded, read_records
 from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.repair import list_altered, repair
 from palclient.licenses.file.server_lines import read_server, read_vendor
 from palclient.licenses.file.supersede import mark_superseded
+from palclient.licenses.file.wrong_formats import WORDS, find_binary_format, find_text_format
 from palclient.text.diagnostics import DiagnosticLog, Token, sorted_diagnostics, suggest
 from palclient.text.excerpt import clip
 from palclient.text.source import Source
@@ -43,6 +46,8 @@ _match_joined = re.compile(
 def read_license_file(source: Source) -> LicenseFile:
     r"""Read a license file. Blocks while it reads.
 
+    What a mail program or an editor has done to it is undone, and ``text`` is the repaired text.
+
     Args:
         source: A path (``str`` or ``PathLike``), or the content itself (``bytes``).
 
@@ -53,8 +58,43 @@ def read_license_file(source: Source) -> LicenseFile:
     >>> license.servers[0].host, license.servers[0].port, license.vendors[0].name, license.problems
     ('lic1', 27000, 'palisade', ())
     """
+    log = DiagnosticLog()
+    text, path, _ = read_decoded(source, log)
+    return read_license_text(text, path, log)
+
+
+def read_license_text(text: str, path: str | None, log: DiagnosticLog) -> LicenseFile:
+    """Read a decoded file. ``log`` has the problems of its encoding."""
+    read = _parse(text)
+    if read.problems or not text.isascii():
+        repaired = repair(read, _parse, log)
+        read = _name_format(read if repaired == text else _parse(repaired))
+    problems = sorted((*sorted_diagnostics(log), *read.problems), key=lambda e: (e.line, e.column))
+    return replace(read, path=path, problems=tuple(problems))
+
+
+def _name_format(read: LicenseFile) -> LicenseFile:
+    """If a file fails because it is not plain text, put that in the place of its problems."""
+    key, line = find_text_format(read.text, has_features=bool(read.features))
+    key = find_binary_format(read.text[:8].encode("ascii", "replace")) or key
+    altered = {each.line for each in list_altered(read)} if key else set()
+    if not (key and (read.errors or altered)):
+        return read
+    log = DiagnosticLog()
+    log.error(Token(line=line or 1), *WORDS[key])
+    errors = tuple(log.errors)
+    return replace(
+        read,
+        features=tuple(each for each in read.features if each.line not in altered),
+        packages=tuple(each for each in read.packages if each.line not in altered),
+        problems=errors,
+        server_errors=errors,
+        wrong_format=key,
+    )
+
+
+def _parse(text: str) -> LicenseFile:
     log, server_log = DiagnosticLog(), DiagnosticLog()
-    text, path = read_text(source, log)
     draft = Draft()
     is_whole = True
     server_lines: set[int] = set()
@@ -86,7 +126,6 @@ def read_license_file(source: Source) -> LicenseFile:
             *(error for error in log.errors if error.line in server_lines),
             *server_log.errors,
         ),
-        path=path,
         text=text,
     )
 

@@ -399,7 +399,7 @@ def test_byte_order_marks_are_reported() -> None:
     for codec in ("utf-16-le", "utf-16-be"):
         wide = read_license_file(("\ufeff" + SERVERS).encode(codec))
         assert ([problem.severity for problem in wide.problems], len(wide.servers)) == (
-            ["error"],
+            ["warning"],
             3,
         )
 

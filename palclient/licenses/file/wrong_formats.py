@@ -1,0 +1,49 @@
+"""Recognize a license that was saved as something other than plain text."""
+
+from __future__ import annotations
+
+import re
+
+_COPY = "Use the file as the publisher sent it, or copy its lines into a file of plain text."
+_SAVE = "Save the license from the mail program, or ask for it as an attachment."
+
+# What the file is, and what to do. `user_messages.FILE_HINTS` has the same keys.
+WORDS = {
+    "rtf": ("This is RTF (rich text), not plain text.", _COPY),
+    "html": ("This is HTML, not plain text.", _COPY),
+    "pdf": ("This is a PDF document, not plain text.", _COPY),
+    "office": ("This is a Word document or an Outlook message, not plain text.", _COPY),
+    "zip": ("This is a ZIP archive, not plain text.", "Unpack it, and use the license in it."),
+    "quoted": ("This is a quoted mail: its lines begin with '>'.", "Delete these marks."),
+    "mail": ("This is the source of a mail (quoted-printable or Base64), not plain text.", _SAVE),
+}
+
+_BINARY = {
+    "pdf": rb"%PDF-",
+    "office": rb"\xd0\xcf\x11\xe0|PK\x03\x04.*word/document",
+    "zip": rb"PK\x03\x04",
+}
+_MARKUP = {
+    "rtf": r"\A\s*+\{\\rtf",
+    "mail": r'^[^#\n]*?=3D(?:"|ed25519:)',
+    "html": r'^[^#"\n]*?(?:<(?:!doctype html|html|body|div|pre|span|br|/?p)\b|&nbsp;|&quot;)'
+    r"|^[^#\n]*(?:<br ?/?>|</(?:p|div|pre)>)\r?$",
+}
+# A good license may have these beside it, in a mail that quotes an earlier one.
+_IN_PLACE_OF_LINES = {
+    "quoted": r"^[ \t]*+>[> \t\xa0]*+(?:FEATURE|INCREMENT|SERVER)\s",
+    "mail": r"^Content-Transfer-Encoding: *(?:base64|quoted-printable)",
+}
+
+
+def find_binary_format(raw: bytes) -> str:
+    """Return the key in `WORDS` of a document or an archive, or an empty text."""
+    return next((key for key, start in _BINARY.items() if re.match(start, raw, re.DOTALL)), "")
+
+
+def find_text_format(text: str, *, has_features: bool) -> tuple[str, int]:
+    """Return the key in `WORDS` of a text, or an empty one, and the line that shows it."""
+    for key, trace in (*_MARKUP.items(), *({} if has_features else _IN_PLACE_OF_LINES).items()):
+        if found := re.search(trace, text, re.IGNORECASE | re.MULTILINE):
+            return key, text.count("\n", 0, found.start()) + 1
+    return "", 0

@@ -1,0 +1,172 @@
+"""Licenses and requests after their way through mail programs and editors."""
+
+import io
+import quopri
+import textwrap
+import zipfile
+
+import pytest
+
+from palclient import ConfigError, LicenseFileError, read_license_file
+from palclient.issuing import Feature, PublisherKey, Server, issue_license
+from palclient.licenses.file.signing import Signature, check_signature
+
+KEY = PublisherKey.generate()
+SERVER = Server(name="licenses.example.org", hostid="0A0027000001", port=27000, key="5e" * 32)
+OWNER = "Northern Tool and Die Works, Feature Team, second floor of the old mill by the river"
+
+
+def issue(owner=OWNER, *, served=True):
+    seats, where = (5, {"servers": [SERVER]}) if served else (None, {"hostid": "0A0027000001"})
+    features = [Feature(name, seats=seats, vendor_string=owner) for name in ("CAM", "FEA")]
+    return issue_license(KEY, vendor="acme", features=features, **where)
+
+
+def wrap(text, width):
+    lines = (part for line in text.splitlines() for part in textwrap.wrap(line, width))
+    return "\r\n".join(lines)
+
+
+def cut(text, width):
+    lines = text.splitlines()
+    return "\n".join(line[at : at + width] for line in lines for at in range(0, len(line), width))
+
+
+LETTER = 'Hello,\n\nServer details follow.\nHere\u2019s the file for your 27" iMac:\n\n'
+MISHAPS = {
+    "UTF-16": lambda text: text.encode("utf-16"),
+    "UTF-16 without a BOM": lambda text: text.encode("utf-16-be"),
+    "indent": lambda text: text.replace("    ", "\xa0\xa0\xa0 ").encode(),
+    "indent in a code page": lambda text: text.replace("    ", "\xa0" * 4).encode("cp1252"),
+    "all blanks": lambda text: text.replace(" ", "\xa0").encode(),
+    "double spacing": lambda text: text.replace("\n", "\r\n\r\n").encode(),
+    "curly quotes": lambda text: text.replace('="', "=\u201c").replace('"', "\u201d").encode(),
+    "letter": lambda text: f"{LETTER}{text}\nWe\u2019re glad to help.\n".encode(),
+    "all at once": lambda text: (LETTER + wrap(text, 72).replace("  ", "\xa0 ")).encode("utf-16"),
+}
+
+
+def assert_restored(raw, original):
+    read, meant = read_license_file(raw), read_license_file(original.encode())
+    assert read.errors == ()
+    assert [each.attributes for each in read.features] == [e.attributes for e in meant.features]
+    assert {check_signature(read, line) for line in read.features} == {Signature.FITS}
+    again = read_license_file(read.text.encode())
+    assert (again.text, again.features) == (read.text, read.features)
+
+
+@pytest.mark.parametrize("served", [True, False])
+@pytest.mark.parametrize("mishap", MISHAPS)
+def test_a_mailed_license_is_restored(mishap, served):
+    text = issue(served=served)
+    assert_restored(MISHAPS[mishap](text), text)
+
+
+@pytest.mark.parametrize("fold", [wrap, cut])
+def test_lines_are_joined_at_each_width(fold):
+    text = issue()
+    for width in range(56, 102):
+        assert_restored(fold(text, width).encode(), text)
+
+
+@pytest.mark.parametrize(
+    "owner, codec",
+    [
+        ("C\u0153ur \u2013 5 \u20ac", "cp1252"),
+        ("\u0141\xf3d\u017a", "cp1250"),
+        ("\u0417\u0430\u0432\u043e\u0434", "cp1251"),
+        ("\u30bd\u30d5\u30c8\u8868", "cp932"),
+        ("M\xfcller", "cp850"),
+    ],
+)
+def test_a_code_page_is_found_by_the_signature(owner, codec):
+    text = issue(owner)
+    assert_restored(text.encode(codec), text)
+    assert_restored(wrap(text, 64).encode(codec), text)
+
+
+def test_lines_keep_their_numbers():
+    mailed = wrap(issue(), 60)
+    starts = [n for n, line in enumerate(mailed.splitlines(), 1) if line.startswith("FEATURE")]
+    assert [line.line for line in read_license_file(mailed.encode()).features] == starts
+
+
+def test_nothing_is_guessed_unless_a_signature_fits():
+    changed = wrap(issue("C\u0153ur").replace(" 5 ", " 6 "), 60).encode("cp1252")
+    assert read_license_file(changed).text == changed.decode("latin-1")
+
+
+def test_what_was_signed_with_odd_characters_stays():
+    text = issue("A\u201cB\u201d \xc3\xa9")
+    read = read_license_file(text.encode())
+    assert (read.text, read.problems) == (text, ())
+
+
+@pytest.mark.parametrize("line", ["SERVR lic2 ANY", "Server lic2 0A00Z", "INCREMENT CAM acme"])
+def test_a_mistake_beside_an_unsigned_license_is_no_letter(line):
+    text = f"{line}\n\nFEATURE CAM acme 1.0 permanent uncounted HOSTID=ANY\n"
+    assert read_license_file(text.encode()).errors[0].line == 1
+
+
+def test_a_part_in_another_encoding_is_an_error():
+    read = read_license_file(issue().encode("utf-16") + issue().replace("\n", "\r\n").encode())
+    assert any("another encoding" in error.message for error in read.errors)
+
+
+FORMATS = {
+    "RTF": lambda text: "{\\rtf1\\ansi\n" + text.replace("\\", "\\\\").replace("\n", "\\par\n"),
+    "HTML": lambda text: "<html><body>\n" + text.replace("\n", "<br>\n"),
+    "quoted mail": lambda text: textwrap.indent(text, "> "),
+    "quoted-printable": lambda text: quopri.encodestring(text.encode()).decode(),
+    "PDF": lambda _: "%PDF-1.7\n1 0 obj\n",
+}
+
+
+@pytest.mark.parametrize("served", [True, False])
+@pytest.mark.parametrize("name", FORMATS)
+def test_another_format_is_named(name, served):
+    (problem,) = read_license_file(FORMATS[name](issue(served=served)).encode()).problems
+    assert problem.severity == "error"
+    assert name in problem.message
+
+
+def test_a_web_page_whose_lines_are_intact_is_read():
+    text = issue()
+    assert_restored(f"<html><pre>\n{text}\n</pre></html>".encode(), text)
+
+
+@pytest.mark.parametrize("member, name", [("word/document.xml", "Word"), ("a.lic", "ZIP")])
+def test_an_archive_is_named(member, name):
+    with zipfile.ZipFile(content := io.BytesIO(), "w") as archive:
+        archive.writestr(member, issue())
+    with pytest.raises(LicenseFileError, match=name):
+        read_license_file(content.getvalue())
+
+
+REQUEST = SERVER.as_request().decode()
+CURLY = REQUEST.replace(' "', " \u201c").replace('"', "\u201d")
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [
+        f"Dear {{name}},\n\n{REQUEST}\nRegards".encode(),
+        CURLY.encode(),
+        CURLY.replace("  ", "\xa0 ").encode("cp1252"),
+        cut(REQUEST, 50).encode("utf-16"),
+        f"{REQUEST}\nYou wrote:\n{textwrap.indent(REQUEST, '> ')}".encode(),
+    ],
+    ids=["letter", "Word", "code page", "wrapped", "quoted again"],
+)
+def test_a_mailed_request_is_read(raw):
+    assert Server.from_request(raw) == SERVER
+
+
+def test_of_two_requests_none_is_chosen():
+    with pytest.raises(ConfigError, match="several requests"):
+        Server.from_request((REQUEST + REQUEST.replace("0A00", "0B00")).encode())
+
+
+def test_the_format_of_a_request_is_named():
+    with pytest.raises(ConfigError, match="RTF"):
+        Server.from_request(FORMATS["RTF"](REQUEST).encode())
