@@ -567,6 +567,10 @@ components:
             term: {$ref: "#/components/schemas/Number"}
             cluster: {$ref: "#/components/schemas/Word"}
             granted_at: {$ref: "#/components/schemas/Word"}
+        replaces:
+          description: |
+            The id of a loan whose seats this checkout takes over, which ends that loan. Any other
+            value is ignored.
 
     Ids:
       type: object
@@ -700,6 +704,12 @@ components:
             vendor_string:
               description: The VENDOR_STRING of that line.
               type: string
+            borrow_limit_s:
+              description: The longest loan that this holder may have, in seconds; 0 for none.
+              $ref: "#/components/schemas/Duration"
+            replaced:
+              description: The id in `replaces`, if it holds no seats any more.
+              $ref: "#/components/schemas/CheckoutId"
             idle_s:
               description: After how many seconds without activity the client returns the seats.
               $ref: "#/components/schemas/Duration"
@@ -719,7 +729,7 @@ components:
               exclusiveMinimum: 0
               maximum: 315360000
             replaces:
-              description: A checkout of the same holder whose seats become the borrowed ones.
+              description: A checkout or a loan whose seats become the borrowed ones.
               $ref: "#/components/schemas/CheckoutId"
 
     Borrowed:
@@ -729,9 +739,12 @@ components:
           required: [borrowed_until]
           properties:
             borrowed_until: {$ref: "#/components/schemas/Date"}
-            replaced:
-              description: The id in `replaces`, if it holds no seats any more.
-              $ref: "#/components/schemas/CheckoutId"
+            shared_by:
+              description: |
+                The members of the holder in which programs must agree to share the loan; null if
+                they never do.
+              type: [array, "null"]
+              items: {type: string}
 
     QueuePosition:
       allOf:

@@ -25,6 +25,7 @@ _REASONS = {
     "REMOVED": "The administrator freed it.",
     "LICENSE ENDED": "Its license has ended.",
     "NOW BORROWED": "The seat has become a borrowed one.",
+    "NOW A LEASE": "The loan was returned, and its program goes on with the seat.",
     "SILENT": "The client stopped asking.",
     "GIVEN UP": "The client gave up.",
 }

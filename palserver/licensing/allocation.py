@@ -8,7 +8,7 @@ from itertools import chain
 from math import inf
 
 from palclient.licenses.versions import version_key
-from palserver.licensing.borrowing import below_lowwater
+from palserver.licensing.borrowing import below_lowwater, may_take_over
 from palserver.licensing.choice import Choice, Move, shortfall_s
 from palserver.licensing.eligibility import describe_fitting, eligible_seats, licensed_spans
 from palserver.licensing.option_rules import OptionRules
@@ -72,10 +72,14 @@ class Allocation:
     def plan_conversion(
         self, request: Checkout, eligible: Mapping[str, list[Span]]
     ) -> list[Claim] | Outcome | None:
-        """Return the claims of a loan that takes the place of ``request.replaces`` (B7).
+        """Return the claims of a checkout that takes the place of ``request.replaces`` (B7).
 
-        None if it cannot take that place, and needs seats of its own.
+        None if it cannot take that place, or is a lease whose group has enough seats already.
         """
+        if not request.for_s:
+            usual = self.plan(request, eligible)
+            if isinstance(usual, list) and not any(claim.indexes for claim in usual):
+                return None
         of_suite = self.table.holding(SUITE_PREFIX + request.replaces)
         suite = feature_of(of_suite) if of_suite else ""
         if suite not in eligible:
@@ -94,12 +98,12 @@ class Allocation:
     def _convert(
         self, request: Checkout, spans: list[Span], held: list[SeatRecord]
     ) -> Claim | Outcome | None:
-        """Keep the held seats that may be borrowed, and exchange the others for free ones."""
+        """Keep the held seats that fit the request, and exchange the others for free ones."""
         feature = request.feature
-        if len(held) != request.count or held[0].feature != feature:
+        if not held or held[0].feature != feature:
             return None
         grant = grant_of(held[0])
-        if grant.holder != request.holder or self.groups.is_shared(held[0]):
+        if not may_take_over(request, grant) or self.groups.is_shared(held[0]):
             return None
         licensed = self._licensed(feature)
         if self.table.in_use(feature) > count_seats(licensed):
@@ -110,8 +114,9 @@ class Allocation:
             refused = self._refuse_by_counts(replace(request, count=0), self.counts, licensed)
             if refused := refused or self._below_lowwater(replace(request, count=lent), licensed):
                 return refused
-        # The client may miss the answer, and go on with the file of its earlier loan.
-        request = replace(request, for_s=max(request.for_s, grant.borrowed_until - self.wall_s))
+        if request.for_s:
+            # An extension needs seats that may be borrowed until the end of the earlier loan.
+            request = replace(request, for_s=max(request.for_s, grant.borrowed_until - self.wall_s))
         spans = sorted(spans, key=lambda span: shortfall_s(span.line, request, self.wall_s))
         own = [seat.index for seat in held]
         choice = Choice(
@@ -121,7 +126,11 @@ class Allocation:
             chain(choice.own_in([span]), self.table.free(feature, span.seats)) for span in spans
         ]
         found = choice.complete(chain(*seats), request.count)
-        return found and Claim(request=request, indexes=found[0], moves=found[1])
+        if found is None:
+            return None
+        may_share = request.may_share and not request.for_s
+        group = self._new_group(request, spans, found[0]) if may_share else ""
+        return Claim(request=request, indexes=found[0], moves=found[1], group=group)
 
     def _list_parts(
         self, request: Checkout, suite: str, spans: list[Span]

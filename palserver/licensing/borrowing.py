@@ -9,14 +9,18 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from palserver.licensing.option_rules import OptionRules
-from palserver.model.license_lines import LicensedLine
+from palserver.model.license_lines import LicensedLine, covers
 from palserver.model.node_config import FLEXNET, NodeConfig
 from palserver.model.problems import Outcome, problem
 from palserver.model.requests import Checkout
+from palserver.model.seats import Grant
 from palserver.model.timing import HOUR_S, NEVER
 
 DEFAULT_BORROW_S = 168 * HOUR_S
 """One week, as in FLEXnet: for ``BORROW`` without a number, and pools without license lines."""
+
+LONGEST_LOAN_S = 3650 * 24 * HOUR_S
+"""The most that a request can ask for."""
 
 
 def borrow_refusal(
@@ -50,6 +54,48 @@ def borrowed_until(
         longest_s = min(longest_s, rules.max_borrow_s(request.feature))
     end = min((line.until_s for line in lines), default=NEVER)
     return min(wall_s + min(request.for_s, longest_s), end)
+
+
+def borrow_limit_s(
+    request: Checkout, config: NodeConfig, rules: OptionRules | None, wall_s: float
+) -> float:
+    """Return the longest loan that BORROW and the options file allow this client; 0 for none."""
+    lines = config.lines.get(request.feature, ())
+    fitting = [
+        line.borrow_s
+        for line in lines
+        if line.borrow_s and line.is_valid_at(wall_s) and covers(line, request.version)
+    ]
+    longest_s = max(fitting, default=0.0) if lines else DEFAULT_BORROW_S
+    if not longest_s or borrow_refusal(request, config, rules):
+        return 0.0
+    return min(longest_s, rules.max_borrow_s(request.feature) if rules else NEVER, LONGEST_LOAN_S)
+
+
+def loan_shared_by(
+    request: Checkout, line: LicensedLine | None, config: NodeConfig
+) -> list[str] | None:
+    """Return the members of the holder in which programs must agree to share a loan (DUP_GROUP).
+
+    None if they never share it. Several seats may be of several lines, and a component also takes
+    seats of its suite: all of these lines must allow it.
+    """
+    if line is None:
+        return None
+    lines = [line] if request.count == 1 else list(config.lines.get(request.feature, ()))
+    lines += config.lines.get(line.suite, ())
+    if any(each.shared_by is None for each in lines):
+        return None
+    return sorted({member for each in lines for member in each.shared_by or ()})
+
+
+def may_take_over(request: Checkout, held: Grant) -> bool:
+    """Whether a request may have the seats of the checkout that it names in ``replaces`` (B7)."""
+    if not held.borrowed_until:
+        return bool(request.for_s) and (held.count, held.holder) == (request.count, request.holder)
+    # A loan outlasts the process that asked for it, and its lease may need only some of its seats.
+    is_enough = held.count == request.count if request.for_s else held.count >= request.count
+    return is_enough and all(held.holder.get(n) == request.holder.get(n) for n in ("user", "host"))
 
 
 def below_lowwater(

@@ -43,17 +43,19 @@ class Holdings:
     wall_s: float
 
     def granted(
-        self, claims: Sequence[Claim], ttl_s: float, *, notes_end: bool
+        self, claims: Sequence[Claim], ttl_s: float, *, notes_end: bool, lent_until: float = 0.0
     ) -> tuple[list[SeatRecord], list[UsageEvent], LicensedLine | None]:
         """Return the records of a new checkout, its own first; what to log; and its line.
 
-        With ``notes_end`` the grant stores when this line ends: a later license may lack it.
+        With ``notes_end`` the grant stores when this line ends: a later license may lack it. A loan
+        lasts until ``lent_until`` at least.
         """
         first = claims[0]
         indexes = self._indexes(first.owner) + first.indexes
         line = self._line(first.request.feature, first.request.version, indexes)
         ends = line.until_s if line and notes_end else NEVER
         until = min([self._borrowed_until(claim) for claim in claims])
+        until = until and max(until, lent_until)
         records: list[SeatRecord] = []
         usage = []
         for claim in claims:

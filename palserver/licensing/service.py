@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any, Protocol
 
 from palserver.licensing.allocation import Allocation, Claim
+from palserver.licensing.borrowing import borrow_limit_s, loan_shared_by
 from palserver.licensing.eligibility import eligible_seats
 from palserver.licensing.expiry import STEPS_LIMIT, EndTimes
 from palserver.licensing.holdings import Holdings
@@ -45,6 +46,7 @@ Otherwise a few requests could delay a master's heartbeats for seconds.
 
 LICENSE_ENDED = "LICENSE ENDED"
 NOW_BORROWED = "NOW BORROWED"
+NOW_A_LEASE = "NOW A LEASE"
 
 BUSY = problem("overloaded", "Thousands of seats wait for a second node.", retry_after_s=0.05)
 
@@ -297,23 +299,46 @@ class LicenseService:
         ttl_s = self.config.ttl_s
         if request.ttl_s is not None:
             ttl_s = timing.lease_ttl_s(request.ttl_s, ttl_s=ttl_s, failover_s=self._failover)
-        holdings = self._holdings(now)
-        records, usage, line = holdings.granted(claims, ttl_s, notes_end=self._has_cutoff)
+        lent_until = 0.0
+        if former := self._table.holding(replaced):
+            # A client that misses the answer goes on for as long as the former grant allows.
+            ttl_s = max(ttl_s, min(grant_of(former).ttl_s, request.ttl_s or timing.NEVER))
+            lent_until = grant_of(former).borrowed_until
+        records, usage, line = self._holdings(now).granted(
+            claims, ttl_s, notes_end=self._has_cutoff, lent_until=lent_until
+        )
         self._extend(grant_of(records[0]), now)
-        body = self._grant_body(request, records[0], line, waited_s)
+        body = self._grant_body(request, records[0], line, waited_s, now)
         if replaced:
-            freed, ended = self._release((replaced,), now, reason=NOW_BORROWED)
+            reason = NOW_BORROWED if request.for_s else NOW_A_LEASE
+            freed, ended = self._release((replaced,), now, reason=reason)
             kept = {(seat.feature, seat.index) for seat in records}
             seats = [each for each in freed if isinstance(each, SeatRecord)]
             records += [seat for seat in seats if (seat.feature, seat.index) not in kept]
             usage, body["replaced"] = [*ended, *usage], replaced
+        dead = self._bar_replaced(request) if "replaced" in body else ()
         reply = Outcome(status=201, body=body)
-        return self._written(reply, (*records, *left), (*dequeued, *usage))
+        return self._written(reply, (*records, *left, *dead), (*dequeued, *usage))
+
+    def _bar_replaced(self, request: Checkout) -> tuple[DeadId, ...]:
+        """Return the record that keeps a late request for a loan from taking its lease's seats."""
+        if request.for_s:
+            return ()
+        return (DeadId(id=request.replaces, version=self.replication.next_version),)
 
     def _grant_body(
-        self, request: Checkout, seat: SeatRecord, line: LicensedLine | None, waited_s: float
+        self,
+        request: Checkout,
+        seat: SeatRecord,
+        line: LicensedLine | None,
+        waited_s: float,
+        now: float,
     ) -> dict[str, object]:
         body = _lease_body(seat, line, waited_s)
+        wall_s = self.config.wall_epoch_s + now
+        body["borrow_limit_s"] = borrow_limit_s(request, self.config, self.rules, wall_s)
+        if request.for_s:
+            body["shared_by"] = loan_shared_by(request, line, self.config)
         if request.replaces and not self._table.holding(request.replaces):
             body["replaced"] = request.replaces
         if self.rules and not request.for_s and (idle_s := self.rules.idle_s(request.feature)):
@@ -366,8 +391,17 @@ class LicenseService:
             released = self._release(ended, now, reason=LICENSE_ENDED)
             return self._written(_expired(request.feature), *released)
         self._extend(grant, now)
-        body = self._grant_body(request, held, self._holdings(now).line_of(held), waited_s)
-        return Decision(reply=Outcome(status=200, body=body), needs_op=self._op_of(held))
+        body = self._grant_body(request, held, self._holdings(now).line_of(held), waited_s, now)
+        records: list[Record] = []
+        usage: list[UsageEvent] = []
+        loan = self._table.holding(request.replaces)
+        if loan and not request.for_s and grant_of(loan).borrowed_until:
+            # The loan got seats of its own, since the lease shares its seats with others.
+            records, usage = self._release((request.replaces,), now, reason=NOW_A_LEASE)
+            body["replaced"] = request.replaces
+        if "replaced" in body:
+            records += self._bar_replaced(request)
+        return self._written(Outcome(status=200, body=body), records, usage, self._op_of(held))
 
     # --- the queue --------------------------------------------------------------------------------
 

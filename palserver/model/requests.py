@@ -16,7 +16,7 @@ class Checkout:
     ``holder`` has the members that the client sent. Seats are borrowed for ``for_s`` seconds; 0: a
     lease. ``address`` is the client's IP address, which the server adds. Without ``may_share`` it
     takes seats of its own in spite of DUP_GROUP. ``replaces`` is the id of a checkout whose seats
-    are to become the borrowed ones.
+    this one takes over: a loan those of a lease or a loan, a lease those of a loan.
     """
 
     id: str

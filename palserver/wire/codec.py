@@ -216,6 +216,9 @@ def _read_checkout(checkout_id: str, body: bytes, address: str) -> Checkout:
     checkout_id, members = _checkout_id(checkout_id), read_object(body)
     given = _CHECKOUT(members, "")
     given["id"], given["nonce"] = checkout_id, given.get("nonce") or ""
+    # Anything but another id is ignored: to earlier servers this is an unknown member.
+    if isinstance(held := members.get("replaces"), str) and _UUID.fullmatch(held):
+        given["replaces"] = "" if held == checkout_id else held
     return Checkout(**given, address=address)
 
 

@@ -120,3 +120,94 @@ def test_a_grant_tells_the_idle_time(options, idle_s):
     for status in (201, 200):
         assert (master.take("held"), master.body.get("idle_s")) == (status, idle_s)
     assert (master.take("loan", for_s=DAY_S), master.body.get("idle_s")) == (201, None)
+
+
+def test_another_process_of_the_borrower_extends_the_loan():
+    master = Master(ONE)
+    master.take("held", "ann@pc@:0", for_s=DAY_S)
+    assert convert(master, who="ann@other") == ("seats-taken", None)
+    assert convert(master, who="ann@pc@:1") == (201, "held")
+
+
+def test_stricter_options_do_not_shorten_a_loan_that_is_extended():
+    master = Master(ONE)
+    master.take("held", for_s=5 * DAY_S)
+    until = master.body["borrowed_until"]
+    master.reread(ONE, "MAX_BORROW_HOURS A 1")
+    assert convert(master, for_s=9 * DAY_S) == (201, "held")
+    assert master.body["borrowed_until"] == until
+
+
+@pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 600", "BORROW_LOWWATER A 1"])
+def test_a_loan_becomes_a_lease_before_those_who_wait(options):
+    master = Master(ONE)
+    master.take("loan", for_s=DAY_S)
+    master.reread(ONE, options)
+    assert master.take("waits", "bob", queue=True) == 202
+    for status in (201, 200):
+        assert (master.take("lease", replaces="loan"), master.body["replaced"]) == (status, "loan")
+        assert "borrowed_until" not in master.body
+        master.restart()
+    assert (master.renew("lease"), master.in_use()) == (["lease"], {"A": 1})
+    assert master.take("loan", for_s=DAY_S) == "id-returned"
+    master.wait(700)
+    assert master.in_use() == {"A": 0}
+
+
+@pytest.mark.parametrize("lines", [ONE, TWO.replace("SIGN", "DUP_GROUP=U SIGN")])
+@pytest.mark.parametrize("has_arrived", [True, False])
+def test_a_lease_takes_back_a_loan_that_it_has_asked_for(lines, has_arrived):
+    master = Master(lines)
+    master.take("held")
+    master.take("guest")
+    if has_arrived:
+        assert convert(master)[0] == 201
+    assert master.take("held", replaces="loan") in {200, 201}
+    assert master.body["replaced"] == "loan"
+    assert convert(master) == ("id-returned", None)
+    assert (master.renew("held"), master.in_use()) == (["held"], {"A": 1})
+
+
+def test_a_lease_takes_only_the_seats_of_a_loan_that_it_needs_and_shares_them():
+    master = Master(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
+    master.take("loan", for_s=DAY_S, count=2)
+    assert (master.take("lease", replaces="loan"), master.take("guest")) == (201, 201)
+    assert master.in_use() == {"A": 1}
+
+
+def test_a_lease_replaces_no_lease_and_no_loan_of_another_user():
+    master = Master(TWO)
+    master.take("held")
+    master.take("loan", "bob", for_s=DAY_S)
+    assert master.take("new", replaces="held") == "seats-taken"
+    assert master.take("new", replaces="loan") == "seats-taken"
+
+
+def test_seats_that_are_taken_over_keep_their_ttl():
+    master = Master(ONE, ttl_s=600.0)
+    master.take("loan", for_s=DAY_S)
+    master._ttl_s = 60.0
+    master.reread(ONE)
+    assert (master.take("lease", replaces="loan"), master.body["ttl_s"]) == (201, 600.0)
+
+
+@pytest.mark.parametrize(
+    "lines, options, hours",
+    [
+        (ONE, "", 720),
+        (ONE, "MAX_BORROW_HOURS A 48", 48),
+        (ONE, "EXCLUDE_BORROW A USER ann", 0),
+        (ONE.replace(" BORROW=720", ""), "", 0),
+    ],
+)
+def test_a_grant_tells_the_longest_loan(lines, options, hours):
+    master = Master(lines, options)
+    assert (master.take("held"), master.body["borrow_limit_s"]) == (201, hours * 3600)
+
+
+@pytest.mark.parametrize(
+    "term, members", [("", None), ("DUP_GROUP=UH ", ["host", "user"]), ("DUP_GROUP=SITE ", [])]
+)
+def test_a_loan_tells_who_may_share_it(term, members):
+    master = Master(ONE.replace("SIGN", f"{term}SIGN"))
+    assert (master.take("loan", for_s=DAY_S), master.body["shared_by"]) == (201, members)
