@@ -19,11 +19,14 @@ ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(__file__).with_name("programs")
 STORED = Path(__file__).with_name("stored")
 
-RELEASES = ("87c3004", "e0d88e9", "4e4238f4")
+RELEASES = ("87c3004", "e0d88e9", "4e4238f4", "3c9e8fe3")
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
 SERVER_RELEASES = RELEASES[2:]
 """Those with palserver."""
+
+DESKTOP_RELEASES = RELEASES[3:]
+"""Those with the dialog, local licenses, the console and access keys."""
 
 
 @dataclass(frozen=True)

@@ -11,6 +11,7 @@ import pytest
 
 from tests.children import wait_until
 from tests.compat.releases import PROGRAMS
+from tests.console import PASSWORD
 from tests.servers import new_id
 from tests.triad.members import ETCD, HOST, Cluster, encoded
 from tests.triad.servers import LIMIT_S, Server, Triad
@@ -25,13 +26,13 @@ def install(source, *nodes, ahead_s=0.0):
         node.environment = {"PYTHONPATH": str(source.folder), "AHEAD_S": str(ahead_s)}
 
 
-def attempt(node, *arguments):
+def attempt(node, *arguments, typed=""):
     """Run a command of the version that a machine has."""
     return subprocess.run(
         [sys.executable, *map(str, [*PROGRAM, *arguments])],
         env=os.environ | node.environment | {"PYTHONUTF8": "1"},
         cwd=node.folder,
-        stdin=subprocess.DEVNULL,
+        input=typed,
         capture_output=True,
         encoding="utf-8",
         timeout=LIMIT_S,
@@ -44,6 +45,12 @@ def administer(node, *arguments):
     done = attempt(node, *arguments, "--state-dir", node.state)
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+def set_password(node):
+    """Give the console its password, with the version that a machine has."""
+    done = attempt(node, "password", "--state-dir", node.state, typed=f"{PASSWORD}\n")
+    assert done.returncode == 0, done.stderr
 
 
 class Single(Server):
@@ -99,7 +106,8 @@ def read_keys(triad, revision=0):
 def write_keys(triad, values):
     """Put texts into etcd, below the default prefix."""
     for key, value in values.items():
-        whole, content = f"/palserver/{triad.vendor}/{key}", b64encode(value.encode()).decode()
+        whole = f"/palserver/{triad.vendor}/{key}"
+        content = b64encode(value.encode(errors="surrogateescape")).decode()
         assert "header" in triad.etcd.ask("kv/put", key=encoded(whole), value=content)
 
 

@@ -1,13 +1,14 @@
 """Every public name, parameter and flag of a release is still there."""
 
 import json
+import shutil
 from functools import cache
 from pathlib import Path
 
 import griffe
 import pytest
 
-from tests.compat.releases import RELEASES, TODAY, released
+from tests.compat.releases import DESKTOP_RELEASES, RELEASES, TODAY, Source, released
 from tests.systems import IS_WINDOWS
 
 FAULTS = (
@@ -16,6 +17,7 @@ FAULTS = (
 )
 PUBLIC = (
     "palclient",
+    "palclient.issuing",
     "palclient.licensefile",
     "palclient.redirect",
     "fakeserver",
@@ -30,8 +32,9 @@ PUBLIC = (
     "fakeserver.faults.latency:Latency",
     "fakeserver.faults.settings:Flag,Seconds",
     "fakeserver.http.codec:Refused",
+    "fakeserver.local_licenses:LocalLicenses",
     "fakeserver.model.events:Answer,Checkout,Request",
-    "fakeserver.pytest_plugin:triad,triad_ini",
+    "fakeserver.pytest_plugin:triad,triad_ini,local_license",
 )
 # These need packages that are not installed here, so griffe reads their source.
 INTEGRATIONS = (
@@ -41,8 +44,9 @@ INTEGRATIONS = (
     "integrations.ray.kill",
     "qt.LeaseMonitor",
 )
+DIALOGS = ("qt.acquire", "tk.acquire")
 # Only the library calls these constructors; their arguments are private objects.
-NOT_CONSTRUCTED_BY_USERS = ("Lease", "AsyncLease", "FakeNode")
+NOT_CONSTRUCTED_BY_USERS = ("Lease", "AsyncLease", "FakeNode", "LocalLicenses")
 # Where the releases differ, and the calls of both work.
 ALLOWED = {
     "87c3004": (
@@ -96,19 +100,46 @@ def test_the_python_api_of_a_release_is_kept(commit):
     assert not found, "\n".join(found)
 
 
+@cache
+def load(source):
+    """The source of palclient. By default, griffe would prefer that in the working folder."""
+    package = griffe.load(
+        "palclient", search_paths=[source.folder], allow_inspection=False, try_relative_path=False
+    )
+    assert package.filepath == source.folder / "palclient" / "__init__.py"
+    return package
+
+
+def integrations(source, paths):
+    """Some names of palclient as one module."""
+    module = griffe.Module("integrations")
+    for path in paths:
+        found = load(source)[path]
+        module.members[path] = found = found.final_target if found.is_alias else found
+        if found.is_function and found.parameters and "**arguments" in found.parameters:
+            # griffe takes any parameter that is gone for one that ``**arguments`` still accepts.
+            del found.parameters["**arguments"]
+    return module
+
+
 @pytest.mark.parametrize("commit", RELEASES[1:])
 def test_the_integrations_are_kept(commit):
-    """Dask, Ray and Qt."""
+    """Dask, Ray, Qt and Tk."""
+    paths = INTEGRATIONS + DIALOGS * (commit in DESKTOP_RELEASES)
+    assert not list(breaks(integrations(released(commit), paths), integrations(TODAY, paths)))
 
-    def integrations(source):
-        package = griffe.load("palclient", search_paths=[source.folder], allow_inspection=False)
-        module = griffe.Module("integrations")
-        for path in INTEGRATIONS:
-            found = package[path]
-            module.members[path] = found.final_target if found.is_alias else found
-        return module
 
-    assert not list(breaks(integrations(released(commit)), integrations(TODAY)))
+@pytest.mark.parametrize(
+    "before,after", [("    suspect = Signal", "    late = Signal"), ("title: str", "caption: str")]
+)
+def test_a_break_in_an_integration_is_found(before, after, tmp_path):
+    """The guard itself."""
+    old, paths = released(RELEASES[-1]), ("qt.LeaseMonitor", "qt.acquire")
+    (tmp_path / "palclient").mkdir()
+    (tmp_path / "palclient/__init__.py").touch()
+    file = Path(shutil.copy(old.folder / "palclient/qt.py", tmp_path / "palclient"))
+    file.write_text(file.read_text("utf-8").replace(before, after), "utf-8")
+    assert list(breaks(integrations(old, paths), integrations(Source(tmp_path), paths)))
 
 
 @pytest.mark.parametrize("commit", RELEASES)
@@ -123,9 +154,10 @@ def test_the_flags_of_a_release_are_kept(commit):
     assert required <= set(old["requires"])
 
 
-def test_the_abbreviations_of_the_last_release_are_kept():
+@pytest.mark.parametrize("commit", RELEASES[2:])
+def test_the_abbreviations_of_a_release_are_kept(commit):
     """A new flag can capture one, or make it ambiguous. Then add it as a hidden flag."""
-    old, new = flags(released(RELEASES[-1])), flags(TODAY)
+    old, new = flags(released(commit)), flags(TODAY)
     assert "palserver service: --hosted with 0 values" in old["accepts"]
     assert "palclient status: --js means --json" in old["abbreviations"]
     gone = sorted({*old["abbreviations"]} - {*new["abbreviations"]})

@@ -11,7 +11,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from palserver.history.denials import UNLICENSED
-from tests.compat.releases import SERVER_RELEASES, TODAY, released
+from tests.compat.releases import DESKTOP_RELEASES, SERVER_RELEASES, TODAY, released
 from tests.compat.servers import (
     Single,
     administer,
@@ -21,7 +21,9 @@ from tests.compat.servers import (
     install,
     new_triad,
     read_keys,
+    set_password,
 )
+from tests.console import Visitor
 from tests.servers import new_id
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -105,11 +107,40 @@ def routes(server):
     }
 
 
-def observe_single(source, folder):
+def observe_administration(server, pages):
+    """The facts of these pages of the console, and of the commands that came with it."""
+    set_password(server)
+    visitor, seen = Visitor(server), {}
+    for when in ("before login", "after login"):
+        for path in pages:
+            answer = visitor.get(path, feature="F", user="usér", host="pc7")
+            names = re.findall(r'<(?:input|select)[^>]* name="(\w+)"', str(answer.body))
+            seen[f"{path} {when}"] = of_answer(answer) - {": str"} | {*names}
+        assert visitor.log_in().status == 303
+    seen["usage.csv"] = set(of_table(visitor.get("/console/usage.csv").body.lstrip("\ufeff")))
+    for line in ("events", "events --denied --user eve", f"check --license {server.license.name}"):
+        seen[line] = of_command(server, line)
+    new = server.folder / "new"
+    assert attempt(server, "init", new, "--name=lic1").returncode == 0
+    seen["init"] = {path.name for path in new.iterdir()}
+    seen["request"] = set(members(json.loads((new / "request.json").read_text())))
+    seen["state folder"] = {path.name for path in server.state.glob("*.db")}
+    return seen
+
+
+def pages_of(source):
+    """The paths in the console of a version."""
+    app = source.folder / "palserver/console/app.py"
+    return sorted({*re.findall(r'"(/console[^"]*)"', app.read_text())}) if app.exists() else []
+
+
+def observe_single(source, folder, pages):
     """Return the facts of each use of a single server."""
     with Single(folder, source, "--ttl=600") as server:
         seen = {use: of_answer(answer) for use, answer in routes(server.start()).items()}
         seen["metrics"] = set(of_metrics(server))
+        if pages:
+            seen |= observe_administration(server, pages)
         for line in ("reread", "remove F bob", "remove F bob pc7 --force", "remove F x", "report"):
             seen[line] = of_command(server, line)
         seen["csv"] = set(of_table(administer(server, "report", "--csv", "-")))
@@ -179,12 +210,14 @@ def assert_none_is_gone(old, new):
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
 def test_the_outputs_of_a_single_server_are_kept(commit, tmp_path):
     """Members, series and last columns may be added."""
-    old = observe_single(released(commit), tmp_path / "old")
+    pages = pages_of(released(commit))
+    assert ("/console/events" in pages) == (commit in DESKTOP_RELEASES)
+    old = observe_single(released(commit), tmp_path / "old", pages)
     assert "gauge palserver_seats_queued {'feature': 'G'} 2.0" in old["metrics"]
     assert "column 5: peak" in old["csv"]
     for use in ("csv", "report"):
         old[use] = set(with_one_unlicensed_row(old[use]))
-    assert_none_is_gone(old, observe_single(TODAY, tmp_path / "new"))
+    assert_none_is_gone(old, observe_single(TODAY, tmp_path / "new", pages))
 
 
 @pytest.mark.parametrize("commit", SERVER_RELEASES)

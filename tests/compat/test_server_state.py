@@ -12,10 +12,13 @@ import time
 
 import pytest
 
-from tests.compat.releases import SERVER_RELEASES, STORED, TODAY
+from tests.children import wait_until
+from tests.compat.releases import DESKTOP_RELEASES, SERVER_RELEASES, STORED, TODAY, released
 from tests.compat.servers import Single, administer, assert_filled, attempt, new_triad, write_keys
+from tests.console import Visitor
 from tests.systems import needs_linux
-from tests.triad.servers import LIMIT_S
+from tests.triad.servers import LIMIT_S, assert_kept
+from tests.triad.test_with_etcd import OwnTriad, wait_until_whole
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -56,6 +59,57 @@ def test_a_single_server_continues_with_its_seats_queue_and_history(stored, tmp_
         assert [each["denials"] for each in users if each["user"] == "eve"] == [1]
 
 
+since_the_console = pytest.mark.parametrize("stored", DESKTOP_RELEASES, indirect=True)
+
+
+def restore(stored, server):
+    """Give a single server the state folder of a release."""
+    served = shutil.copytree(stored / "single", server.state) / "licenses.json"
+    paths = json.dumps(str(server.license))
+    served.write_text(served.read_text().replace('"/FOLDER/license.dat"', paths))
+
+
+@since_the_console
+def test_a_single_server_keeps_its_events_and_password_and_misses_its_options(stored, tmp_path):
+    """An unfit file in the folder stops a start, unless ``licenses.json`` names the served ones."""
+    facts, ahead_s = read_facts(stored / "single.json")
+    with Single(tmp_path, TODAY, "--ttl=600", ahead_s=ahead_s) as server:
+        restore(stored, server)
+        assert is_within(facts["events"], json.loads(administer(server, "events", "--json")))
+        (tmp_path / "stray.lic").write_text("FEATURE half\n")
+        server.command[server.command.index(server.license)] = tmp_path
+        admin = Visitor(server.start())
+        admin.log_in()
+        assert "eve" in admin.read("/console/events")
+        assert {each["kind"] for each in server.status()["warnings"]} == {"files", "options"}
+
+
+@since_the_console
+def test_a_start_before_the_last_run_of_a_release_is_doubted(stored, tmp_path):
+    """``clock.json`` has the time of that run."""
+    _, ahead_s = read_facts(stored / "single.json")
+    with Single(tmp_path, TODAY, ahead_s=ahead_s - 7200) as server:
+        server.state.mkdir()
+        shutil.copy(stored / "single" / "clock.json", server.state)
+        server.start()
+        wait_until(lambda: "clock" in server.warnings(), "a warning", LIMIT_S)
+
+
+@since_the_console
+def test_an_order_with_an_add_on_is_served_to_those_with_an_access_key(stored, tmp_path):
+    """Each line that was a key still is one."""
+    with Single(tmp_path, TODAY, "--access-keys", stored / "access-keys.txt") as server:
+        for name, path in (("order.lic", server.license), ("add-on.lic", tmp_path / "more.lic")):
+            text = (stored.parent / "user" / name).read_text()
+            path.write_text(text.replace(" 27000", f" {server.port}"))
+        server.command[server.command.index(server.license)] = tmp_path
+        assert server.start().take().status == 401
+        for count, key in ((4, "0123456789abcdef"), (1, ";second+key/of=16,signs")):
+            assert (
+                server.take(count=count, headers={"Authorization": f"Bearer {key}"}).status == 201
+            )
+
+
 def read_keys_for(triad, path):
     """Return the stored keys of etcd, as if the release had had the ports of this triad."""
     text = path.read_text()
@@ -75,6 +129,28 @@ def test_a_triad_continues_with_its_seats_and_queue(stored, kept, tmp_path):
             shutil.copytree(stored / "triad", triad.primary.state)
         triad.start()
         assert_filled(triad, facts)
+        if kept == "etcd" and stored.parent.name in DESKTOP_RELEASES:
+            users = json.loads(administer(triad.primary, "report", "--json"))["users"]
+            assert "eve" in {each["user"] for each in users}, "the keys history/ were not read"
+
+
+@needs_linux("several loopback addresses")
+@pytest.mark.parametrize("commit", DESKTOP_RELEASES)
+def test_the_folder_of_a_member_of_etcd_is_used_again(commit, tmp_path):
+    """The release writes it now, since it has this test's addresses and this etcd's format."""
+    with OwnTriad(tmp_path) as triad:
+        for node in triad.nodes:
+            node.environment |= {"PYTHONPATH": str(released(commit).folder)}
+        triad.start()
+        wait_until_whole(triad)
+        grant = triad.take().body
+        for node in triad.nodes:
+            node.stop()
+            del node.environment["PYTHONPATH"]
+            for copy in node.state.glob("triad.db*"):
+                copy.unlink()
+        triad.start()
+        assert_kept(triad, grant)
 
 
 def command_of(unit, name):

@@ -41,7 +41,7 @@ def test_each_server_refuses_strangers_and_the_keys_of_the_master_count(triad):
 
 def test_keys_come_to_a_released_triad_one_server_at_a_time(tmp_path):
     (keys := tmp_path / "keys").write_text(NEW)
-    with new_triad(tmp_path, released(SERVER_RELEASES[-1])) as triad:
+    with new_triad(tmp_path, released(SERVER_RELEASES[0])) as triad:
         primary, secondary, tertiary = triad.nodes
         install(TODAY, secondary, tertiary)
         secondary.command += ["--access-keys", keys]

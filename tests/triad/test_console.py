@@ -63,7 +63,7 @@ def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
 
 
 def test_a_new_standby_has_its_console_beside_released_servers(tmp_path):
-    with new_triad(tmp_path, released(SERVER_RELEASES[-1])) as triad:
+    with new_triad(tmp_path, released(SERVER_RELEASES[0])) as triad:
         primary, _, tertiary = triad.nodes
         install(TODAY, tertiary)
         assert triad.start() is primary

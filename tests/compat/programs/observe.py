@@ -94,6 +94,7 @@ def files():
         f"license new a.dat {new} --key a.pem",
         "license keygen b.pem --json",
         "license hostid --json",
+        "license sign a.dat signed.dat --key a.pem",
         "license show a.dat --json",
         "license lint a.dat --json --key a.pem --ini a.ini",
         "license lint bad.dat --json",
@@ -148,6 +149,7 @@ def clients(triad):
         command("borrow G --for 1h --ini t.ini --json")
         command("borrow --list --json")
         command("borrow --return G --ini t.ini --json")
+        command("exec G --ini t.ini --version 1.0 --offline never -- no-such-program")
         command("exec F --ini t.ini -- no-such-program")
         command("exec G --ini t.ini -- no-such-program")
         command("exec G --ini t.ini --", sys.executable, "-c", "raise SystemExit(42)")

@@ -11,7 +11,15 @@ import time
 from pathlib import Path
 
 from tests.compat.releases import STORED, released
-from tests.compat.servers import Single, administer, attempt, fill, new_triad, read_keys
+from tests.compat.servers import (
+    Single,
+    administer,
+    attempt,
+    fill,
+    new_triad,
+    read_keys,
+    set_password,
+)
 
 source, target = released(sys.argv[1]), STORED / sys.argv[1] / "server"
 
@@ -22,6 +30,7 @@ UNIT_FLAGS = (
 OTHER_FLAGS = (
     " --server-key /a.pem --tls-cert /b.pem --tls-key /c.pem --node secondary --etcd https://a:2379"
     " --etcd-prefix /p --etcd-ca /d.pem --etcd-cert /e.pem --etcd-key /f.pem --etcd-login /g"
+    " --access-keys /h.txt"
 )
 
 
@@ -34,14 +43,27 @@ def copy_state(node, name):
     """Copy a state folder, without its logs and locks."""
     others = shutil.ignore_patterns("*.log", "lock", "admin.json", "*-shm")
     shutil.copytree(node.state, target / name, ignore=others)
+    served = target / name / "licenses.json"
+    served.write_text(served.read_text().replace(str(node.folder), "/FOLDER"))
+
+
+def request(folder):
+    """What ``init`` writes, with a made-up host ID, and a file of access keys."""
+    attempt(Single(folder, source), "init", ".", "--name=lic1", "--port=27001")
+    save("request.json", json.loads((folder / "request.json").read_text()) | {"hostid": "0a" * 6})
+    keys = b"\xef\xbb\xbf# design office\r\n0123456789abcdef\r\n\r\n  ;second+key/of=16,signs\r\n"
+    (target / "access-keys.txt").write_bytes(keys)
 
 
 def single(folder):
-    """seats.db, seats.mark and history.db, and the services."""
+    """The files of the state folder, and the services."""
     with Single(folder, source, "--ttl=600") as server:
+        (folder / f"{server.vendor}.opt").write_text("EXCLUDE F USER nobody\n")
         facts = fill(server.start())
+        set_password(server)
         server.stop()
         report = json.loads(administer(server, "report", "--json"))
+        facts["events"] = json.loads(administer(server, "events", "--json"))
         copy_state(server, "single")
         save("single.json", {"wall_s": time.time(), "report": report, **facts})
         unit = attempt(server, "service", "--user", "palserver", *UNIT_FLAGS.split()).stdout
@@ -55,14 +77,17 @@ def triad(folder):
     with new_triad(folder, source) as made:
         master = made.start()
         facts = fill(made)
+        set_password(master)
         for node in sorted(made.nodes, key=lambda node: node is master):
             node.stop()
         copy_state(master, "triad")
-        save("etcd.json", {key: value.decode() for key, (value, _) in read_keys(made)[0].items()})
+        keys = read_keys(made)[0].items()
+        save("etcd.json", {key: value.decode(errors="surrogateescape") for key, (value, _) in keys})
         save("triad.json", {"wall_s": time.time(), **facts})
 
 
 target.mkdir()
 with tempfile.TemporaryDirectory() as scratch:
+    request(Path(scratch, "request"))
     single(Path(scratch, "single"))
     triad(Path(scratch, "triad"))

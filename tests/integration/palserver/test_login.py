@@ -128,6 +128,10 @@ def test_other_sites_are_refused(server, admin):
         assert admin.post("/console/free", headers, **form).status == 403
         assert admin.post("/console/login", headers, password=PASSWORD).status == 403
     assert admin.post("/console/free", **form | {"token": "é"}).status == 403
+    without_token = {name: value for name, value in form.items() if name != "token"}
+    for path in ("/console/free", "/console/reread", "/console/logout"):
+        for token in ({}, {"token": ""}, {"token": form["token"][:-1]}):
+            assert admin.post(path, **without_token, **token).status == 403
     assert admin.post("/console/login", password="x" * 20_000).status == 413
     assert server.renews(held)
     foreign = Visitor(server, Host="example.org", Sec_Palclient="1").get()
