@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from palclient.diagnosis.checks import Check as Check
     from palclient.diagnosis.doctor import Diagnosis as Diagnosis
     from palclient.diagnosis.doctor import doctor as doctor
-    from palclient.dialog.product import Product as Product
     from palclient.errors import ActivationRefused as ActivationRefused
     from palclient.errors import CheckoutDenied as CheckoutDenied
     from palclient.errors import CheckoutTimeout as CheckoutTimeout
@@ -89,6 +88,7 @@ if TYPE_CHECKING:
     from palclient.models import Probe as Probe
     from palclient.models import ServerName as ServerName
     from palclient.models import TriadStatus as TriadStatus
+    from palclient.product import Product as Product
     from palclient.redirect.plan import RedirectPlan as RedirectPlan
     from palclient.redirect.plan import plan_redirect as plan_redirect
     from palclient.redirect.plan import undo_redirect as undo_redirect
@@ -113,7 +113,7 @@ _NAMES = {
     "diagnosis.catalog": "Verdict",
     "diagnosis.checks": "Check",
     "diagnosis.doctor": "Diagnosis doctor",
-    "dialog.product": "Product",
+    "product": "Product",
     "errors": "CheckoutDenied CheckoutTimeout ClientClosed ConfigError FeatureNotLicensed IniError"
     " LeaseForked LeaseLost LicenseFileError NoQuorum NoServerReachable"
     " PalError ProtocolError SeatsTaken ServerNameError TriadUnavailable"

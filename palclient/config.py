@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
+from typing import cast
 
 from palclient import logs
 from palclient.environment import Environment, get_environment
@@ -33,6 +34,8 @@ APP = "palclient"
 INI_NAMES = ("Palisade_NetworkClient.ini", "palclient.ini")
 # Beside SERVERNAME: the other settings of the site's file count, although this file hides it.
 SITE_SETTINGS_KEY = "LICENSE_SITE_SETTINGS"
+# Beside that: the names of the settings for which this file counts all the same.
+OWN_SETTINGS_KEY = "LICENSE_OWN_SETTINGS"
 
 SERVERNAME_VARIABLE = "PALCLIENT_SERVERNAME"
 INI_VARIABLE = "PALCLIENT_INI"
@@ -66,9 +69,16 @@ class SearchStep(Value):
 
 
 class TypedServers(Value):
-    """As ``servers``: a SERVERNAME to try with the other settings of the INI file in force."""
+    """As ``servers``: a SERVERNAME to try with the other settings of the INI file in force.
+
+    ``tls`` turns TLS on, and False leaves it as those settings say. ``access_key`` replaces any
+    other key. ``is_alone``: no INI file counts, as for a text in ``servers``.
+    """
 
     servername: ServerName
+    tls: bool = False
+    access_key: AccessKey | None = None
+    is_alone: bool = False
 
 
 class TlsSettings(Value):
@@ -195,13 +205,20 @@ def find_servername(
     if site is not None and site.path:
         config = replace(config, site_file=(site.path, site.mtime_ns, len(site.raw)))
     tls = _read_tls_settings(environment, _choose_document(document, site, "TLS", "CAFILE"))
+    if "TLS" in list_own_settings(document):
+        own = _read_tls_settings(environment, document)
+        tls = replace(tls, wanted=own.wanted, source=own.source)
+    if isinstance(typed := cast("object", servers), TypedServers):
+        access_key = typed.access_key or access_key
+        if typed.tls and not tls.wanted:
+            tls = replace(tls, wanted=True, source=config.source)
     if document is None and (servers is None or ini is not None):
         config = replace(config, ignored=_list_bypassed(config, ini, search, environment))
     of_proxy = _choose_document(document, site, "PROXY")
     route, ignored = read_proxy_settings(proxy, environment.environ, of_proxy)
-    key, key_warning = read_access_key(
-        access_key, environment.environ, _choose_document(document, site, INI_KEY)
-    )
+    is_own_key = INI_KEY in list_own_settings(document)
+    of_key = document if is_own_key else _choose_document(document, site, INI_KEY)
+    key, key_warning = read_access_key(access_key, environment.environ, of_key)
     ignored = (*config.ignored, *ignored, *filter(None, [key_warning]))
     return replace(
         config, tls=tls, proxy=route, ignored=ignored, access_key=key, key_warning=key_warning
@@ -213,6 +230,14 @@ def _refers_to_site(document: IniDocument | None) -> bool:
         return False
     entry = document.find(SITE_SETTINGS_KEY, section=own.section)
     return entry is not None and entry.value.lower() in _YES
+
+
+def list_own_settings(document: IniDocument | None) -> list[str]:
+    """Return the settings in which a user's file overrules the site's file that it refers to."""
+    if document is None or (own := document.find()) is None:
+        return []
+    entry = document.find(OWN_SETTINGS_KEY, section=own.section)
+    return [] if entry is None else entry.value.upper().replace(",", " ").split()
 
 
 def _choose_document(
@@ -295,7 +320,7 @@ def _find(
 ) -> SearchResult:
     trail: list[SearchStep] = []
     if isinstance(servers, TypedServers):
-        document = _find_replaced(ini, app, ini_names, environment)
+        document = None if servers.is_alone else _find_replaced(ini, app, ini_names, environment)
         return _make_config(servers.servername, "the user's input", "", trail, document), document
     if servers is not None:
         return _from_argument(servers), None

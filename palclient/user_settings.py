@@ -10,21 +10,27 @@ from pathlib import Path
 from palclient.atomic_write import create_file, replace_file
 from palclient.config import (
     INI_VARIABLE,
+    OWN_SETTINGS_KEY,
     SERVERNAME_VARIABLE,
     SITE_SETTINGS_KEY,
+    TypedServers,
     check_search,
     find_first_document,
     find_site_document,
+    list_own_settings,
     saved_files,
 )
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, explain
 from palclient.folders import USER_DIRECTORY
-from palclient.formats.ini import read_ini
+from palclient.formats.access_key import INI_KEY
+from palclient.formats.ini import IniDocument, read_ini
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
+from palclient.platforms.files import restrict
 from palclient.redirect.edit import EditRequest, plan_edit, plan_new_file
 from palclient.redirect.results import FileChange, Status, spliced
+from palclient.text.lexical import QUOTES
 from palclient.values import quoted
 
 SECTION = "License"
@@ -53,12 +59,15 @@ def save_servername(
     """
     if not isinstance(value, str | ServerName):
         raise ConfigError(f'SERVERNAME must be a text such as "27000@lic1", got {quoted(value)}.')
-    servername = parse_servername(str(value))
-    app, names = check_search(app, ini_names)
+    typed = TypedServers(servername=parse_servername(str(value)))
+    return save_typed(typed, *check_search(app, ini_names))
+
+
+def save_typed(typed: TypedServers, app: str, names: tuple[str, ...]) -> Path:
+    """Do what `save_servername` does, and also save that TLS is needed, and the access key."""
     path = find_user_file(app, names)
     try:
-        hides_site = find_site_document(app, names, get_environment()) is not None
-        _write(path, servername, hides_site=hides_site)
+        _write(path, typed, find_site_document(app, names, get_environment()))
     except OSError as error:
         raise _explain_failure(path, explain(error)) from error
     saved_files.append(str(path))
@@ -104,36 +113,67 @@ def _find_outranking(names: tuple[str, ...], environment: Environment) -> tuple[
     return "", None
 
 
-def _write(path: Path, servername: ServerName, *, hides_site: bool) -> None:
+def _write(path: Path, typed: TypedServers, site: IniDocument | None) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     is_new = not os.path.lexists(path)
     before = read_ini(b"" if is_new else path)
-    request = EditRequest(to=servername, add=SECTION, with_diff=False)
+    request = EditRequest(to=typed.servername, add=SECTION, with_diff=False)
     change = (plan_new_file if is_new else plan_edit)(str(path), request)
-    if not isinstance(change, FileChange):
-        if change.status is Status.RIGHT:
-            return
-        raise _explain_failure(path, change.reason)
-    content = spliced(before.raw, change.splices)
-    if hides_site and before.find() is None:
-        content = _refer_to_site(content)
-    if is_new:
-        create_file(change.target, content)
+    if isinstance(change, FileChange):
+        content = spliced(before.raw, change.splices)
+    elif change.status is Status.RIGHT:
+        content = before.raw
     else:
-        replace_file(change.target, content)
+        raise _explain_failure(path, change.reason)
+    for name, value in _list_settings(typed, before, site).items():
+        content = _set(content, name, value)
+    if content == before.raw:
+        return
+    if is_new and typed.access_key is None:
+        create_file(str(path), content)
+        return
+    if is_new:
+        create_file(str(path), b"")
+    if typed.access_key is not None:
+        # Before the key is in the file; its replacement keeps the permissions.
+        restrict(path)
+    replace_file(str(path), content)
 
 
-def _refer_to_site(content: bytes) -> bytes:
-    """Add the line that keeps the site's settings in force, below SERVERNAME.
+def _list_settings(
+    typed: TypedServers, before: IniDocument, site: IniDocument | None
+) -> dict[str, str]:
+    """Return what has to be written beside SERVERNAME."""
+    settings = {"TLS": "yes"} if typed.tls else {}
+    if typed.access_key is not None:
+        key = typed.access_key.header[1].removeprefix("Bearer ")
+        # A reader removes one pair of quotes.
+        settings[INI_KEY] = f'"{key}"' if key[0] in QUOTES else key
+    if site is None:
+        return settings
+    if overruled := [name for name in settings if site.find(name)]:
+        settings[OWN_SETTINGS_KEY] = ",".join(sorted({*overruled, *list_own_settings(before)}))
+    if before.find() is None:
+        # Copies of the site's settings would miss the administrator's next change, such as a new
+        # access key.
+        settings[SITE_SETTINGS_KEY] = "yes"
+    return settings
 
-    Copies of them would miss the administrator's next change, such as a new access key.
-    """
+
+def _set(content: bytes, name: str, value: str) -> bytes:
+    """Change a setting where it is read, or else add it below SERVERNAME."""
     document = read_ini(content)
-    entry = document.servername_entry()
+    servername = document.servername_entry()
+    # TLS is read from any section.
+    old = document.find(name, section=None if name == "TLS" else servername.section)
+    if old is not None:
+        quote = len(document.encode(old.quote))
+        start, end = old.span[0] - quote, old.span[1] + quote
+        return content[:start] + document.encode(value) + content[end:]
     line_end = re.search(r"\r\n|\r|\n", document.text)
     assert line_end is not None  # SERVERNAME follows the name of its section
-    at = entry.span[1] + len(document.encode(entry.quote))
-    return content[:at] + document.encode(f"{line_end[0]}{SITE_SETTINGS_KEY}=yes") + content[at:]
+    at = servername.span[1] + len(document.encode(servername.quote))
+    return content[:at] + document.encode(f"{line_end[0]}{name}={value}") + content[at:]
 
 
 def _explain_failure(path: Path, why: str) -> ConfigError:

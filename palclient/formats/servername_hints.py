@@ -256,9 +256,7 @@ def _find_wrong_server(body: str) -> Mistake:
 
 # Characters that Unicode's own table (NFKC) does not map to the plain one that was meant.
 _LOOKALIKES = (
-    dict.fromkeys("、\u060c‚", ",")
-    | dict.fromkeys("‐‑‒–—−", "-")
-    | dict.fromkeys("“”„‟«»‘’‛\u200b\u200c\u200d\u2060\ufeff\u00ad", "")
+    dict.fromkeys("、\u060c‚", ",") | dict.fromkeys("‐‑‒–—−", "-") | dict.fromkeys("“”„‟«»‘’‛", "")
 )
 _BETWEEN = rf"[,;|\r\n]|{_SEPARATOR}|:(?=[0-9]{{0,5}}@)|(?<=[^@ \t])[ \t]+(?=[0-9]{{0,5}}@[^ \t])"
 
@@ -286,6 +284,12 @@ def correct(body: str) -> str:
     """
     value = _without_comment(body)
     value = unicodedata.normalize("NFKC", "".join(_LOOKALIKES.get(char, char) for char in value))
+    # Marks of the direction of writing, with which Windows and mail programs surround a copy.
+    value = "".join(char for char in value if unicodedata.category(char) != "Cf")
+    # A mail program takes port@host for an address, and adds a link to it.
+    value = re.sub(r"(?i)(?<=[\w.\]])\s*[<\[(]mailto:[^<>\s]*[>\])]", "", value)
+    value = re.sub(r"(?i)<mailto:([^<>\s]*)>|\bmailto:", r"\1", value)
+    value = re.sub(r"(?i)\b(https?://[^/\s,;]*)/[^\s,;]*", r"\1", value)
     value = re.sub(r"^\s*\w*\s*=+", "", value)
     if re.match(_COLON_LIST, value, re.ASCII):
         value = value.replace(":", ",")

@@ -1,5 +1,7 @@
 """save_servername: which file it writes, what it keeps, and when it refuses."""
 
+import os
+
 import pytest
 
 from palclient import ConfigError, ServerNameError, find_servername, parse_servername
@@ -7,6 +9,8 @@ from palclient import save_servername as save
 from palclient.config import TypedServers
 from palclient.environment import Environment
 from palclient.folders import SITE_DIRECTORY, USER_DIRECTORY
+from palclient.formats.access_key import parse_access_key
+from palclient.user_settings import save_typed
 
 SITE = b"[License]\nSERVERNAME=27000@old\nTLS=yes\nCAFILE=ca.pem\nPROXY=http://proxy:3128\n"
 SITE += b"LICENSE_ACCESS_KEY=the-key-of-the-site\n"
@@ -130,3 +134,41 @@ def test_a_folder_that_cannot_be_made_is_a_config_error(tmp_path):
     with pytest.raises(ConfigError) as raised:
         save("27000@new")
     assert "could not be saved" in raised.value.user_message
+
+
+def save_with(key=None, *, tls=False):
+    typed = TypedServers(
+        servername=parse_servername("27000@new"), tls=tls, access_key=parse_access_key(key)
+    )
+    return save_typed(typed, "palclient", ("palclient.ini",))
+
+
+@pytest.mark.parametrize("key", ["a=b;c#d", '"quoted"', "'a"])
+@pytest.mark.parametrize(
+    "old",
+    [
+        None,
+        b"[L]\nSERVERNAME=27000@new",
+        "[A]\r\nTLS=no\r\n[L]\r\nSERVERNAME='x'\r\nLICENSE_ACCESS_KEY='old'".encode("utf-16"),
+    ],
+)
+def test_tls_and_a_key_are_saved_in_a_private_file(tmp_path, old, key):
+    if old:
+        write(tmp_path / "user", old)
+    path = save_with(key, tls=True)
+    save("27000@newer")
+    config = find_servername()
+    assert (config.tls.wanted, config.access_key) == (True, parse_access_key(key))
+    assert config.list_warnings() == []
+    assert os.name == "nt" or path.stat().st_mode & 0o077 == 0
+
+
+def test_what_the_user_entered_overrules_the_site_whose_other_settings_stay(tmp_path):
+    site = write(tmp_path / "site", SITE.replace(b"TLS=yes", b"TLS=no"))
+    save_with(tls=True)
+    assert find_servername().access_key == parse_access_key("the-key-of-the-site")
+    save_with("my-key")
+    config = find_servername()
+    assert config.access_key == parse_access_key("my-key")
+    assert config.tls.argument == str(site.with_name("ca.pem"))
+    assert config.proxy.source.startswith(str(site))

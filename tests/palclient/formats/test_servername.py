@@ -336,3 +336,21 @@ def test_the_error_is_a_value_error_and_survives_pickling() -> None:
         error.position,
         error.suggestion,
     )
+
+
+@pytest.mark.parametrize(
+    "sent, meant",
+    [
+        ("27000@srv.test<mailto:27000@srv.test>", "27000@srv.test"),
+        ("1@a <mailto:1@a>, 1@b [mailto:1@b], 1@c<mailto:1@c>", "1@a,1@b,1@c"),
+        ("MAILTO:27000@srv.test", "27000@srv.test"),
+        ("<mailto:27000@srv.test>", "27000@srv.test"),
+        ("http://srv:27000/console/login?next=/a", "27000@srv"),
+        ("\u202a27000@srv\u202c", "27000@srv"),
+        ("\u200e\u206627000@srv\u2069\u200b", "27000@srv"),
+    ],
+)
+def test_a_name_as_a_mail_delivers_it_is_corrected(sent, meant):
+    with pytest.raises(ServerNameError) as raised:
+        parse_servername(sent)
+    assert raised.value.suggestion == meant

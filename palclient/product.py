@@ -41,17 +41,20 @@ class Product:
     remind_days: int = 7
 
     def __post_init__(self) -> None:
-        link, days = self.buy_url, as_int(self.remind_days)
+        # A caller may have passed anything.
+        members: tuple[object, ...] = (self.name, self.buy_url, self.support, self.activate)
+        name, link, support, activate = members
+        days = as_int(self.remind_days)
         is_openable = not link or (isinstance(link, str) and is_link(link))
         for member, is_right, rule in (
-            ("name", isinstance(self.name, str) and self.name.strip(), "a text that is not empty"),
+            ("name", isinstance(name, str) and name.strip(), "a text that is not empty"),
             (
                 "buy_url",
                 is_openable,
                 "an address without blanks that starts with https: or mailto:",
             ),
-            ("support", isinstance(self.support, str | None), "a text"),
-            ("activate", self.activate is None or callable(self.activate), "a function"),
+            ("support", isinstance(support, str | None), "a text"),
+            ("activate", activate is None or callable(activate), "a function"),
             ("remind_days", days is not None and days >= 0, "a whole number from 0"),
         ):
             if not is_right:
