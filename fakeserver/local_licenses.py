@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from palclient.client import borrowing
-from palclient.issuing import Feature, PublisherKey, issue_license
+from palclient.issuing import Feature, PublisherKey, issue_on
 from palclient.licenses.computer import computer_id
 
 OTHER_MACHINE = "0200DEADBEEF"
@@ -46,6 +46,7 @@ class LocalLicenses:
         self._ahead_s += days * 86_400
 
     def _issue(self, feature: Feature, hostid: str | None) -> Path:
-        text = issue_license(self.key, vendor="test", features=[feature], hostid=hostid)
+        # Without a day of issue, since a test may move the clock to before today.
+        text = issue_on(None, self.key, vendor="test", features=[feature], hostid=hostid)
         self.path.write_text(text, encoding="utf-8")
         return self.path

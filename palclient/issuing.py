@@ -27,7 +27,7 @@ from palclient.licenses.file.signing import SigningKey, new_key, read_key, write
 from palclient.licenses.file.templates import sign_license
 from palclient.licenses.judgment import POOL_LIMIT, judge_files
 from palclient.licenses.local import TRIAL_DAYS_LIMIT, explain_not_local
-from palclient.licenses.request import Server, check_one_machine
+from palclient.licenses.request import Server, check_one_machine, warn_if_shared
 from palclient.licenses.versions import version_key
 from palclient.text.diagnostics import Diagnostic, format_diagnostic
 from palclient.values import quoted
@@ -55,7 +55,24 @@ class PublisherKey:
     @classmethod
     def load(cls, path: str | os.PathLike[str]) -> PublisherKey:
         """Read a key that `save` or ``palclient license keygen`` wrote. Raises ConfigError."""
+        if "-----BEGIN" in str(path):
+            raise ConfigError(
+                "PublisherKey.load takes the path of a key file, but got the key itself.",
+                advice="Use PublisherKey.from_pem(text).",
+            )
         return cls(read_key(os.fspath(path)))
+
+    @classmethod
+    def from_pem(cls, text: str | bytes) -> PublisherKey:
+        """Read the content of a key file, as from a variable or a secret store.
+
+        Raises:
+            ConfigError: It is no key. The error never quotes the text.
+        """
+        given: object = text.encode(errors="replace") if isinstance(text, str) else text
+        if not isinstance(given, bytes):
+            raise ConfigError(f"The key must be a str or bytes, not {type(given).__name__}.")
+        return cls(read_key(given))
 
     def save(self, path: str | os.PathLike[str]) -> None:
         """Write the key to a new file that only its owner can read. Raises ConfigError."""
@@ -84,6 +101,8 @@ class Feature:
         borrow_hours: With servers: seats may be borrowed for this long.
         dup_group: With servers: checkouts with the same user (U), host (H) and display (D) share a
             seat. Some of these letters, ``SITE`` or ``NONE``.
+        trial_id: With ``trial_days``: a trial with another id starts anew, as an extension or for
+            the next version. Programs before 0.4.0 refuse a line that has one.
         vendor_string: A signed text without double quotes, read as ``lease.vendor_string``.
     """
 
@@ -96,6 +115,7 @@ class Feature:
     borrow_hours: int | None = None
     dup_group: str | None = None
     vendor_string: str | None = None
+    trial_id: str | None = None
 
     def __post_init__(self) -> None:
         _check_text("The name of a feature", self.name, _match_name, _NAME)
@@ -107,6 +127,10 @@ class Feature:
         _check_day("expires", self.expires)
         if self.starts and self.expires and self.expires < self.starts:
             raise ConfigError(f"{self.name} expires on {self.expires}, before it starts.")
+        if self.trial_id is not None:
+            _check_text("trial_id", self.trial_id, _match_name, _NAME)
+            if self.trial_days is None:
+                raise ConfigError(f"{self.name} has trial_id, which needs trial_days.")
         if self.dup_group is not None:
             is_group = re.compile("(?i)NONE|SITE|[UHD]{1,3}").fullmatch
             _check_text("dup_group", self.dup_group, is_group, "NONE, SITE or some of U, H and D")
@@ -133,11 +157,35 @@ def issue_license(
         servers: One server, or the three of a triad.
         hostid: In place of ``servers``: the one computer of a local license. Without both, the
             license is a trial for any computer, and each feature needs an end.
-        add: The seats add to those of the customer's other files. Without it they replace them.
+        add: The seats add to those of the customer's other files. Without it the order is a rival
+            of the others without ``add``, as a renewal or an upgrade is: the customer gets the best
+            of each, never their sum. Seats that were added stay until their own last day.
 
     Raises:
         ConfigError: A value is invalid, or a line would license nothing.
     """
+    return issue_on(
+        datetime.now(UTC).date(),
+        key,
+        features=features,
+        add=add,
+        vendor=vendor,
+        servers=servers,
+        hostid=hostid,
+    )
+
+
+def issue_on(
+    day: date | None,
+    key: PublisherKey,
+    *,
+    vendor: str,
+    features: Iterable[Feature],
+    servers: Iterable[Server] | None = None,
+    hostid: str | None = None,
+    add: bool = False,
+) -> str:
+    """Do what `issue_license` does, with ``day`` as ``ISSUED``; None is for a test's own clock."""
     if not isinstance(key, PublisherKey):
         raise ConfigError("key must be a PublisherKey: use PublisherKey.load(path).")
     _check_text("vendor", vendor, _match_name, _NAME)
@@ -148,10 +196,11 @@ def issue_license(
         lines = [*map(format_server, _as_list("servers", servers, Server)), f"VENDOR {vendor}"]
     elif hostid is not None:
         check_one_machine(hostid)
+        warn_if_shared(hostid, stacklevel=4)
     for feature in sold:
         _check_kind(feature, has_servers=servers is not None)
         bound_to = None if servers is not None else hostid or "DEMO"
-        lines.append(_format_feature(feature, vendor, bound_to, add=add))
+        lines.append(_format_feature(feature, vendor, bound_to, day, add=add))
     text, doubts = sign_template("\n".join(lines), key, name="the new license")
     if doubts:
         raise ConfigError(f"No license was issued. {' '.join(doubts)}")
@@ -184,11 +233,23 @@ def new_serial() -> str:
     return f"SN={uuid.uuid4().hex}"
 
 
-def _format_feature(feature: Feature, vendor: str, hostid: str | None, *, add: bool) -> str:
+def format_days(issued: date | None, starts: date | None, *, has_servers: bool) -> dict[str, str]:
+    """Return the keywords ``ISSUED`` and ``START``, as far as a line gets them."""
+    # Without ISSUED, SUPERSEDE dates a line by its START. With it, a SUPERSEDE line of the time in
+    # between would void a renewal that was paid in advance.
+    if has_servers and issued and starts and starts > issued:
+        issued = None
+    return {name: format_date(day) for name, day in (("ISSUED", issued), ("START", starts)) if day}
+
+
+def _format_feature(
+    feature: Feature, vendor: str, hostid: str | None, issued: date | None, *, add: bool
+) -> str:
     keywords = {
         "HOSTID": hostid,
         "TRIAL_DAYS": feature.trial_days,
-        "START": feature.starts and format_date(feature.starts),
+        "TRIAL_ID": feature.trial_id,
+        **format_days(issued, feature.starts, has_servers=hostid is None),
         "BORROW": feature.borrow_hours,
         "DUP_GROUP": feature.dup_group and feature.dup_group.upper(),
         "VENDOR_STRING": feature.vendor_string and f'"{feature.vendor_string}"',
@@ -200,7 +261,10 @@ def _format_feature(feature: Feature, vendor: str, hostid: str | None, *, add: b
         str(feature.seats or "uncounted"),
         *(f"{name}={value}" for name, value in keywords.items() if value),
     ]
-    return " ".join([*words, new_serial()] if add else words)
+    # A computer's clock is guarded for each signature. A license that is issued again after a
+    # wrong clock must therefore differ from the first, also on the same day.
+    is_guarded = issued and hostid and feature.expires and not feature.trial_days
+    return " ".join([*words, new_serial()] if add or is_guarded else words)
 
 
 def _check_kind(feature: Feature, *, has_servers: bool) -> None:

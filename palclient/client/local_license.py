@@ -6,16 +6,16 @@ Loaded only by programs that pass ``license_file``.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, time
 from math import inf
 from typing import Literal
 
 from palclient.client import borrowing
 from palclient.client.use_record import UseRecord
-from palclient.core.borrowing import CLOCK_SLACK_S
 from palclient.core.flow import Flow, Result
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
@@ -25,12 +25,16 @@ from palclient.licenses.file.feature_lines import FeatureLine, parse_date
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import Signature, check_signature, read_sign
-from palclient.licenses.local import explain_not_local, find_trial_days, is_trial
+from palclient.licenses.local import explain_not_local, find_issue_day, find_trial_days, is_trial
 from palclient.licenses.versions import version_key
 from palclient.models import Grant
 from palclient.platforms.clock import monotonic
 
 DAY_S = 86_400
+# A hardware clock that holds local time and is read as UTC is wrong by up to 14 hours.
+CLOCK_SLACK_S = 15 * 3600
+# There were no trials yet, so a first use before this day comes from a clock with a dead battery.
+_EARLIEST_TRIAL = date(2024, 1, 1)
 
 # Which lines of a file count; None stands for all.
 Kind = Literal["trial", "bought"] | None
@@ -57,11 +61,15 @@ _PASSING = frozenset({"not-started", "clock", "state"})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalLicense:
-    """A line that may be used now, until ``ends_at`` in seconds since 1970."""
+    """A line that may be used now, until ``ends_at`` in seconds since 1970.
+
+    ``extension_s`` is the time for which other trials of the file will then go on.
+    """
 
     line: FeatureLine
     ends_at: float
     uses: UseRecord
+    extension_s: float = 0.0
 
     @property
     def is_trial(self) -> bool:
@@ -75,13 +83,20 @@ class LocalLicense:
 
     @property
     def last_day(self) -> date | None:
-        """The last valid day in UTC; None for a permanent license."""
-        return _day_of(self.ends_at - 1) if self.ends_at < inf else None
+        """The last valid day in UTC, with the extensions of a trial; None if it is permanent."""
+        return _day_of(self.ends_at + self.extension_s - 1) if self.ends_at < inf else None
+
+    @property
+    def is_unused_trial(self) -> bool:
+        """Whether its days have not begun to count."""
+        return bool(find_trial_days(self.line)) and self.uses.first_at is None
 
     def note_use(self) -> None:
         """Record the time, so that a clock that is set back is noticed. Raises ConfigError."""
         if self.ends_at < inf:
-            self.uses.note(min(borrowing.read_clock(), self.ends_at))
+            # Enough to end it for good, and no more: the clock may be years ahead.
+            latest = self.ends_at + (0 if self.is_trial else CLOCK_SLACK_S)
+            self.uses.note(min(borrowing.read_clock(), latest))
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,8 +186,11 @@ def find_license(
     keys: tuple[bytes, ...],
     *,
     only: Kind = None,
+    at: float | None = None,
 ) -> LocalLicense:
     """Return the best line of a file for this feature. Blocks for reading it; starts no trial.
+
+    With ``at``, in seconds since 1970, the file is judged as of that time and nothing is recorded.
 
     Raises:
         LocalLicenseRefused: No line can be used.
@@ -182,14 +200,14 @@ def find_license(
     lines = [line for line in read.features if line.name == feature]
     if only:
         lines = [line for line in lines if is_trial(line) == (only == "trial")]
-    verdicts = {line: _judge(read, line, version, keys) for line in lines}
+    verdicts = {line: _judge(read, line, version, keys, at) for line in lines}
     objections = {line: each for line, each in verdicts.items() if isinstance(each, _Objection)}
     for objection in objections.values():
-        if objection.ended:
+        if objection.ended and at is None:
             with suppress(ConfigError):
                 objection.ended.note_use()
     if usable := [each for each in verdicts.values() if isinstance(each, LocalLicense)]:
-        return max(usable, key=lambda each: (not each.is_trial, each.ends_at))
+        return _choose(usable)
     raise _explain(name, read, feature, objections)
 
 
@@ -223,13 +241,32 @@ def has_trial_ended(line: FeatureLine, keys: tuple[bytes, ...]) -> bool:
     signer = (read_sign(line.sign or "") or [b""])[0]
     if signer not in keys or explain_not_local(line):
         return False
-    verdict = _judge_time(line, signer)
+    verdict = _judge_time(line, keys, borrowing.read_clock())
     return isinstance(verdict, _Objection) and verdict.cause == "trial-ended"
 
 
 def read_today() -> date:
     """Return the day in UTC by which local licenses are judged."""
     return _day_of(borrowing.read_clock())
+
+
+def _choose(usable: list[LocalLicense]) -> LocalLicense:
+    """Return the bought line that ends last, or else a trial.
+
+    A trial that runs is used up first: an extension that began beside it would lose days.
+    """
+    best = max(usable, key=lambda each: (not each.is_trial, not each.is_unused_trial, each.ends_at))
+    if not best.is_trial:
+        return best
+    # Lines with one id are the same trial, of which the longest counts.
+    unused = sorted((each for each in usable if each.is_unused_trial), key=lambda one: one.ends_at)
+    waiting = {_name_trial(each.line): each.line for each in unused}
+    if best.is_unused_trial:
+        del waiting[_name_trial(best.line)]
+    ends_at = best.ends_at
+    for line in waiting.values():
+        ends_at = max(ends_at, _find_end(line, first_at=ends_at))
+    return replace(best, extension_s=ends_at - best.ends_at)
 
 
 def _read(source: str | bytes, feature: str) -> LicenseFile:
@@ -248,10 +285,9 @@ def _explain(
 ) -> LocalLicenseRefused:
     """Return the error for a file without a usable line. What was bought goes before a trial."""
     found = [(not is_trial(line), line.name, each) for line, each in objections.items()]
-    # The damaged line may be the bought one, unless no other line even mentions the feature.
-    may_be_bought = read.text.count(f" {feature} ") > sum(
-        line.name == feature for line in read.features
-    )
+    # A line that names the feature and cannot be read may be the bought one.
+    named = re.findall(rf"(?im)^\s*(?:FEATURE|INCREMENT)\s+{re.escape(feature)}\s", read.text)
+    may_be_bought = len(named) > sum(line.name == feature for line in read.features)
     for error in read.errors[:1]:
         why = f"line {error.line}: {error.message.rstrip('.')}"
         found.append((may_be_bought, feature, _Objection("unreadable", why)))
@@ -262,7 +298,11 @@ def _explain(
 
 
 def _judge(
-    read: LicenseFile, line: FeatureLine, version: str, keys: tuple[bytes, ...]
+    read: LicenseFile,
+    line: FeatureLine,
+    version: str,
+    keys: tuple[bytes, ...],
+    at: float | None = None,
 ) -> LocalLicense | _Objection:
     signature, signer = check_signature(read, line), (read_sign(line.sign or "") or [b""])[0]
     if signature is Signature.ALTERED:
@@ -276,14 +316,13 @@ def _judge(
         return _Objection("other-machine", why)
     if not version_key(version) or version_key(version) > version_key(line.version):
         return _Objection("version", f"it covers versions up to {line.version}, not {version}")
-    return _judge_time(line, signer)
+    return _judge_time(line, keys, borrowing.read_clock() if at is None else at)
 
 
-def _judge_time(line: FeatureLine, signer: bytes) -> LocalLicense | _Objection:
-    now, days = borrowing.read_clock(), find_trial_days(line)
-    # Another file with a trial of this feature does not start it again.
-    uses = UseRecord(f"{signer.hex()} {line.vendor} {line.name}" if days else line.sign or "")
-    ends_at = _start_of(line.expiry) + DAY_S if line.expiry else inf
+def _judge_time(
+    line: FeatureLine, keys: tuple[bytes, ...], now: float
+) -> LocalLicense | _Objection:
+    days, uses = find_trial_days(line), _find_record(line, keys)
     try:
         if days or line.expiry:
             uses.read()
@@ -291,22 +330,50 @@ def _judge_time(line: FeatureLine, signer: bytes) -> LocalLicense | _Objection:
         if days:
             why = f"the start of the trial is not known: {error.message.rstrip('.')}"
             return _Objection("state", why)
-    if days:
-        ends_at = min(ends_at, (uses.first_at or now) + days * DAY_S)
-    found, used_at = LocalLicense(line=line, ends_at=ends_at, uses=uses), uses.used_at or 0.0
-    if now < used_at - CLOCK_SLACK_S:
-        shown, last = _format_time(now), _format_time(used_at)
-        why = f"the clock was set back: it shows {shown}, but it has shown {last}"
+    found = LocalLicense(line=line, ends_at=_find_end(line, uses.first_at or now), uses=uses)
+    if why := _explain_wrong_clock(found, now):
         return _Objection("clock", why)
-    if max(now, used_at) >= ends_at:
-        cause, what = ("trial-ended", "trial") if is_trial(line) else ("ended", "license")
+    # A bought license that a clock had ended some hours early runs on once the clock is right.
+    if max(now, (uses.used_at or 0.0) if found.is_trial else 0.0) >= found.ends_at:
+        cause, what = ("trial-ended", "trial") if found.is_trial else ("ended", "license")
         why = f"the {what} has ended: its last day was {found.last_day} (UTC)"
         # Only a trial that has begun: an ended file must not use up a later one.
-        return _Objection(cause, why, found if uses.first_at or not days else None)
+        return _Objection(cause, why, None if found.is_unused_trial else found)
     starts = parse_date(line.attribute("START") or "")
     if starts and now < _start_of(starts):
         return _Objection("not-started", f"it starts on {starts} (UTC)")
     return found
+
+
+def _explain_wrong_clock(found: LocalLicense, now: float) -> str:
+    used_at, issued = found.uses.used_at, find_issue_day(found.line)
+    remedy = "Correct it; if it is right, ask your supplier for a newly issued license"
+    if used_at and now < used_at - CLOCK_SLACK_S:
+        shown, last = _format_time(now), _format_time(used_at)
+        return f"the clock was set back: it shows {shown}, but it has shown {last}. {remedy}"
+    # A trial that began now would have ended by the time that the clock is corrected.
+    if found.is_trial and not used_at and issued and now < _start_of(issued) - CLOCK_SLACK_S:
+        return f"the clock shows {_format_time(now)}, but the trial is of {issued}. {remedy}"
+    return ""
+
+
+def _find_record(line: FeatureLine, keys: tuple[bytes, ...]) -> UseRecord:
+    if not find_trial_days(line):
+        return UseRecord(line.sign or "")
+    # Not by the signature: another file with a trial of this feature does not start it again.
+    names = (f"{key.hex()} {_name_trial(line)}" for key in keys)
+    issued = find_issue_day(line)
+    since = _start_of(min(issued, _EARLIEST_TRIAL)) - CLOCK_SLACK_S if issued else 0.0
+    return UseRecord(*names, since=since)
+
+
+def _name_trial(line: FeatureLine) -> str:
+    return " ".join(filter(None, (line.vendor, line.name, line.attribute("TRIAL_ID"))))
+
+
+def _find_end(line: FeatureLine, first_at: float) -> float:
+    ends_at = _start_of(line.expiry) + DAY_S if line.expiry else inf
+    return min(ends_at, first_at + (find_trial_days(line) or inf) * DAY_S)
 
 
 def _refusal(path: str, feature: str, cause: str, why: str) -> LocalLicenseRefused:

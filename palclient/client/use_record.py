@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from hashlib import sha256
+from pathlib import Path
 
 from palclient.atomic_write import create_file, replace_file
 from palclient.core.borrowing import LATEST_S
@@ -18,50 +19,69 @@ _READ_BYTES = 4096
 
 
 class UseRecord:
-    """One file. Times are seconds since 1970, and None before the first use.
+    """The uses of one license. Times are seconds since 1970, and None before the first use.
 
-    A damaged record counts as none, since a user can delete it anyway.
+    Each name has a file. A trial has a name for each key of its publisher, so that a change of the
+    key does not start it again.
+    A file counts as none if its first use is before ``since``, or if it is damaged: a user can
+    delete it anyway.
     """
 
-    def __init__(self, name: str) -> None:
-        self._file = f"{sha256(name.encode()).hexdigest()[:32]}.json"
+    def __init__(self, *names: str, since: float = 0.0) -> None:
+        self._files = [f"{sha256(name.encode()).hexdigest()[:32]}.json" for name in names]
+        self._since = since
         self.first_at: float | None = None
         self.used_at: float | None = None
 
-    def read(self) -> None:
-        """Read the file, if there is one. Raises ConfigError for one that must not be replaced."""
-        path = find_state_directory("palclient") / "local" / self._file
-        try:
-            with open_when_free(str(path)) as file:
-                content = file.read(_READ_BYTES)
-        except FileNotFoundError:
-            return
-        except OSError as error:
-            raise ConfigError(f"{path} cannot be read: {explain(error)}") from error
-        version = FORMAT
-        with suppress(ValueError, TypeError, KeyError, OverflowError, RecursionError):
-            members = json.loads(content)
-            version = int(members["palclient_use"])
-            if 0 <= members["first_at"] <= members["used_at"] <= LATEST_S:
-                self.first_at, self.used_at = members["first_at"], members["used_at"]
-        if version > FORMAT:
-            raise ConfigError(f"a newer version of palclient wrote {path}")
+    def read(self) -> dict[Path, tuple[float, float] | None]:
+        """Read the files, and return the times of each.
+
+        Raises:
+            ConfigError: A file must not be replaced.
+        """
+        folder = find_state_directory("palclient") / "local"
+        stored = {folder / name: _read_times(folder / name, self._since) for name in self._files}
+        if times := [each for each in stored.values() if each]:
+            self.first_at = min(first_at for first_at, _ in times)
+            self.used_at = max(used_at for _, used_at in times)
+        return stored
 
     def note(self, at: float) -> None:
         """Record a use; the latest time never goes back. Raises ConfigError."""
-        self.read()
+        stored = self.read()
         first_at = at if self.first_at is None else self.first_at
         used_at = max(at, self.used_at or 0.0)
-        if (first_at, used_at) == (self.first_at, self.used_at):
-            return
-        path = find_state_directory("palclient") / "local" / self._file
-        members = {"palclient_use": FORMAT, "first_at": first_at, "used_at": used_at}
-        try:
-            make_private_directory(path.parent)
-            # Another program may begin at the same moment.
-            with suppress(FileExistsError):
-                write = replace_file if path.exists() else create_file
-                write(str(path), json.dumps(members).encode())
-        except OSError as error:
-            raise ConfigError(f"{path} cannot be written: {explain(error)}") from error
+        for path, times in stored.items():
+            if times != (first_at, used_at):
+                _write_times(path, first_at, used_at)
         self.first_at, self.used_at = first_at, used_at
+
+
+def _read_times(path: Path, since: float) -> tuple[float, float] | None:
+    try:
+        with open_when_free(str(path)) as file:
+            content = file.read(_READ_BYTES)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be read: {explain(error)}") from error
+    try:
+        members = json.loads(content)
+        if int(members["palclient_use"]) <= FORMAT:
+            times = members["first_at"], members["used_at"]
+            return times if since <= times[0] <= times[1] <= LATEST_S else None
+    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        return None
+    raise ConfigError(f"a newer version of palclient wrote {path}")
+
+
+def _write_times(path: Path, first_at: float, used_at: float) -> None:
+    members = {"palclient_use": FORMAT, "first_at": first_at, "used_at": used_at}
+    try:
+        make_private_directory(path.parent)
+        # Another program may begin at the same moment.
+        with suppress(FileExistsError):
+            write = replace_file if path.exists() else create_file
+            write(str(path), json.dumps(members).encode())
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be written: {explain(error)}") from error

@@ -14,7 +14,14 @@ NETWORK = Path("/sys/class/net")
 ETHERNET = "1"  # ARPHRD_ETHER; an address of InfiniBand is longer, loopback has none
 NO_ADDRESS = "00:00:00:00:00:00"
 PERMANENT = "0"  # NET_ADDR_PERM: the adapter's own address, neither random nor set by software
+MADE_UP = frozenset({"1", "3"})  # NET_ADDR_RANDOM and NET_ADDR_SET
 
+# The virtual adapters of VMware, Cisco's, Fortinet's and Palo Alto's VPN clients, and Microsoft's
+# loopback adapter have the same address on every computer.
+_match_shared = re.compile(
+    r"005056C000..|00059A3C7A00|00090F(?:FE|AA)0001|025041000001|02004C4F4F50|0+|F{12}"
+    r"|HOSTNAME=LOCALHOST(?:\..*)?|INTERNET=(?:127\..*|0\.0\.0\.0|[0:]*:0*[01]?)"
+).fullmatch
 _match_address = re.compile(r"(?:[0-9a-f]{2}:){5}[0-9a-f]{2}").fullmatch
 
 
@@ -22,22 +29,38 @@ class MachineId(Value):
     """An Ethernet address of this machine, as 12 hexadecimal digits.
 
     ``interface`` has it; empty where the system reports none. An address that is not ``lasting``
-    belongs to a container or virtual interface, and can change when that is created again.
+    belongs to a container or virtual interface, or it ``is_made_up`` by software for a real
+    adapter, as for Wi-Fi with privacy. It can change, or be that of other machines, too.
     """
 
     hostid: str
     interface: str
     lasting: bool
+    is_made_up: bool = False
 
     @property
     def warning(self) -> str:
         """Why a license should not be bound to this address; empty if nothing speaks against it."""
         if self.lasting:
             return ""
+        if is_shared(self.hostid):
+            return (
+                f"{self.hostid} of {self.interface} is the same on many computers: do not use it."
+            )
+        if self.is_made_up:
+            return (
+                f"{self.hostid} of {self.interface} is random or set by software: keep that address"
+                " fixed, or the license is void when it changes."
+            )
         return (
             f"{self.interface} is a virtual interface, as in a container: give it a fixed"
             " address, or the license is void when it is created again."
         )
+
+
+def is_shared(hostid: str) -> bool:
+    """Return whether a host ID that looks like that of one machine names many."""
+    return hostid.upper() in SHARED_ADDRESSES or _match_shared(hostid.upper()) is not None
 
 
 def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:
@@ -50,7 +73,8 @@ def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:
     """
     if sys.platform != "linux" and network is NETWORK:
         listed = tuple(
-            MachineId(hostid=hostid, interface=name, lasting=is_physical)
+            # The second bit of an address says that no maker of adapters has assigned it.
+            _describe(hostid, name, is_physical=is_physical, is_set=bool(int(hostid[1], 16) & 2))
             for hostid, (name, is_physical) in read_adapters().items()
         )
         return listed or tuple(own for own in read_uuid_ids() if own.hostid not in SHARED_ADDRESSES)
@@ -60,10 +84,20 @@ def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:
     found: dict[str, MachineId] = {}
     for path in sorted(chosen, key=_rank):
         hostid = _read(path, "address").replace(":", "").upper()
-        own = MachineId(hostid=hostid, interface=path.name, lasting=bool(adapters))
+        is_set = _read(path, "addr_assign_type") in MADE_UP
+        own = _describe(hostid, path.name, is_physical=bool(adapters), is_set=is_set)
         # The adapters of a bond have one address.
         found.setdefault(hostid, own)
     return tuple(found.values())
+
+
+def _describe(hostid: str, interface: str, *, is_physical: bool, is_set: bool) -> MachineId:
+    return MachineId(
+        hostid=hostid,
+        interface=interface,
+        lasting=is_physical and not is_set and not is_shared(hostid),
+        is_made_up=is_physical and is_set,
+    )
 
 
 def read_uuid_ids() -> tuple[MachineId, ...]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import warnings
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 
@@ -11,12 +12,14 @@ from palclient.errors import ConfigError
 from palclient.formats.servername import parse_servername
 from palclient.licenses.file.hostid import find_id_error
 from palclient.licenses.file.wrong_formats import WORDS, find_binary_format, find_text_format
+from palclient.licenses.machine import is_shared
 from palclient.text.decoding import BLANK_LOOKALIKES, QUOTE_LOOKALIKES, decode_whole
 from palclient.text.lexical import PORT_LIMIT
 from palclient.text.source import Source, read_chunks
 from palclient.values import quoted
 
 FORMAT = 1
+HOSTID_LIMIT = 300  # characters; the longest real one has a host name, of up to 253
 SIZE_LIMIT_BYTES = 1 << 20
 
 _NEW_REQUEST = "Ask the customer for the file request.json that `palserver init` writes."
@@ -66,6 +69,7 @@ class Server:
             if members.get("key") is None:
                 raise ConfigError("it has no key.")  # noqa: TRY301 - all get the file's name below
             check_one_machine(members.get("hostid"))
+            warn_if_shared(str(members["hostid"]), stacklevel=3)
             return cls(**{name: members.get(name) for name in ("name", "hostid", "port", "key")})  # type: ignore[arg-type]
         except ConfigError as error:
             message = f"{path or 'The request'}: {error.message}"
@@ -78,13 +82,25 @@ class Server:
 
 def check_one_machine(hostid: object) -> None:
     """Raise ConfigError unless a customer's host ID names exactly one machine."""
-    fault = find_id_error(hostid) if isinstance(hostid, str) and hostid else None
+    fault = None
+    if isinstance(hostid, str) and hostid:
+        fault = "it is too long" if len(hostid) > HOSTID_LIMIT else find_id_error(hostid)
     if fault or not (isinstance(hostid, str) and _match_one_id(hostid)):
         why = f" ({fault})" if fault else ""
         raise ConfigError(
             f"hostid must be the host ID of one machine, got {quoted(hostid)}{why}.",
             advice="`palclient license hostid` prints it. ANY, DEMO, wildcards and lists would"
             " license other machines, too.",
+        )
+
+
+def warn_if_shared(hostid: str, *, stacklevel: int) -> None:
+    """Warn of a host ID such as that of the loopback interface, which every machine has."""
+    if is_shared(hostid):
+        warnings.warn(
+            f"The host ID {hostid} is the same on every machine, or on many, so the license would"
+            " work on all of them. Ask the customer for another one.",
+            stacklevel=stacklevel,
         )
 
 

@@ -62,9 +62,14 @@ def read_pem(path: str, what: str) -> bytes:
             raise
         message = f"{path}: the {what} cannot be read: {explain(cause)}."
         raise ConfigError(message, path=path) from cause
+    return clean_pem(raw, path)
+
+
+def clean_pem(raw: bytes, name: str) -> bytes:
+    """Do what `read_pem` does, for content. Errors call it ``name``."""
     if is_der(raw):
         return raw
-    lines = split_lines(decode([raw], path), path, limit=SIZE_LIMIT_BYTES)
+    lines = split_lines(decode([raw], name), name, limit=SIZE_LIMIT_BYTES)
     rows = (" ".join(_QUOTE.sub("", line).split()) for line in lines)
     text = _BLOCK.sub(_lay_out, "".join(f"{row}\n" for row in rows if row))
     return text.encode("ascii", "replace")

@@ -7,18 +7,26 @@ from typing import Any
 
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result
+from palclient.licenses.computer import computer_id, explain_weak_id
 from palclient.licenses.machine import machine_ids
 
 
 def add_to(parts: Any) -> None:
     """Add the parser."""
     parser = parts.add_parser("hostid", help="print the host IDs of this machine")
+    parser.add_argument(
+        "--computer",
+        action="store_true",
+        help="print the ID for a local license, which does not depend on a dock, Wi-Fi or a VPN",
+    )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.set_defaults(run=run, parser=parser)
 
 
 def run(options: argparse.Namespace) -> int:
     """Return 0 if this machine has a host ID, 1 if it has none."""
+    if options.computer:
+        return _print_computer_id(options)
     found = machine_ids()
     if options.json:
         print_json(
@@ -39,10 +47,22 @@ def run(options: argparse.Namespace) -> int:
         )
         return ExitCode.FAILED
     if len(found) > 1:
-        print_message("Any one of them is enough. The first is the least likely to change.")
-    if not found[0].lasting:
         print_message(
-            f"{found[0].interface} is a virtual interface, as in a container: give it a fixed"
-            " address, or the license is void when it is created again."
+            "Any one of them is enough for a server. The first is the least likely to change."
+            " The adapter of a dock is not the laptop's: for a local license, use --computer."
         )
+    for own in found:
+        if own.warning:
+            print_message(own.warning)
+    return ExitCode.OK
+
+
+def _print_computer_id(options: argparse.Namespace) -> int:
+    warning = explain_weak_id()
+    if options.json:
+        print_json({"computer_id": computer_id(), "lasting": not warning})
+    else:
+        print_result(computer_id())
+    if warning:
+        print_message(warning)
     return ExitCode.OK

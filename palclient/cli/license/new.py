@@ -6,12 +6,14 @@ import argparse
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from warnings import catch_warnings
 
 from palclient.cli.arguments import file_name, integer
 from palclient.cli.exit_codes import ExitCode
-from palclient.cli.license.arguments import parse_expiry
+from palclient.cli.license.arguments import parse_day, parse_expiry
 from palclient.cli.license.sign import report_written, write_license
 from palclient.cli.output import print_result
 from palclient.errors import ConfigError
@@ -20,6 +22,7 @@ from palclient.issuing import (
     BORROW_LIMIT_HOURS,
     PublisherKey,
     Server,
+    format_days,
     format_server,
     new_serial,
     sign_template,
@@ -98,6 +101,12 @@ def _add_feature_lines(group: Any) -> None:
         "--version", metavar="V", action="append", help="the version of all features (default 1.0)"
     )
     group.add_argument(
+        "--starts",
+        metavar="DATE",
+        type=parse_day,
+        help="the first day of all features, as for a renewal (default: at once)",
+    )
+    group.add_argument(
         "--expires",
         metavar="DATE",
         type=parse_expiry,
@@ -146,11 +155,12 @@ def run(options: argparse.Namespace) -> int:
     Raises:
         ConfigError: the license would have errors, or the file cannot be written.
     """
-    unsigned = _format_license(options)
+    with catch_warnings(record=True, action="always", category=UserWarning) as caught:
+        unsigned = _format_license(options)
     is_new_key = options.key is None or not Path(options.key).exists()
     key = PublisherKey.generate() if is_new_key else PublisherKey.load(options.key)
     text, doubts = sign_template(unsigned, key, name="the new license")
-    warnings = [*_find_slips(options), *doubts]
+    warnings = [*(str(each.message) for each in caught), *_find_slips(options), *doubts]
     with ExitStack() as undo:
         if is_new_key and options.key is not None:
             key.save(options.key)
@@ -183,6 +193,8 @@ def _find_slips(options: argparse.Namespace) -> Iterator[str]:
 
 def _format_license(options: argparse.Namespace) -> str:
     day = options.expires and options.expires[-1]
+    if day and options.starts and day < options.starts:
+        options.parser.error(f"--expires {day} is before --starts {options.starts}")
     expires = format_date(day) if day else "permanent"
     version = options.version[-1] if options.version else "1.0"
     kind = "INCREMENT" if options.add else "FEATURE"
@@ -206,6 +218,8 @@ def _format_license(options: argparse.Namespace) -> str:
 
 
 def _list_keywords(options: argparse.Namespace) -> Iterator[str]:
+    days = format_days(datetime.now(UTC).date(), options.starts, has_servers=True)
+    yield from (f"{name}={day}" for name, day in days.items())
     if options.borrow:
         yield f"BORROW={options.borrow}"
     if options.dup_group:

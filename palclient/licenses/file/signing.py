@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     )
     from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
+_CONTENT = "The text of the key"
 _KEY_ADVICE = (
     "Create a key with palclient license keygen FILE, or with openssl genpkey -algorithm ed25519"
 )
@@ -101,8 +102,8 @@ def write_key(path: str, key: SigningKey) -> None:
         ) from error
 
 
-def read_private_key(path: str, advice: str) -> PrivateKeyTypes:
-    """Read a private key without a password. Blocks; needs the package ``cryptography``.
+def read_private_key(source: str | bytes, advice: str) -> PrivateKeyTypes:
+    """Read a private key without a password, from a path or content. Needs ``cryptography``.
 
     Raises:
         ConfigError: The file cannot be read, or has something else, which the message names.
@@ -113,20 +114,21 @@ def read_private_key(path: str, advice: str) -> PrivateKeyTypes:
         load_pem_private_key,
     )
 
-    from palclient.text.pem import explain_no_key, is_der, read_pem
+    from palclient.text.pem import clean_pem, explain_no_key, is_der, read_pem
 
-    content = read_pem(path, "key")
+    path = source if isinstance(source, str) else None
+    content = read_pem(source, "key") if isinstance(source, str) else clean_pem(source, _CONTENT)
     try:
         return (load_der_private_key if is_der(content) else load_pem_private_key)(content, None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         what = f"not a private key: {explain_no_key(content)}"
         if isinstance(error, TypeError) or b",ENCRYPTED" in content:
             what, advice = "the key has a password", "Remove it: openssl pkey -in FILE -out NEW"
-        raise ConfigError(f"{path}: {what}.", path=path, advice=advice) from error
+        raise ConfigError(f"{path or _CONTENT}: {what}.", path=path, advice=advice) from error
 
 
-def read_key(path: str) -> SigningKey:
-    """Read a key pair that `write_key` or OpenSSL wrote.
+def read_key(source: str | bytes) -> SigningKey:
+    """Read a key pair that `write_key` or OpenSSL wrote, from its path or its content.
 
     Raises:
         ConfigError: The file cannot be read, has no Ed25519 key, or has a password; or the extra
@@ -135,9 +137,10 @@ def read_key(path: str) -> SigningKey:
     require_cryptography()
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    private = read_private_key(path, _KEY_ADVICE)
+    private = read_private_key(source, _KEY_ADVICE)
     if not isinstance(private, Ed25519PrivateKey):
-        raise ConfigError(f"{path}: not an Ed25519 key.", path=path, advice=_KEY_ADVICE)
+        path = source if isinstance(source, str) else None
+        raise ConfigError(f"{path or _CONTENT}: not an Ed25519 key.", path=path, advice=_KEY_ADVICE)
     return _with_public(private)
 
 
