@@ -8,6 +8,7 @@ end users. Errors keep their attributes when pickled.
 from palclient.models import IDLE_REASON, Probe
 from palclient.translation import mark, translate
 from palclient.user_messages import (
+    CLOCK_IS_RIGHT,
     CONFIG_PROBLEMS,
     DENIALS,
     DENIED,
@@ -210,7 +211,8 @@ class LocalLicenseRefused(CheckoutDenied):
     @property
     def user_message(self) -> str:
         """See `PalError`."""
-        return translate(LOCAL_REFUSALS.get(self.reason, LOCAL_REFUSED), feature=self.feature)
+        text = translate(LOCAL_REFUSALS.get(self.reason, LOCAL_REFUSED), feature=self.feature)
+        return f"{text} {translate(CLOCK_IS_RIGHT)}" if self.reason == "clock" else text
 
 
 class TriadUnavailable(PalError):

@@ -126,6 +126,9 @@ LOCAL_REFUSALS = {
     ),
 }
 
+# A text of its own, so that publishers' translations of the one for "clock" stay in use.
+CLOCK_IS_RIGHT = mark("If they are right, ask your supplier for a newly issued license.")
+
 CONFIG_PROBLEMS = {
     "not-copied": mark(
         "The license file is good, but could not be saved on this computer. Ask your administrator."
