@@ -166,10 +166,10 @@ load: $(READY) $(VENV)-load/.ready
 	@$(BIN)/python -m tests.bench.swarm \
 	    $(USERS:%=--users %) $(SEATS:%=--seats %) $(SECONDS:%=--seconds %)
 
-$(VENV)-load/.ready: requirements/load.txt
-	@echo 'Creating $(VENV)-load, which contains only Locust.'
-	@$(PYTHON) -m venv --clear $(VENV)-load
-	@$(VENV)-load/bin/python -m $(PIP_INSTALL) --require-hashes -r requirements/load.txt
+$(VENV)-load/.ready $(VENV)-mutants/.ready: $(VENV)-%/.ready: requirements/%.txt
+	@echo 'Installing $< into $(@D).'
+	@$(PYTHON) -m venv --clear $(@D)
+	@$(@D)/bin/python -m $(PIP_INSTALL) --require-hashes -r $<
 	@touch $@
 
 # Skips Redis unless redis-server and the Python package redis are installed.
@@ -201,16 +201,42 @@ prove: $(READY)
 prove-triad: $(READY)
 	@$(BIN)/python -m tests.proof.real_triad.prove $(HISTORIES:%=--histories %) $(SEED:%=--seed %)
 
+.PHONY: mutants
+
+# Options: MUTANTS=300 SEED=1 AREAS='seats lines login'
+mutants: $(READY) $(VENV)-mutants/.ready
+	@$(VENV)-mutants/bin/python tests/proof/mutants.py \
+	    $(MUTANTS:%=--mutants %) $(SEED:%=--seed %) $(AREAS)
+
 # Options: SECONDS=1800 SEED=7
 soak: $(READY)
 	@$(BIN)/python -m tests.proof.chaos.soak $(SECONDS:%=--seconds %) $(SEED:%=--seed %)
 
 .PHONY: bundle test-bundle test-bundle-windows test-systemd
 
+# A program needs the C library that it was built for, or a later one. conda-forge builds its Python
+# for an old one, so the zip gets that Python where micromamba can fetch it.
+ifeq ($(shell uname -s; command -v micromamba >/dev/null && echo micromamba),Linux micromamba)
+BUNDLE        := $(VENV)-bundle-conda
+BUNDLE_PYTHON := $(VENV)-bundle-python/bin/python
+GLIBC         ?= 2.28
+
+bundle: $(BUNDLE_PYTHON)
+
+$(BUNDLE_PYTHON):
+	CONDA_OVERRIDE_GLIBC=2.28 micromamba create -q -y -p '$(abspath $(VENV))-bundle-python' \
+	    --override-channels -c conda-forge python=3.13
+else
+BUNDLE        := $(VENV)-bundle
+BUNDLE_PYTHON := $(PYTHON)
+endif
+
 # Its environment has no development tools, so none of them can get into the zip.
+# Options: ETCD=path/to/etcd GLIBC=2.34
 bundle:
-	@$(MAKE) -s --no-print-directory VENV=$(VENV)-bundle REQUIREMENTS=requirements/bundle.txt venv
-	@$(VENV)-bundle/bin/python -m tools.bundle
+	@PYTHONPATH='$(CURDIR)/tools/bundle/old_wheels' $(MAKE) -s --no-print-directory \
+	    VENV=$(BUNDLE) PYTHON='$(BUNDLE_PYTHON)' REQUIREMENTS=requirements/bundle.txt venv
+	@$(BUNDLE)/bin/python -m tools.bundle $(if $(ETCD),--etcd '$(ETCD)') $(GLIBC:%=--glibc %)
 
 test-bundle: $(READY) bundle
 	TEST_BUNDLE=1 $(BIN)/python -m pytest tests/bundle/test_bundle.py
@@ -244,6 +270,7 @@ lock: $(READY) $(UV)
 	$(RESOLVE) $(UPGRADE) --all-extras pyproject.toml requirements/dev.in -o requirements/dev.txt
 	$(RESOLVE) $(UPGRADE) requirements/lock.in -o requirements/lock.txt
 	$(RESOLVE) $(UPGRADE) requirements/load.in -o requirements/load.txt
+	$(RESOLVE) $(UPGRADE) requirements/mutants.in -o requirements/mutants.txt
 	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt requirements/desktop.in \
 	    -o requirements/desktop.txt
 	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt pyproject.toml requirements/docs.in \

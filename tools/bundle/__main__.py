@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import argparse
 import json
+import os
 import platform
+import re
 import shutil
 import stat
 import subprocess
@@ -11,7 +14,8 @@ import sys
 from pathlib import Path
 
 from palclient import __version__
-from tools.bundle.licenses import Part, find_parts, write_licenses
+from tools.bundle.glibc import OLDEST, find_too_new
+from tools.bundle.licenses import Part, describe_etcd, find_parts, write_licenses
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -30,18 +34,67 @@ def write_zip(folder: Path, target: Path) -> str:
     return shutil.make_archive(str(target), "zip", folder.parent, folder.name)
 
 
+def find_etcd(given: Path) -> tuple[Path, Part]:
+    """Return the program etcd, which may be given by its folder, and its license. Exits."""
+    program = Path(shutil.which("etcd", path=given) or given).absolute()
+    try:
+        said = subprocess.run([program, "--version"], capture_output=True, timeout=60, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        sys.exit(f"ETCD must be the program etcd for this system, or its folder: {error}")
+    if not (version := re.match(rb"etcd Version: (\S+)", said.stdout)):
+        sys.exit(f"ETCD must be the program etcd, and {program} does not call itself so.")
+    return program, describe_etcd(program, version[1].decode())
+
+
+def check_glibc(folder: Path, required: str | None) -> None:
+    """Exit if the bundle needs a newer glibc than ``required``; without that, only warn."""
+    if too_new := find_too_new(folder, required or OLDEST):
+        lines = "\n".join(f"    {line}" for line in too_new)
+        problem = (
+            f"The zip would not start with glibc {required or OLDEST}:\n{lines}\n"
+            "With micromamba on the PATH, `make bundle` takes a Python that fits. Take etcd from"
+            " its own release, not from a package of this system. Or accept a newer C library:"
+            " make bundle GLIBC=VERSION"
+        )
+        if required:
+            sys.exit(problem)
+        print(f"Warning: {problem}", file=sys.stderr)
+
+
+def read_arguments() -> argparse.Namespace:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(prog="python -m tools.bundle", description=__doc__)
+    parser.add_argument("--etcd", type=Path, metavar="PATH", help="put this etcd into the zip")
+    parser.add_argument("--glibc", metavar="VERSION", help="fail if a newer C library is needed")
+    given = parser.parse_args()
+    if given.glibc and not re.fullmatch(r"\d+\.\d+", given.glibc):
+        parser.error(f"GLIBC must be a version such as {OLDEST}, got {given.glibc!r}.")
+    return given
+
+
 def main() -> None:
     """Freeze the programs, add the licenses, and write the zip."""
+    given = read_arguments()
+    etcd = find_etcd(given.etcd.expanduser()) if given.etcd else None
     work = ROOT / "build" / f"bundle-{name_system()}"
     shutil.rmtree(work, ignore_errors=True)
     places = ["--workpath", str(work / "work"), "--distpath", str(work)]
     freeze = [sys.executable, "-m", "PyInstaller", "--log-level", "WARN", *places]
-    subprocess.run([*freeze, str(HERE / "bundle.spec")], check=True)
+    # Wheels need libgcc, which PyInstaller would take from this system although conda has its own.
+    is_conda = sys.platform == "linux" and Path(sys.base_prefix, "conda-meta").exists()
+    libraries = {"LD_LIBRARY_PATH": f"{sys.base_prefix}/lib"} if is_conda else {}
+    subprocess.run([*freeze, str(HERE / "bundle.spec")], env=os.environ | libraries, check=True)
 
     own = [work, HERE, *(ROOT / name for name in ("palclient", "palserver", "fakeserver"))]
     sources = map(Path, json.loads((work / "sources.json").read_bytes()))
     foreign = [each for each in sources if not any(map(each.is_relative_to, own))]
     parts = [Part("palclient", __version__, "MIT", (ROOT / "LICENSE",)), *find_parts(foreign)]
+    if etcd is not None:
+        # The server looks for this name beside itself.
+        shutil.copy(etcd[0], work / "palserver" / f"etcd{'.exe' * (sys.platform == 'win32')}")
+        parts.append(etcd[1])
+    if sys.platform == "linux":
+        check_glibc(work / "palserver", given.glibc)
     write_licenses(parts, work / "palserver" / "licenses")
     shutil.copy(HERE / "README.txt", work / "palserver")
 

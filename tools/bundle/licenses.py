@@ -46,6 +46,16 @@ def find_parts(sources: Iterable[Path]) -> list[Part]:
     return sorted(parts)
 
 
+def describe_etcd(program: Path, version: str) -> Part:
+    """Return etcd with the LICENSE and NOTICE beside it, or else with the text of its license."""
+    texts = [each for name in ("LICENSE", "NOTICE") for each in program.parent.glob(name)]
+    if not (program.parent / "LICENSE").exists():
+        # cryptography is always in the bundle, and has the unchanged text of the same license.
+        others = _describe_wheel(metadata.distribution("cryptography")).texts
+        texts += [next(each for each in others if each.name == "LICENSE.APACHE")]
+    return Part("etcd", version, "Apache-2.0", tuple(texts))
+
+
 def write_licenses(parts: Iterable[Part], folder: Path) -> None:
     """Write a folder for each package, and a list of all."""
     lines = []
