@@ -4,37 +4,89 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from palclient.errors import LicenseFileError, explain
+from palclient.licenses.file.lexer import SIZE_LIMIT_BYTES
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.judgment import Finding
 from palclient.licenses.options.reader import is_options_text
+from palclient.text.diagnostics import Diagnostic
+from palclient.text.source import REMOVE_TXT, find_hidden_txt
 
 SUFFIXES = (".dat", ".lic")
+TOTAL_LIMIT_BYTES = 4 * SIZE_LIMIT_BYTES  # their joined text, without copies, has the lower limit
 
 
 def read_licenses(paths: Iterable[str | os.PathLike[str]]) -> list[LicenseFile]:
     """Read each file once. A folder stands for its ``*.dat`` and ``*.lic`` files, by name.
 
     Raises:
-        LicenseFileError: A file cannot be read, or a folder has no license file.
+        LicenseFileError: A file cannot be read, a folder has no license file, or the files
+            together are too large.
     """
+    named = {
+        path: list_licenses(path) if _is_folder(Path(path)) else None
+        for path in map(os.fspath, paths)
+    }
+    _check_total_size(named)
     files: list[LicenseFile] = []
-    for path in [os.fspath(each) for each in paths]:
-        if not _is_folder(Path(path)):
+    for path, inside in named.items():
+        if inside is None:
             files.append(read_license_file(path))
             continue
-        found = [read_license_file(each) for each in list_licenses(path)]
+        found = [read_license_file(each) for each in inside]
         # An options file may be called options.dat.
         found = [each for each in found if each.features or not is_options_text(each.text)]
         if not found:
             advice = "Put the license there, with a name that ends in .dat or .lic."
-            raise LicenseFileError(f"{path} has no license file.", path=path, advice=advice)
+            what = f"{path} has no license file."
+            if hidden := _list_hidden_txt(path):
+                what, advice = f"{what} {Path(hidden[0]).name} is not read.", REMOVE_TXT
+            raise LicenseFileError(what, path=path, advice=advice)
         files += found
     return list({Path(each.path or "").absolute(): each for each in files}.values())
+
+
+def _check_total_size(named: Mapping[str, list[str] | None]) -> None:
+    """Refuse files that would fill the memory. One that is too large by itself says so later."""
+    total_bytes = 0
+    for path, inside in named.items():
+        for file in [path] if inside is None else inside:
+            with suppress(OSError, ValueError):  # reading it says why
+                size_bytes = Path(file).stat().st_size
+                total_bytes += size_bytes if size_bytes <= SIZE_LIMIT_BYTES else 0
+        if total_bytes > TOTAL_LIMIT_BYTES:
+            what = (
+                f"{path}: the license files together are larger than {TOTAL_LIMIT_BYTES >> 20} MiB."
+            )
+            advice = "Check that this is the right folder, and keep only licenses in it."
+            raise LicenseFileError(what, path=path, advice=advice)
+
+
+def find_passed_over(
+    paths: Iterable[str | os.PathLike[str]], licenses: Sequence[LicenseFile]
+) -> list[Finding]:
+    """Warn of each file that would be read if its name did not end in ``.txt``."""
+    read = {Path(each.path or "").absolute() for each in licenses}
+    hidden = dict.fromkeys(each for path in paths for each in _list_hidden_txt(os.fspath(path)))
+    what = "This file is not read, because its name ends in .txt."
+    advice = f"{REMOVE_TXT} Or take it away."
+    problem = Diagnostic(line=1, column=1, severity="warning", message=what, advice=advice)
+    return [Finding(path=e, problem=problem) for e in hidden if Path(e).absolute() not in read]
+
+
+def _list_hidden_txt(path: str) -> list[str]:
+    if not _is_folder(Path(path)):
+        return list(filter(None, [find_hidden_txt(path)]))
+    endings = tuple(f"{suffix}.txt" for suffix in SUFFIXES)
+    with suppress(OSError):
+        found = (each for each in Path(path).iterdir() if each.name.lower().endswith(endings))
+        return sorted(str(each) for each in found if each.name[0] != ".")
+    return []
 
 
 def find_main(

@@ -119,6 +119,11 @@ def decode_whole(raw: bytes, name: str) -> tuple[str, str]:
         return text, "Latin-1"
 
 
+def read_as_western(text: str) -> str:
+    """Return a text that was read as Latin-1 with the quotes, dashes and letters of cp1252."""
+    return re.sub("[\x80-\x9f]", lambda c: bytes([ord(c[0])]).decode("cp1252", "replace"), text)
+
+
 def list_readings(text: str) -> list[str]:
     """Return a text, and what it may have been before it was read in a wrong code page."""
     readings = [text]

@@ -15,6 +15,7 @@ from palclient.values import Value
 
 CHUNK_BYTES = 1 << 16
 STDIN = "standard input"
+REMOVE_TXT = "Remove .txt from its name; Windows may hide that ending."
 
 # What is read: a path (``str`` or ``PathLike``), or the content itself (``bytes``).
 Source = str | os.PathLike[str] | bytes
@@ -51,6 +52,8 @@ def read_source(source: Source, kind: FileKind) -> tuple[bytes, str | None, int 
             advice = "Check the path and the file's permissions."
             if is_unshared(error):
                 advice = "Close the program that has the file open, and try again."
+            elif hint := explain_hidden_txt(path, error):
+                advice = hint
             elif not os.path.isabs(path):
                 advice += " The path is relative to the working directory of the program."
             message = f"{path}: cannot be read: {explain(error)}."
@@ -60,6 +63,18 @@ def read_source(source: Source, kind: FileKind) -> tuple[bytes, str | None, int 
         message = f"{path or kind.content}: larger than {kind.limit_bytes >> 20} MiB."
         raise kind.error(message, path=path, advice="Check that this is the right file.")
     return raw, path, mtime_ns
+
+
+def find_hidden_txt(path: str) -> str | None:
+    """Return the file that Notepad or a mail program has saved in place of ``path``, if any."""
+    names = (f"{path}.txt", f"{path}.TXT")
+    return next(filter(os.path.isfile, names), None)
+
+
+def explain_hidden_txt(path: str, error: BaseException) -> str:
+    """Return the advice for a file that is missing because its name has gained ``.txt``."""
+    found = find_hidden_txt(path) if isinstance(error, FileNotFoundError) else None
+    return f"There is {found}. {REMOVE_TXT}" if found else ""
 
 
 def _read(path: str, limit_bytes: int) -> tuple[bytes, os.stat_result]:
@@ -102,7 +117,7 @@ def read_chunks(path: str | None, what: str, limit_bytes: int) -> Iterator[bytes
             size = yield from _read_up_to(sys.stdin.buffer, limit_bytes)
     except (OSError, ValueError) as error:  # ValueError: a NUL in the path
         message = f"{name}: cannot read the {what}: {explain(error)}."
-        raise ConfigError(message, path=name) from error
+        raise ConfigError(message, path=name, advice=explain_hidden_txt(name, error)) from error
     if size > limit_bytes:
         message = f"{name}: the {what} is larger than {limit_bytes >> 20} MiB."
         raise ConfigError(message, path=name, advice="Check that this is the right file.")

@@ -6,6 +6,7 @@ import argparse
 import getpass
 import sys
 import time
+from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
 
@@ -69,4 +70,20 @@ def _ask() -> str:
     if any(char < " " for char in text.strip()):
         wanted = "The password has a control character, which a browser cannot send."
         raise ConfigError(wanted, advice=_UNCHANGED)
+    if not sys.stdin.isatty():
+        for cause in _find_traces_of_shell(text.strip()):
+            advice = "If that is not meant, run `palserver password` without a pipe, and type it."
+            print(f"Warning: {cause} {advice}", file=sys.stderr)
     return text
+
+
+def _find_traces_of_shell(text: str) -> Iterator[str]:
+    """Say how a pipe may have changed the password, without quoting it."""
+    # One question mark at the end is more likely that of a question.
+    if "?" in text[:-1] or "\ufffd" in text:
+        yield (
+            "The password has a question mark. Windows PowerShell pipes one in place of each"
+            " letter outside ASCII."
+        )
+    if text[0] == text[-1] and text[0] in "\"'":
+        yield "The quotes around the password are part of it: the echo of cmd keeps them."

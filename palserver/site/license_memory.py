@@ -6,7 +6,6 @@ an unfit file into their folder.
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Collection
 from contextlib import suppress
@@ -14,7 +13,7 @@ from pathlib import Path
 
 from palclient.licenses.site_files import list_licenses
 from palserver.site.settings import Settings
-from palserver.state.json_file import write_json
+from palserver.state.json_file import read_json, write_json
 
 NAME = "licenses.json"
 VERSION = 1
@@ -41,5 +40,5 @@ def find_served(settings: Settings) -> list[Path]:
 
 def _read(folder: Path) -> set[str]:
     with suppress(OSError, ValueError, LookupError, TypeError):
-        return set(json.loads((folder / NAME).read_bytes())["licenses"])
+        return set(read_json(folder / NAME)["licenses"])
     return set()

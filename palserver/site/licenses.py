@@ -13,7 +13,7 @@ from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.judgment import RESTORE, Finding, Verdict, judge_files
 from palclient.licenses.options.reader import OptionsFile, read_options_file
-from palclient.licenses.site_files import find_main, find_options, read_licenses
+from palclient.licenses.site_files import find_main, find_options, find_passed_over, read_licenses
 from palserver.licensing.license_file import BAD_SIGNATURE, objection
 from palserver.site.machine import find_addresses, find_place, own_hostids
 from palserver.site.settings import Settings
@@ -28,16 +28,19 @@ class Sources:
     Attributes:
         main: See `judge_files`.
         left_out: The files that are named and not among ``licenses``, with what is wrong.
+        passed_over: See `find_passed_over`.
     """
 
     licenses: Sequence[LicenseFile]
     options: OptionsFile | None
     main: LicenseFile | None
     left_out: Mapping[str, str] = field(default_factory=dict)
+    passed_over: Sequence[Finding] = ()
 
     def judge(self, wall_s: float) -> Verdict:
         """Return what these files serve at a time."""
-        return judge_files(self.licenses, self.options, today=utc_day(wall_s), main=self.main)
+        verdict = judge_files(self.licenses, self.options, today=utc_day(wall_s), main=self.main)
+        return replace(verdict, findings=(*verdict.findings, *self.passed_over))
 
 
 def utc_day(wall_s: float) -> date:
@@ -92,6 +95,7 @@ def _read(
         licenses=licenses,
         options=read_options_file(options_path) if options_path else None,
         main=find_main(paths, licenses),
+        passed_over=find_passed_over(paths, licenses),
     )
     verdict = sources.judge(wall_s)
     if verdict.errors and verdict.license.parts and sources.main is None:

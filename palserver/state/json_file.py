@@ -1,4 +1,4 @@
-"""Write the small JSON files of the state folder. A reader never sees half of one."""
+"""Read and write the small JSON files of the state folder. A reader never sees half of one."""
 
 from __future__ import annotations
 
@@ -9,8 +9,24 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from palclient.platforms.files import open_private
+from palclient.text.source import read_limited
+
+SIZE_LIMIT_BYTES = 4 << 20
+
+
+def read_json(path: Path) -> Any:
+    """Return the content of a file. Blocks. Raises OSError, and ValueError for any damage."""
+    with path.open("rb") as file:
+        content, _ = read_limited(file, SIZE_LIMIT_BYTES)
+    if len(content) > SIZE_LIMIT_BYTES:
+        raise ValueError("it is too large")
+    try:
+        return json.loads(content)
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
 
 
 def write_json(path: Path, members: Mapping[str, object], *, flushes: bool = True) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-import json
 import secrets
 import unicodedata
 from collections.abc import Mapping
@@ -14,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from palclient.errors import ConfigError
-from palserver.state.json_file import write_json
+from palserver.state.json_file import read_json, write_json
 
 NAME = "password.json"
 FORMAT_VERSION = 1
@@ -70,10 +69,10 @@ def decode_password(members: Mapping[str, Any]) -> Password:
 def read_password(folder: Path) -> Password:
     """Return the password of a state folder. Raises ConfigError, whose message names no path."""
     try:
-        return decode_password(json.loads((folder / NAME).read_bytes().decode("utf-8-sig")))
+        return decode_password(read_json(folder / NAME))
     except FileNotFoundError:
         return Password()
-    except (OSError, ValueError, LookupError, TypeError) as error:
+    except (OSError, ValueError, LookupError, TypeError, OverflowError) as error:
         raise ConfigError(
             f"Cannot read {NAME}: {getattr(error, 'strerror', error)}.",
             advice="Run `palserver password` on the server to set the password again.",

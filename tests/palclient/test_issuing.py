@@ -177,7 +177,7 @@ def test_a_missing_folder_is_not_taken_for_an_existing_file(capsys):
 
 def test_license_new_takes_a_request_and_adds(office, capsys):
     assert cli.main(f"{NEW} --add --key key.pem".split()) == 0
-    assert capsys.readouterr().err == ""
+    assert capsys.readouterr().err == "CAM 1.0: 5 seats added, permanent\n"
     [line] = signed_lines(office / "out.dat")
     assert (line.kind, bool(line.attribute("SN"))) == ("INCREMENT", True)
     assert read_license_file("out.dat").servers[0].key == SERVER.key

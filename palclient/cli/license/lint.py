@@ -6,12 +6,13 @@ import argparse
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import asdict
-from datetime import date, datetime
+from datetime import date
 from typing import Any
 
 from palclient.cli.arguments import file_name
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.license.arguments import parse_day, parse_public_key
+from palclient.cli.license.summary import get_today
 from palclient.cli.output import pluralize, print_json, print_message, print_result
 from palclient.errors import ConfigError
 from palclient.licenses.file.checks import check_servername
@@ -26,7 +27,13 @@ from palclient.licenses.options.reader import (
     is_options_text,
     read_options_file,
 )
-from palclient.licenses.site_files import explain_no_options, find_main, find_options, read_licenses
+from palclient.licenses.site_files import (
+    explain_no_options,
+    find_main,
+    find_options,
+    find_passed_over,
+    read_licenses,
+)
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, format_diagnostic
 
 
@@ -67,7 +74,7 @@ def add_to(parts: Any) -> None:
         "--on",
         metavar="DATE",
         type=parse_day,
-        help="check expiry for this day (default today)",
+        help="check expiry for this day (default today, in UTC)",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.set_defaults(run=run, parser=parser)
@@ -122,6 +129,9 @@ def _check_files(options: argparse.Namespace) -> list[tuple[str, list[str], Diag
     elif rules:
         findings += judge_options(rules, None, _get_today(options))
     lines = {file.path: split_lines(file.text) for file in (*licenses, rules) if file}
+    passed_over = find_passed_over(options.file, licenses)
+    findings += passed_over
+    lines |= {each.path: [] for each in passed_over}
     order = {path: index for index, path in enumerate(lines)}
     findings.sort(key=lambda each: (order[each.path], *_get_position(each.problem)))
     return [(str(each.path), lines[each.path], each.problem) for each in findings]
@@ -175,7 +185,7 @@ def _check_licenses(
 
 def _get_today(options: argparse.Namespace) -> date:
     day: date | None = options.on
-    return day or datetime.now().astimezone().date()
+    return day or get_today()
 
 
 def _get_position(problem: Diagnostic) -> tuple[int, int]:

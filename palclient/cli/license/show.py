@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import argparse
-from datetime import datetime
 from typing import Any
 
 from palclient.cli.arguments import file_name
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.license.lint import count_problems, encode_problem
+from palclient.cli.license.summary import describe_trial, get_today
 from palclient.cli.output import as_argument, print_json, print_message, print_result, print_table
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
@@ -34,7 +34,9 @@ def run(options: argparse.Namespace) -> int:
     _print_servers(license_file)
     _print_vendors(license_file)
     _print_features(license_file)
-    if license_file.problems:
+    if license_file.wrong_format:
+        print_message(license_file.explain(license_file.problems[-1]))
+    elif license_file.problems:
         counts = count_problems(license_file.problems)
         print_message(f"{counts}: palclient license lint {as_argument(options.file)}")
     return ExitCode.OK
@@ -105,11 +107,10 @@ def _print_features(license_file: LicenseFile) -> None:
 
 def _format_validity(feature: FeatureLine) -> str:
     """Return the last valid day, and why the line licenses nothing now."""
-    until = str(feature.expiry or "permanent")
+    until = describe_trial(feature) or str(feature.expiry or "permanent")
     if feature.superseded_by:
         return f"{until} (superseded by line {feature.superseded_by})"
-    is_expired = feature.is_expired(datetime.now().astimezone().date())
-    return f"{until} (expired)" if is_expired else until
+    return f"{until} (expired)" if feature.is_expired(get_today()) else until
 
 
 def _as_json(license_file: LicenseFile) -> dict[str, object]:

@@ -9,10 +9,15 @@ from typing import Any
 
 from palclient.cli.arguments import file_name
 from palclient.cli.exit_codes import ExitCode
+from palclient.cli.license.summary import get_today, summarize
 from palclient.cli.output import print_message, print_result
 from palclient.errors import ConfigError, explain
 from palclient.issuing import PublisherKey, sign_template
-from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.lexer import read_decoded
+from palclient.licenses.file.reader import read_license_file, read_license_text
+from palclient.licenses.judgment import judge_files
+from palclient.text.decoding import error_at, read_as_western
+from palclient.text.diagnostics import DiagnosticLog
 
 
 def add_to(parts: Any) -> None:
@@ -32,11 +37,31 @@ def run(options: argparse.Namespace) -> int:
     Raises:
         ConfigError: the key is missing, the license has errors, or the file cannot be written.
     """
-    key, template = PublisherKey.load(options.key), read_license_file(options.template)
-    text, doubts = sign_template(template.text, key, name=options.template)
+    key = PublisherKey.load(options.key)
+    template, changes = _read_template(options.template)
+    text, doubts = sign_template(template, key, name=options.template)
     write_license(options.file, text)
-    report_written(options.file, key, doubts)
+    report_written(options.file, key, [*changes, *doubts])
     return ExitCode.OK
+
+
+def _read_template(path: str) -> tuple[str, list[str]]:
+    """Return the text to sign, and a warning wherever it may differ from what was meant."""
+    log = DiagnosticLog()
+    text, _, is_unicode = read_decoded(path, log)
+    if log.errors:
+        raise error_at(path, log.errors[0].line, log.errors[0].message[:-1], log.errors[0].advice)
+    changes = []
+    if not is_unicode:
+        text = read_as_western(text)
+        changes.append(
+            f"{path} is not UTF-8, and was read as Windows-1252. Check the letters in the new"
+            " file; if they are wrong, save the template as UTF-8, and sign it again."
+        )
+    repairs = DiagnosticLog()
+    text = read_license_text(text, path, repairs).text
+    changes += [f"{path}, line {each.line}: {each.message}" for each in repairs.warnings]
+    return text, changes
 
 
 def write_license(path: str, text: str) -> None:
@@ -53,7 +78,10 @@ def write_license(path: str, text: str) -> None:
 
 
 def report_written(path: str, key: PublisherKey, warnings: Iterable[str]) -> None:
-    """Say that the file was written, and what may be wrong with it."""
-    for warning in warnings:
+    """Read the new file as its users will; say what may be wrong with it, and what it gives."""
+    written = read_license_file(path)
+    for warning in (*warnings, *judge_files([written], today=get_today()).findings):
         print_message(f"Warning: {warning}")
+    for line in summarize(written):
+        print_message(line)
     print_result(f"{path} written, signed by {key.public}")

@@ -158,7 +158,8 @@ def check_features(draft: Draft, log: DiagnosticLog) -> None:
             advice = "SUPERSEDE replaces lines with an earlier date; this one licenses nothing."
             log.warning(at, f"{name} is superseded by line {line.superseded_by}.", advice)
             continue
-        if line.kind == "FEATURE":
+        # In a local license, the best of the uncounted lines counts.
+        if line.kind == "FEATURE" and line.count is not None:
             if (line.name, line.vendor) in seen:
                 log.warning(at, f"Second FEATURE line for {name}.", ADD_SEATS)
             seen.add((line.name, line.vendor))
@@ -173,12 +174,17 @@ def check_features(draft: Draft, log: DiagnosticLog) -> None:
 
 
 def check_packages(draft: Draft, log: DiagnosticLog) -> None:
-    """Check that each package has a FEATURE line."""
+    """Check that each package has a FEATURE line, and a server to license its components."""
+    counted = {line.name for _, line in draft.features if line and line.count}
     licensed = {line.name for _, line in draft.features if line is not None}
     for record, package in draft.packages:
         if package is not None and package.name not in licensed:
             what = f"Package {clip(package.name)} has no FEATURE line."
             log.warning(record.tokens[1], what, "A PACKAGE line alone licenses nothing.")
+        elif package is not None and package.has_own_signature and package.name not in counted:
+            what = f"The components of {clip(package.name)} are not licensed without a server."
+            advice = "A local license needs a FEATURE line for each of them."
+            log.warning(record.tokens[1], what, advice)
 
 
 # ------------------------------------------------------------------- checks against the outside
@@ -188,18 +194,37 @@ def check_expiry(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ..
     """Return a warning for each line that has expired or will expire within 30 days."""
     log = DiagnosticLog()
     by_name: dict[str, list[FeatureLine]] = {}
+    local: dict[str, list[FeatureLine]] = {}
     for feature in license_file.features:
+        if feature.count is None and not feature.superseded_by:
+            local.setdefault(feature.name, []).append(feature)
         if feature.kind == "INCREMENT" and not feature.superseded_by:
             by_name.setdefault(feature.name, []).append(feature)
     for feature in license_file.features:
         if feature.expiry is None or feature.superseded_by:
             continue
         days = (feature.expiry - today).days
-        if days <= _EXPIRES_SOON_DAYS and not _is_renewed(feature, by_name.get(feature.name, [])):
+        if days > _EXPIRES_SOON_DAYS or _is_followed(feature, local.get(feature.name, []), today):
+            continue
+        if not _is_renewed(feature, by_name.get(feature.name, [])):
             when = "expired" if days < 0 else f"expires in {days} days,"
             what = f"{clip(feature.name)} {when} on {feature.expiry}."
             log.warning(Token(line=feature.line), what, "Ask the vendor for a new license file.")
     return sorted_diagnostics(log)
+
+
+def _is_followed(line: FeatureLine, local: list[FeatureLine], today: date) -> bool:
+    """Return whether another uncounted line takes over when this one ends, or has done so."""
+    last = line.expiry or date.max
+    needed_from = max(last.toordinal() + 1, today.toordinal())
+    return line.count is None and any(
+        each.hostid == line.hostid
+        and version_key(each.version) >= version_key(line.version)
+        and each.attribute("TRIAL_DAYS") is None
+        and (each.expiry or date.max) > last
+        and (parse_date(each.attribute("START") or "") or date.min).toordinal() <= needed_from
+        for each in local
+    )
 
 
 def _is_renewed(line: FeatureLine, increments: list[FeatureLine]) -> bool:

@@ -64,7 +64,7 @@ def read_license_file(source: Source) -> LicenseFile:
 
 
 def read_license_text(text: str, path: str | None, log: DiagnosticLog) -> LicenseFile:
-    """Read a decoded file. ``log`` has the problems of its encoding."""
+    """Read a decoded file. ``log`` has the problems of its encoding, and gets the repairs."""
     read = _parse(text)
     if read.problems or not text.isascii():
         repaired = repair(read, _parse, log)
