@@ -12,6 +12,7 @@ from palclient.user_messages import (
     CONFIG_PROBLEMS,
     DENIALS,
     DENIED,
+    LOAN_DENIALS,
     LOCAL_REFUSALS,
     LOCAL_REFUSED,
     LOSSES,
@@ -74,7 +75,8 @@ class ConfigError(PalError, ValueError):
         line: The line, from 1, or None.
         column: The column, from 1, or None.
         reason: ``no-server`` if nothing sets SERVERNAME; ``outranked`` or ``not-saved`` from
-            ``save_servername``; else empty.
+            ``save_servername``; ``no-loan`` or a name that begins with ``loan-`` if a seat cannot
+            be borrowed or returned; else empty.
     """
 
     reason: str = ""
@@ -158,6 +160,8 @@ class CheckoutDenied(PalError):
         reason: The protocol's name of the problem.
     """
 
+    _is_for_loan = False
+
     def __init__(
         self, message: str, *, feature: str, reason: str, advice: str = "", code: int | None = None
     ) -> None:
@@ -168,7 +172,8 @@ class CheckoutDenied(PalError):
     @property
     def user_message(self) -> str:
         """See `PalError`."""
-        return translate(DENIALS.get(self.reason, DENIED), feature=self.feature)
+        texts = LOAN_DENIALS if self._is_for_loan else DENIALS
+        return translate(texts.get(self.reason, DENIED), feature=self.feature)
 
 
 class SeatsTaken(CheckoutDenied):

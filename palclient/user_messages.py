@@ -55,6 +55,13 @@ DENIALS = {
     ),
 }
 
+# For a loan, these reasons are mostly those of EXCLUDE_BORROW and INCLUDE_BORROW.
+LOAN_DENIALS = {
+    **DENIALS,
+    "excluded": DENIALS["not-borrowable"],
+    "not-included": DENIALS["not-borrowable"],
+}
+
 _NOT_SECURE = mark(
     "No secure connection to the license server can be made. Check the name of the server and the"
     " date of this computer, or ask your administrator."
@@ -130,6 +137,29 @@ LOCAL_REFUSALS = {
 CLOCK_IS_RIGHT = mark("If they are right, ask your supplier for a newly issued license.")
 
 CONFIG_PROBLEMS = {
+    "no-loan": mark("No license is borrowed on this computer, so there is nothing to return."),
+    "loan-not-needed": mark(
+        "This license is on your computer and works without a network, so you need not borrow it."
+    ),
+    "loan-in-use": mark(
+        "Another program or window uses the borrowed license. Close it, and try again."
+    ),
+    "loan-busy": mark(
+        "The license is just being borrowed or returned. Check your network connection, and try"
+        " again in a moment."
+    ),
+    "loan-foreign": mark(
+        "The borrowed license belongs to another computer or user, or was changed, so it cannot be"
+        " returned here. It ends by itself."
+    ),
+    "loan-other-servers": mark(
+        "The license was borrowed from another license server, and can only be returned there. Ask"
+        " your administrator."
+    ),
+    "loan-not-saved": mark(
+        "The borrowed license cannot be saved on this computer. Free some disk space, or ask your"
+        " administrator."
+    ),
     "not-copied": mark(
         "The license file is good, but could not be saved on this computer. Ask your administrator."
     ),

@@ -160,6 +160,7 @@ def test_a_grant_has_all_members_of_the_protocol(triad: VirtualTriad) -> None:
         "granted_at": answer.body["granted_at"],
         "nonce": "n1",
         "waited_s": 0.0,
+        "borrow_limit_s": 7 * 24 * 3600.0,
     }
 
 
