@@ -52,8 +52,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A bundle needs the C library of the system that has built it, or a later one.
-        os: [ubuntu-22.04, windows-latest]
+        os: [ubuntu-latest, windows-latest]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 30
     steps:
@@ -63,8 +62,15 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      - run: python -m pip install --require-hashes -r requirements/bundle.txt
-      - run: python -m tools.bundle
+      # The Python of the runner would tie the zip to the runner's C library.
+      - if: runner.os == 'Linux'
+        uses: mamba-org/setup-micromamba@v2
+      - if: runner.os == 'Linux'
+        run: make bundle GLIBC=2.28
+      - if: runner.os == 'Windows'
+        run: |
+          python -m pip install --require-hashes -r requirements/bundle.txt
+          python -m tools.bundle
       - run: python -m pip install --require-hashes -r requirements/dev.txt
       - run: python -m pip install --no-deps --no-build-isolation --editable .
       - run: python -m pytest tests/bundle/test_bundle.py

@@ -88,6 +88,10 @@ def test_it_finds_etcd_beside_itself(bundle, tmp_path):
     (tmp_path / "license.dat").write_text(text)
     run(bundle / "palserver", "etcd-certificates", "--license", tmp_path, tmp_path)
     flags = "--license", tmp_path, "--state-dir", tmp_path, "--node", "primary", "--with-etcd"
+    if (bundle / "etcd").exists():  # make test-bundle ETCD=PATH
+        assert "Would serve" in run(bundle / "palserver", "check", *flags)
+        assert "\netcd 3." in (bundle / "licenses" / "INDEX.txt").read_text("utf-8")
+        (bundle / "etcd").unlink()
     assert f"neither in {bundle} nor" in run(bundle / "palserver", "check", *flags, code=2)
     (bundle / "etcd").touch(0o755)
     assert "Would serve" in run(bundle / "palserver", "check", *flags)

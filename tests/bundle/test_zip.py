@@ -1,10 +1,13 @@
 """How the folder of the bundle is packed."""
 
+import shutil
 import stat
 import zipfile
 
-from tests.systems import needs_posix
-from tools.bundle.__main__ import write_zip
+import pytest
+
+from tests.systems import needs_linux, needs_posix
+from tools.bundle.__main__ import check_glibc, find_etcd, write_zip
 
 
 @needs_posix("modes of files")
@@ -16,3 +19,33 @@ def test_every_account_can_use_what_was_built_in_private(tmp_path):
     with zipfile.ZipFile(write_zip(folder, tmp_path / "out")) as made:
         modes = {each.filename: stat.S_IMODE(each.external_attr >> 16) for each in made.infolist()}
     assert modes == {"palserver/": 0o755, "palserver/program": 0o755, "palserver/text": 0o644}
+
+
+@needs_linux("glibc")
+@pytest.mark.skipif(not shutil.which("objdump"), reason="needs objdump, of binutils")
+def test_a_binary_that_needs_a_newer_c_library_stops_the_build(tmp_path, capsys):
+    """Versions compare as numbers: each system of today has more than 2.9."""
+    (tmp_path / "deep").mkdir()
+    shutil.copy(shutil.which("ls"), tmp_path / "deep" / "library")
+    (tmp_path / "text").write_text("GLIBC_9.99")
+    check_glibc(tmp_path, "2.999")
+    assert capsys.readouterr().err == ""
+    with pytest.raises(SystemExit, match=r"deep/library needs glibc 2\.\d\d\n"):
+        check_glibc(tmp_path, "2.9")
+
+
+@needs_posix("a script in the place of etcd")
+def test_etcd_comes_with_its_license_and_another_program_is_refused(tmp_path):
+    program = tmp_path / "etcd"
+    with pytest.raises(SystemExit, match="ETCD must be the program"):
+        find_etcd(tmp_path)
+    program.write_text("#!/bin/sh\necho etcdctl version: 3.5.30\n")
+    program.chmod(0o755)
+    with pytest.raises(SystemExit, match="does not call itself so"):
+        find_etcd(program)
+    program.write_text("#!/bin/sh\necho etcd Version: 3.5.30\n")
+    found, part = find_etcd(tmp_path)
+    assert (found, part.version) == (program, "3.5.30")
+    assert "Apache License" in part.texts[0].read_text()
+    (tmp_path / "LICENSE").touch()
+    assert find_etcd(program)[1].texts == (tmp_path / "LICENSE",)

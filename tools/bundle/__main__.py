@@ -79,11 +79,13 @@ def main() -> None:
     work = ROOT / "build" / f"bundle-{name_system()}"
     shutil.rmtree(work, ignore_errors=True)
     places = ["--workpath", str(work / "work"), "--distpath", str(work)]
-    freeze = [sys.executable, "-m", "PyInstaller", "--log-level", "WARN", *places]
-    # Wheels need libgcc, which PyInstaller would take from this system although conda has its own.
-    is_conda = sys.platform == "linux" and Path(sys.base_prefix, "conda-meta").exists()
-    libraries = {"LD_LIBRARY_PATH": f"{sys.base_prefix}/lib"} if is_conda else {}
-    subprocess.run([*freeze, str(HERE / "bundle.spec")], env=os.environ | libraries, check=True)
+    freeze = [sys.executable, "-m", "PyInstaller", *places, str(HERE / "bundle.spec")]
+    env = os.environ | {"PYI_LOG_LEVEL": "WARN"}
+    if sys.platform == "linux" and Path(sys.base_prefix, "conda-meta").exists():
+        # Wheels need libgcc, which PyInstaller would take from this system, not from conda. It
+        # also warns twenty times that a virtual environment is no environment of conda.
+        env |= {"LD_LIBRARY_PATH": f"{sys.base_prefix}/lib", "PYI_LOG_LEVEL": "ERROR"}
+    subprocess.run(freeze, env=env, check=True)
 
     own = [work, HERE, *(ROOT / name for name in ("palclient", "palserver", "fakeserver"))]
     sources = map(Path, json.loads((work / "sources.json").read_bytes()))
