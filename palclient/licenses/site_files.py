@@ -30,7 +30,7 @@ def read_licenses(paths: Iterable[str | os.PathLike[str]]) -> list[LicenseFile]:
     """
     named = {
         path: list_licenses(path) if _is_folder(Path(path)) else None
-        for path in map(os.fspath, paths)
+        for path in [os.fspath(each) for each in paths]
     }
     _check_total_size(named)
     files: list[LicenseFile] = []

@@ -79,9 +79,9 @@ def read_decoded(source: Source, log: DiagnosticLog) -> tuple[str, str | None, b
     try:
         text, encoding = decode_whole(raw, name)
     except ConfigError as error:
-        what = f"The file begins as {wide}, but here it has another encoding or is cut off."
+        what = f"The file begins as {wide}, but a part has another encoding or is cut off."
         text = raw.decode(wide, "replace").removeprefix("\ufeff").replace("\0", "\ufffd")
-        log.error(Token(line=error.line or 1), what, error.advice)  # noqa: TRY400 - no logger
+        log.error(Token(), what, error.advice)  # noqa: TRY400 - no logger
         return text, path, True
     if wide:
         advice = "Older versions and other license servers do not read it; save it as UTF-8."

@@ -111,7 +111,7 @@ def test_lint_knows_a_local_renewal(sign, run, start, is_seamless):
     "zone, now, is_over",
     [("EAST-13", "2040-06-30 20:00", False), ("WEST8", "2040-07-01 01:30", True)],
 )
-def test_show_and_lint_use_the_day_in_utc(sign, run, monkeypatch, zone, now, is_over):
+def test_show_and_lint_use_the_day_in_utc(sign, run, zone, now, is_over):
     class Clock(datetime):
         @classmethod
         def now(cls, tz=None):
@@ -120,7 +120,7 @@ def test_show_and_lint_use_the_day_in_utc(sign, run, monkeypatch, zone, now, is_
 
     sign(YEAR)
     try:
-        with monkeypatch.context() as patch:
+        with pytest.MonkeyPatch.context() as patch:
             patch.setattr(summary, "datetime", Clock)
             patch.setenv("TZ", zone)
             time.tzset()
