@@ -6,10 +6,14 @@ import asyncio
 import logging
 import socket
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, closing, suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any
 
 from palclient.errors import ConfigError, PalError
+from palclient.licenses.file.server_lines import ServerLine
 from palclient.platforms.loops import new_server_loop
 from palclient.platforms.owners import explain_unwritable
 from palserver.model.addresses import is_loopback, named
@@ -77,6 +81,7 @@ class Server:
         settings, sockets_limit = self._settings, raise_descriptor_limit()
         files = read_site(settings)
         settings = with_defaults(settings, files)
+        files = replace(files, settings=settings)
         async with AsyncExitStack() as stack:
             lock = stack.enter_context(closing(LicenseLock()))
             lock.hold(files.license, files.server)
@@ -108,7 +113,8 @@ class Server:
             execute = recording(admin.execute, node.events)
             web = WebServer(node, sockets_limit, execute)
             last.push_async_callback(web.close)
-            await stack.enter_async_context(accept_commands(settings.state_dir, execute))
+            local = partial(_execute_locally, admin, execute)
+            await stack.enter_async_context(accept_commands(settings.state_dir, local))
             await self._serve(node, web, admin, sockets)
 
     async def _serve(
@@ -141,13 +147,22 @@ class Server:
                 await execute("reread", {"by": {"user": "SIGHUP"}})
 
 
-def read_site(settings: Settings) -> Files:
+async def _execute_locally(
+    admin: Administration, execute: Execute, command: str, arguments: Mapping[str, Any]
+) -> Mapping[str, object]:
+    """Add ``check``. It reads any file that it is given, so no other machine may ask for it."""
+    if command == "check":
+        return await admin.check(arguments["flags"], read_site)
+    return await execute(command, arguments)
+
+
+def read_site(settings: Settings, running: ServerLine | None = None) -> Files:
     """Return the files of a single server, or of one in a triad. Blocks. Raises ConfigError."""
     if not settings.uses_etcd:
-        return read_files(settings)
+        return read_files(settings, running)
     from palserver.triad.configuration import read_triad_files
 
-    return read_triad_files(settings)
+    return read_triad_files(settings, running)
 
 
 def _open_node(

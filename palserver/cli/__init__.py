@@ -6,10 +6,8 @@ import argparse
 import io
 import json
 import os
-import re
 import sys
 from collections.abc import Sequence
-from typing import NoReturn
 
 from palclient import __version__
 from palclient.errors import ConfigError, PalError
@@ -27,6 +25,7 @@ from palserver.cli import (
     run,
     service,
 )
+from palserver.cli.arguments import Parser
 from palserver.state.admin_channel import NotRunning
 
 COMMANDS = {
@@ -46,16 +45,9 @@ COMMANDS = {
 FAILED, USAGE, NO_SERVER, INTERRUPTED = 1, 2, 5, 130
 
 
-class _Parser(argparse.ArgumentParser):
-    def error(self, message: str) -> NoReturn:
-        # `palclient triad` has such a flag.
-        message = re.sub(r"(--access-key[ =])\S+", r"\1***", message)
-        raise ConfigError(f"{self.prog}: {message}", advice=f"See `{self.prog} --help`.")
-
-
 def new_parser() -> argparse.ArgumentParser:
     """Return the parser of all commands."""
-    parser = _Parser(prog="palserver", description="The license server for palclient.")
+    parser = Parser(prog="palserver", description="The license server for palclient.")
     parser.add_argument("--version", action="version", version=f"palserver {__version__}")
     commands = parser.add_subparsers(metavar="COMMAND", required=True)
     for name, module in COMMANDS.items():

@@ -3,10 +3,22 @@
 from __future__ import annotations
 
 import argparse
+import re
 from pathlib import Path
+from typing import NoReturn
 
 from palclient.errors import ConfigError
 from palserver.state.state_folder import default_state_dir, used_state_dir
+
+
+class Parser(argparse.ArgumentParser):
+    """A parser whose errors are ConfigError."""
+
+    def error(self, message: str) -> NoReturn:
+        """Raise the error, without a secret."""
+        # `palclient triad` has such a flag.
+        message = re.sub(r"(--access-key[ =])\S+", r"\1***", message)
+        raise ConfigError(f"{self.prog}: {message}", advice=f"See `{self.prog} --help`.")
 
 
 def path(text: str) -> Path:
@@ -32,11 +44,6 @@ def add_state_dir(parser: argparse.ArgumentParser) -> None:
         default = "none"
     meaning = f"the server's folder for seats, history and log (default {default})"
     parser.add_argument("--state-dir", metavar="DIR", type=path, help=meaning)
-
-
-def state_dir(arguments: argparse.Namespace) -> Path:
-    """Return the state folder that was named, or the default."""
-    return arguments.state_dir or default_state_dir()
 
 
 def administered_dir(arguments: argparse.Namespace) -> Path:

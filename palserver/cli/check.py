@@ -11,8 +11,8 @@ from typing import Any
 from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import reread, run
-from palserver.cli.arguments import administered_dir
 from palserver.state.admin_channel import send_command
+from palserver.state.state_folder import used_state_dir
 
 SUMMARY = "say what `palserver run` with these flags would serve, and what is wrong; start nothing"
 
@@ -25,15 +25,51 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Print the result. Raises ConfigError if a start would fail, or a reread be refused."""
+    from palserver.site.changes import FORCE
+
+    folder = run.named_values(arguments).get("state_dir") or used_state_dir()
+    result = _ask_server(arguments, folder) or _check_here(arguments, folder)
+    if result["problems"]:
+        refusal = f"The server that runs with {folder} would refuse these files."
+        raise ConfigError("\n".join(result["problems"]), advice=f"{refusal} {FORCE}")
+    if arguments.json:
+        print(json.dumps(result))
+    else:
+        reread.show(result, "Would serve", "Would change")
+
+
+def _ask_server(arguments: argparse.Namespace, folder: Path) -> dict[str, Any] | None:
+    """Return what the running server finds with its settings and rights; None without one."""
+    try:
+        licenses = send_command(folder, "served")["served"]["licenses"]
+    except PalError:
+        return None
+    try:
+        return send_command(folder, "check", flags=run.given_flags(arguments))
+    except ConfigError as error:
+        own = {each for name in licenses for each in (Path(name), Path(name).parent)}
+        if arguments.config or not arguments.license or not own.isdisjoint(arguments.license):
+            advice = f"The server that runs with {folder} has found this, with its own rights."
+            raise ConfigError(error.message, advice=f"{error.advice} {advice}".strip()) from error
+        # Files in another place, such as the administrator's home, may be tried before their copy.
+        result = _check_here(arguments, folder)
+        result["warnings"].append(
+            f"The running server could not use this as it is: {error.message}"
+        )
+        return result
+    except PalError:  # a release before 0.4.0 lacks the command
+        return None
+
+
+def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     from palserver.process import read_site
     from palserver.serving.administration import describe_files
     from palserver.site import machine
     from palserver.site.access_keys import key_alerts
-    from palserver.site.changes import FORCE, Comparison, Held, Served, compare
+    from palserver.site.changes import Comparison, Held, Served, compare
     from palserver.site.disk import OptionsMemory
     from palserver.site.files import refusal_alerts, with_defaults
 
-    folder = administered_dir(arguments)
     settings = replace(run.settings_of(arguments), state_dir=folder)
     files = read_site(settings)
     settings = with_defaults(settings, files)
@@ -58,11 +94,4 @@ def execute(arguments: argparse.Namespace) -> None:
         held = list(map(Held._make, running["held"]))
         old = Served.from_json(running["served"])
         changes, harms = compare(old, Served.of(files), held, clock.wall_s())
-    if harms:
-        refusal = f"The server that runs with {folder} would refuse these files."
-        raise ConfigError("\n".join(harms), advice=f"{refusal} {FORCE}")
-    result = describe_files(files, changes, harms, alerts)
-    if arguments.json:
-        print(json.dumps(result))
-    else:
-        reread.show(result, "Would serve", "Would change")
+    return describe_files(files, changes, harms, alerts)

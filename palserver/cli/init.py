@@ -15,12 +15,13 @@ from palclient.folders import is_frozen
 from palclient.licenses.file.signing import new_key, read_key, write_key
 from palclient.licenses.machine import machine_ids
 from palclient.licenses.request import Server, check_one_machine
+from palserver.cli import run, settings_file
 from palserver.cli.arguments import path
 from palserver.model.addresses import DEFAULT_PORTS, is_loopback
 from palserver.site.machine import own_addresses
 from palserver.site.settings import KEY_FILE
 
-SUMMARY = "make this server's key, and the request for its license"
+SUMMARY = "make this server's key and settings, and the request for its license"
 
 REQUEST_FILE = "request.json"
 
@@ -28,14 +29,14 @@ REQUEST_FILE = "request.json"
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add = parser.add_argument
-    meaning = f"where to write {KEY_FILE} and {REQUEST_FILE}; a key that is there is kept"
+    meaning = f"for {KEY_FILE} and {settings_file.NAME}, which are kept, and {REQUEST_FILE}"
     add("folder", metavar="DIR", type=path, help=meaning)
     add("--name", metavar="HOST", help="by which clients reach it (default: this machine's name)")
     add("--port", type=int, default=DEFAULT_PORTS[0], help="of the server (default %(default)s)")
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Write the two files, and say what comes next."""
+    """Write the three files, and say what comes next."""
     folder, hostid = arguments.folder, _find_hostid()
     name = socket.gethostname() if arguments.name is None else arguments.name
     try:
@@ -46,6 +47,7 @@ def execute(arguments: argparse.Namespace) -> None:
         _make_folder(folder)
         server = Server(name=name, hostid=hostid, port=arguments.port, key=_keep_key(folder))
         (folder / REQUEST_FILE).write_bytes(server.as_request())
+        flags = _keep_settings(folder / settings_file.NAME, _find_listen(name))
     except OSError as error:
         raise ConfigError(
             f"Cannot write {error.filename or folder}: {explain(error)}.",
@@ -53,7 +55,7 @@ def execute(arguments: argparse.Namespace) -> None:
         ) from error
     print(f"Wrote {folder / REQUEST_FILE} for {server.port}@{name} with the host ID {hostid}.")
     print(f"Send it to the publisher, and save the license that you get in {folder}.")
-    print(f"Then start the server, as an administrator:\n\n    {_next_command(folder, name)}")
+    print(f"Then start the server, as an administrator:\n\n    {_next_command(flags)}")
 
 
 def _warn(text: str) -> None:
@@ -62,11 +64,8 @@ def _warn(text: str) -> None:
 
 def _find_hostid() -> str:
     for own in machine_ids()[:1]:
-        if not own.lasting:
-            _warn(
-                f"{own.interface} is a virtual interface, as in a container. Give it a fixed"
-                " address, or the license is void when it is created again."
-            )
+        if own.warning:
+            _warn(own.warning)
         return own.hostid
     _warn("This machine has no Ethernet address, so its name is its host ID.")
     check_one_machine(hostid := f"HOSTNAME={socket.gethostname()}")
@@ -97,14 +96,36 @@ def _keep_key(folder: Path) -> str:
     return key.public.hex()
 
 
-def _next_command(folder: Path, name: str) -> str:
-    words = [sys.executable if is_frozen() else "palserver", "service", "--install"]
-    words += ["--license", str(folder)]
+def _find_listen(name: str) -> str | None:
+    """Return the ``--listen`` that a server with this name needs."""
     if is_loopback(name) or name.lower() == "localhost":
         _warn(f"Other computers cannot reach {name}. For them, repeat this with another --name.")
     elif not own_addresses(name):
         _warn(f"Here {name} is not a name of this machine. If it is wrong, repeat this command.")
-        words += ["--listen", "0.0.0.0"]  # noqa: S104
+        return "0.0.0.0"  # noqa: S104
+    return None
+
+
+def _keep_settings(file: Path, listen: str | None) -> list[str]:
+    """Write the settings unless the file exists, and return the flags of the service."""
+    flags = ["--config", str(file)]
+    if not os.path.lexists(file):
+        values = {"license": ".", **({"listen": listen} if listen else {})}
+        file.write_text(settings_file.template(run.new_parser(), values), "utf-8")
+        file.chmod(0o644)  # whatever the umask, the account of a service must read it
+        print(f"Wrote the settings {file}{f', which include --listen {listen}' * bool(listen)}.")
+        return flags
+    print(f"Kept the settings {file}.")
+    try:
+        has_listen = "listen" in settings_file.read(file, run.new_parser())
+    except ConfigError as error:
+        _warn(error.message)
+        return flags
+    return [*flags, "--listen", listen] if listen and not has_listen else flags
+
+
+def _next_command(flags: list[str]) -> str:
+    words = [sys.executable if is_frozen() else "palserver", "service", "--install", *flags]
     if os.name == "nt":
         return subprocess.list2cmdline(words)
     return shlex.join([*words, "--user", "palserver"])

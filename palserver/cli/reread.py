@@ -11,7 +11,7 @@ from typing import Any
 from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.state.admin_channel import send_command
 
-SUMMARY = "make the running server read its license, options and certificate again"
+SUMMARY = "make the running server read its settings, license, options and certificate again"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -39,5 +39,7 @@ def show(result: Mapping[str, Any], serves: str, changed: str) -> None:
         print(seats)
     for change in result.get("changes", ()):
         print(f"{changed}: {change}")
+    for key, change in result.get("after_restart", {}).items():
+        print(f"Waits for a restart: {key}, {change}.")
     for warning in [*result.get("problems", ()), *result["warnings"]]:
         print(f"Warning: {warning}", file=sys.stderr)

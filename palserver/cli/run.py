@@ -8,30 +8,37 @@ import ipaddress
 import os
 import re
 import signal
-from dataclasses import fields
+from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
+from typing import Any
 
-from palserver.cli import etcd_config
-from palserver.cli.arguments import add_license, add_state_dir, path, state_dir
+from palclient.errors import ConfigError
+from palserver.cli import etcd_config, settings_file
+from palserver.cli.arguments import Parser, add_license, add_state_dir, path
 from palserver.install import systemd
 from palserver.model.roles import ROLES
 from palserver.site.access_keys import LEAST_CHARACTERS
-from palserver.site.settings import DEFAULT_TTL_S, Settings
+from palserver.site.settings import DEFAULT_TTL_S, DEFAULT_WARN_DAYS, Origin, Settings
+from palserver.state.state_folder import default_state_dir
 from palserver.triad.member_config import DEFAULT_PORT
 from palserver.wire.codec import TTL_LIMIT_S
 
 SUMMARY = "serve a license until stopped"
 
 SHORTEST_TTL_S = 0.1
+WARN_LIMIT_DAYS = 3650
 
 OBJECTS_PER_COLLECTION = 20_000
 """With Python's 700, each batch of requests is searched for garbage while it is still in use."""
 
 
-def add_arguments(parser: argparse.ArgumentParser, *, needs_license: bool = True) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add a flag for each member of `Settings`."""
     add = parser.add_argument
-    add_license(parser, required=needs_license)
+    meaning = f"a file like the {settings_file.NAME} of `init`, with these flags as its keys"
+    add("--config", metavar="FILE", type=path, help=meaning)
+    add_license(parser, required=False)
     for flag, meaning in {
         "--options": "the options file (default: that of the VENDOR line, or else VENDOR.opt"
         " beside the license)",
@@ -79,6 +86,12 @@ def add_arguments(parser: argparse.ArgumentParser, *, needs_license: bool = True
         action="append",
         default=[],
         help="another name of this server, for curl and browsers; may be repeated",
+    )
+    add(
+        "--warn-days",
+        metavar="N",
+        type=days,
+        help=f"warn this long before a license or certificate ends (default {DEFAULT_WARN_DAYS})",
     )
     add("--node", choices=ROLES, help="the SERVER line, if several have this machine's host ID")
     _add_etcd_arguments(parser)
@@ -132,6 +145,14 @@ def connections(text: str) -> int:
     return int(text)
 
 
+def days(text: str) -> int:
+    """Read a number of days."""
+    if not text.isdecimal() or int(text) > WARN_LIMIT_DAYS:
+        wanted = f"a whole number from 0 to {WARN_LIMIT_DAYS}"
+        raise argparse.ArgumentTypeError(f"must be {wanted}, got {text!r}")
+    return int(text)
+
+
 def address(text: str) -> str:
     """Read an IP address or network."""
     try:
@@ -141,23 +162,92 @@ def address(text: str) -> str:
         raise argparse.ArgumentTypeError(f"must be {wanted}, got {text!r}") from None
 
 
+def new_parser() -> argparse.ArgumentParser:
+    """Return a parser of these flags alone."""
+    parser = Parser(prog="palserver run", allow_abbrev=False)
+    add_arguments(parser)
+    return parser
+
+
+def _given(arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return the values of the flags that were given."""
+    defaults = vars(new_parser().parse_args([]))
+    return {k: v for k, v in vars(arguments).items() if k in defaults and v != defaults[k]}
+
+
+def _outrank(lower: Mapping[str, Any], higher: Mapping[str, Any]) -> dict[str, Any]:
+    """Join two sets of values. One way to reach etcd also replaces the other way."""
+    gone = {"with_etcd", "etcd_port", "etcd_program"} if "etcd" in higher else set()
+    gone |= {"etcd"} if "with_etcd" in higher else set()
+    return {name: value for name, value in lower.items() if name not in gone} | {**higher}
+
+
+def _read_file(given: Mapping[str, Any]) -> dict[str, Any]:
+    return settings_file.read(given["config"], new_parser()) if "config" in given else {}
+
+
+def named_values(arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return what the flags and their file set, without defaults. Raises ConfigError."""
+    given = _given(arguments)
+    return _outrank(_read_file(given), given)
+
+
 def settings_of(arguments: argparse.Namespace) -> Settings:
-    """Return the settings that the flags give."""
-    first, *more = arguments.license or [systemd.USUAL_LICENSE]
-    named = {"overridden": [], **vars(arguments), "license": first, "more_licenses": more}
-    given = {field.name: named[field.name] for field in fields(Settings)}
-    given |= {name: tuple(value) for name, value in given.items() if isinstance(value, list)}
-    return Settings(**given | {"state_dir": state_dir(arguments)})
+    """Return the settings that the flags and their file give. Raises ConfigError."""
+    return _load(_given(arguments), tuple(getattr(arguments, "overridden", ())))
+
+
+def _load(
+    given: Mapping[str, Any], overridden: tuple[tuple[str, Path], ...], more: Sequence[str] = ()
+) -> Settings:
+    """Return the settings of the ``given`` values, and of ``more`` flags that outrank them."""
+    if more:
+        further = _given(new_parser().parse_args(more))
+        # Another file stands for itself, as it would in a service that is installed with it.
+        if further.get("config") not in {None, given.get("config")}:
+            given, overridden = {k: v for k, v in given.items() if k == "state_dir"}, ()
+        given = _outrank(given, further)
+    in_file = _read_file(given)
+    values = _outrank(in_file, given)
+    if "config" in given and "etcd_program" in given and not values.get("with_etcd"):
+        del values["etcd_program"]  # `service` has added the flag, and the file has changed since
+    if "license" not in values:
+        if "config" in given:
+            advice = "For the licenses in the folder of this file, add the line: license = ."
+            raise ConfigError(f"{given['config']} names no license.", advice=advice)
+        advice = f"Add --config with the {settings_file.NAME} of `init`, or --license PATH."
+        raise ConfigError("--license or --config is required.", advice=advice)
+    outranked = [k.replace("_", "-") for k, v in in_file.items() if v != values.get(k, False)]
+    first, *others = values.pop("license")
+    values = {k: tuple(v) if isinstance(v, list) else v for k, v in values.items()}
+    return Settings(
+        **values | {"state_dir": values.get("state_dir") or default_state_dir()},
+        license=first,
+        more_licenses=tuple(others),
+        overridden=overridden,
+        origin=Origin(given.keys(), outranked, partial(_load, given, overridden)),
+    )
 
 
 def flags_of(settings: Settings) -> list[str]:
-    """Return the flags that give these settings."""
-    flags = [word for flag, value in settings.overridden for word in (flag, str(value))]
-    special = {"license": settings.licenses, "more_licenses": (), "overridden": ()}
-    for field in fields(Settings):
-        value = special.get(field.name, getattr(settings, field.name))
-        for each in value if isinstance(value, tuple) else (value,):
-            flag = f"--{field.name.replace('_', '-')}"
+    """Return the flags that give these settings. What their file says stays in the file."""
+    values = settings.values()
+    if settings.config and settings.origin:
+        values = {name: value for name, value in values.items() if name in settings.origin.flags}
+    overridden = [word for flag, value in settings.overridden for word in (flag, str(value))]
+    return [*overridden, *_as_flags(values)]
+
+
+def given_flags(arguments: argparse.Namespace) -> list[str]:
+    """Return the flags that were given, with absolute paths."""
+    return _as_flags(_given(arguments))
+
+
+def _as_flags(values: Mapping[str, Any]) -> list[str]:
+    flags = []
+    for name, value in values.items():
+        flag = f"--{name.replace('_', '-')}"
+        for each in value if isinstance(value, tuple | list) else (value,):
             if each is True:
                 flags.append(flag)
             elif each is not None and each is not False:

@@ -6,18 +6,19 @@ import argparse
 import getpass
 import re
 import sys
-from collections.abc import Iterable
-from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import run
 from palserver.install import systemd
-from palserver.install.account import create_missing, find_unreadable, hand_over
-from palserver.install.program import name_etcd
-from palserver.site.settings import Settings
+from palserver.install.account import create_missing, find_unreadable, find_unwritable, hand_over
+from palserver.install.program import Installed
 from palserver.state.state_folder import SERVICE_FOLDER
+
+if TYPE_CHECKING:
+    from palserver.site.files import Files
 
 SUMMARY = "print or install a service that does `palserver run` with these flags"
 
@@ -36,10 +37,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--user",
         type=account,
         help="run as this account, by default with the state in /var/lib/NAME (default: as you);"
-        " --install creates it if it is missing."
+        " --install creates it if it is missing, and with --config keeps that of the service."
         " On Windows: LocalService, NetworkService or LocalSystem (the default)",
     )
-    run.add_arguments(parser, needs_license=False)
+    run.add_arguments(parser)
 
 
 def name(text: str) -> str:
@@ -78,57 +79,72 @@ def _own_account() -> str:
 
 
 def _execute_for_systemd(arguments: argparse.Namespace) -> None:
+    from palserver.cli import service_settings
+
+    name = arguments.name
     if arguments.uninstall:
-        print(f"Removed {systemd.uninstall(arguments.name)}. The state folder stays.")
+        print(f"Removed {systemd.uninstall(name)}. The state folder stays.")
         return
-    settings = run.settings_of(arguments)
-    if arguments.license is None:
-        print(f"Without --license the service reads {settings.license}.", file=sys.stderr)
-    if arguments.user and not arguments.state_dir:
-        settings = replace(settings, state_dir=SERVICE_FOLDER.with_name(arguments.name))
-    user = arguments.user or _own_account()
-    settings = name_etcd(settings)
+    if arguments.license is None and arguments.config is None:
+        arguments.license = [systemd.USUAL_LICENSE]
+        print(f"Without --license the service reads {systemd.USUAL_LICENSE}.", file=sys.stderr)
+    installed = systemd.read_installed(name)
+    old = service_settings.read_old(installed)
+    kept_user = installed.user if installed and arguments.config else None
+    user = arguments.user or kept_user or _own_account()
+    # The state folder of the earlier account would be closed to another one.
+    same = old if installed and installed.user == user else None
+    state_dir = SERVICE_FOLDER.with_name(name) if arguments.user or kept_user else None
+    settings = service_settings.new_settings(arguments, same, state_dir)
     unit = systemd.unit(run.flags_of(settings), settings.state_dir, user)
-    if arguments.install:
-        _install(arguments.name, unit, settings, user)
-    else:
+    service_settings.warn_of_losses(old, settings)
+    if installed and installed.user != user:
+        service_settings.warn(
+            f"The service will run as {user}, not as {installed.user}. To keep that account, repeat"
+            f" this command with --user {installed.user}."
+        )
+    if not arguments.install:
         print(unit, end="")
-
-
-def _install(name: str, unit: str, settings: Settings, user: str) -> None:
-    from palserver.process import read_site
-
-    files = read_site(settings)
-    named = [*files.license_paths, *files.paths, *settings.paths(), files.key_path]
-    paths = [Path(each) for each in named if each]
-    folders = {Path(each).parent for each in files.license_paths}
-    # Files in other folders, such as a certificate of the machine, may have other readers.
-    own = [each for each in paths if each.parent in folders]
-    try:
-        installed = systemd.install(name, unit, lambda: _prepare_account(user, own))
-    except PalError as error:
-        closed = find_unreadable(user, [Path(sys.executable), *paths])
-        if closed is None or isinstance(error, ConfigError):
-            raise
-        raise PalError(
-            f"{error.message} The account {user} cannot read {closed}.",
-            advice="Put the program below /opt and its files into /etc/palserver, or correct the"
-            " permissions of that file and its folders. Then repeat this command.",
-        ) from error
-    print(f"Installed {installed}.")
+        return
+    files = service_settings.check_start(old, settings)
+    path = systemd.install(name, unit, lambda: _prepare_account(name, user, files, installed))
+    print(f"Installed {path}.")
     print(f"`systemctl status {name}` shows whether it serves.")
-    warnings = [each.text for each in files.alerts_at(clock.wall_s())]
+    warnings = [*settings.remarks, *(each.text for each in files.alerts_at(clock.wall_s()))]
     if files.key_path and find_unreadable(user, [files.key_path]):
         warnings.append(
             f"The account {user} cannot read {files.key_path}, so applications that check"
             " signatures get no seat. Give it that file with chown, and repeat this command."
         )
     for warning in warnings:
-        print(f"Warning: {warning}", file=sys.stderr)
+        service_settings.warn(warning)
 
 
-def _prepare_account(user: str, paths: Iterable[Path]) -> None:
+def _prepare_account(name: str, user: str, files: Files, installed: Installed | None) -> None:
+    """Give the account its files. Raises PalError if the service could not start with it."""
+    needed = [*map(Path, (*files.license_paths, *files.paths)), *files.settings.paths()]
+    key = [files.key_path] if files.key_path else []
+    folders = {Path(each).parent for each in files.license_paths}
     if create_missing(user):
         print(f"Created the account {user}.")
-    for path in hand_over(user, paths):
+    # Files in other folders, such as a certificate of the machine, may have other readers.
+    for path in hand_over(user, [each for each in (*needed, *key) if each.parent in folders]):
         print(f"{path} now belongs to {user}.")
+    if systemd.has_added_rights(name):
+        return
+    # A server starts without the key, but one that signs its answers today must go on signing.
+    if installed and not find_unreadable(installed.user, key):
+        needed += key
+    if closed := find_unreadable(user, [Path(sys.executable), *needed]):
+        raise PalError(
+            f"The account {user} cannot read {closed}. No service was changed.",
+            advice="Put the program below /opt and its files into /etc/palserver, or correct the"
+            " permissions of that file and its folders. Then repeat this command.",
+        )
+    folder = files.settings.state_dir
+    # systemd itself makes a folder there, and gives it to the account.
+    if folder.parent != SERVICE_FOLDER.parent and (closed := find_unwritable(user, folder)):
+        raise PalError(
+            f"The account {user} cannot write {closed}. No service was changed.",
+            advice=f"Create the state folder {folder}, and give it to {user} with chown.",
+        )

@@ -8,14 +8,13 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from pathlib import Path
 
 from palclient.errors import ConfigError, PalError, explain
 from palclient.platforms.files import open_private, restrict
 from palserver import clock
-from palserver.cli import run
-from palserver.install.program import name_etcd, own_command
-from palserver.site.machine import find_addresses, find_place
+from palserver.cli import run, service_settings
+from palserver.install.program import Installed, own_command, split_windows_command
 from palserver.site.settings import Settings
 from palserver.state.state_folder import SERVICE_FOLDER, default_state_dir, make_own_folder
 
@@ -29,6 +28,7 @@ ACCOUNTS = {
     "localservice": (r"NT AUTHORITY\LocalService", ("S-1-5-19",)),
     "networkservice": (r"NT AUTHORITY\NetworkService", ("S-1-5-20",)),
 }
+DESCRIPTION = "palserver license server"
 FAILURE = "failure.txt"
 """In the state folder: why the service has ended. It may end before it has a log."""
 
@@ -45,41 +45,52 @@ def execute(arguments: argparse.Namespace) -> None:
             services.delete(name)
         print(f"Removed the service {name}. The state folder stays.")
         return
-    if arguments.license is None:
-        raise ConfigError("The service needs a license file.", advice="Add --license FILE.")
-    state_dir = arguments.state_dir or SERVICE_FOLDER.with_name(name)
-    settings = replace(run.settings_of(arguments), state_dir=state_dir)
+    if arguments.license is None and arguments.config is None:
+        advice = "Add --config FILE, or --license FILE."
+        raise ConfigError("The service needs a license file.", advice=advice)
+    state_dir = SERVICE_FOLDER.with_name(name)
     if arguments.hosted:
         with _explained("run as a service"):
-            services.host(name, lambda on_ready: _Hosted(settings, on_ready))
+            services.host(name, lambda on_ready: _Hosted(arguments, state_dir, on_ready))
     elif arguments.install:
-        _install(name, settings, arguments.user or "LocalSystem")
+        _install(name, arguments, state_dir)
     else:
-        print(_command(name, settings))
+        print(_command(name, service_settings.new_settings(arguments, None, state_dir)))
 
 
 class _Hosted:
-    """A server that notes why it has failed."""
+    """A server that notes why it has failed, also if the cause is in its settings file."""
 
-    def __init__(self, settings: Settings, on_ready: Callable[[], None]) -> None:
+    def __init__(
+        self, arguments: argparse.Namespace, state_dir: Path, on_ready: Callable[[], None]
+    ) -> None:
         from palserver.process import Server
 
-        self._server = Server(settings, on_ready, waits_for_address=True)
-        self._note = settings.state_dir / FAILURE
+        with _noting_failure(arguments.state_dir or state_dir):
+            if "state_dir" not in run.named_values(arguments):
+                arguments.state_dir = state_dir
+            self._settings = run.settings_of(arguments)
+        self._server = Server(self._settings, on_ready, waits_for_address=True)
         self.stop = self._server.stop
 
     def run(self) -> None:
-        try:
-            self._note.unlink(missing_ok=True)
+        with _noting_failure(self._settings.state_dir):
             self._server.run()
-        except Exception as error:
-            with suppress(OSError), open(self._note, "wb", opener=open_private) as file:
-                file.write(str(error).encode("utf-8", "replace"))
-            raise
+
+
+@contextmanager
+def _noting_failure(folder: Path) -> Iterator[None]:
+    try:
+        (folder / FAILURE).unlink(missing_ok=True)
+        yield
+    except Exception as error:
+        with suppress(OSError), open(folder / FAILURE, "wb", opener=open_private) as file:
+            file.write(str(error).encode("utf-8", "replace"))
+        raise
 
 
 def _command(name: str, settings: Settings) -> str:
-    flags = run.flags_of(name_etcd(settings))
+    flags = run.flags_of(settings)
     words = [*own_command(), "service", "--hosted", f"--name={name}", *flags]
     command = subprocess.list2cmdline(words)
     if command.count("%") > 1:
@@ -90,9 +101,13 @@ def _command(name: str, settings: Settings) -> str:
     return command
 
 
-def _install(name: str, settings: Settings, user: str) -> None:
-    from palserver.process import read_site
-
+def _install(name: str, arguments: argparse.Namespace, state_dir: Path) -> None:
+    installed = _read_installed(name)
+    old = service_settings.read_old(installed)
+    settings = service_settings.new_settings(arguments, old, state_dir)
+    had = installed.user.rpartition("\\")[2] if installed else ""
+    is_kept = arguments.config and had.lower() in ACCOUNTS
+    user = arguments.user or (had if is_kept else "LocalSystem")
     if user.lower() not in ACCOUNTS:
         raise ConfigError(
             f"--user must be LocalSystem, LocalService or NetworkService, got {user}.",
@@ -100,24 +115,57 @@ def _install(name: str, settings: Settings, user: str) -> None:
         )
     account, sids = ACCOUNTS[user.lower()]
     command, folder = _command(name, settings), settings.state_dir
-    files = read_site(settings)
-    # The service itself would wait for a host that is mistyped.
-    find_addresses(find_place(files.server, settings.listen)[0])
+    service_settings.warn_of_losses(old, settings)
+    if had and had.lower() != user.lower():
+        service_settings.warn(f"The service will run as {user}, not as {had}.")
+    files = service_settings.check_start(old, settings)
     with _explained(f"install the service {name}"):
         make_own_folder(folder)
+        earlier = services.read_command(name)
         _stop_ours(name)
-        services.configure(name, command, account=account, description="palserver license server")
+        services.configure(name, command, account=account, description=DESCRIPTION)
         # A folder that has other uses keeps its permissions.
         if folder.parent == SERVICE_FOLDER.parent or not any(folder.iterdir()):
             for path in (folder, *folder.iterdir()):
                 restrict(path, also=sids)
         (folder / FAILURE).unlink(missing_ok=True)
-    _start(name, settings, account)
+    try:
+        _start(name, settings, account)
+    except PalError as error:
+        is_other = installed and (earlier, installed.user) != (command, account)
+        if installed and earlier and is_other and _put_back(name, earlier, installed.user):
+            advice = "The earlier service is back, and runs."
+            raise PalError(
+                error.message.replace(" is installed, but", ""), advice=advice
+            ) from error
+        raise
     print(f"The service {name} runs as {account}, and starts at each boot. State folder: {folder}")
     if default_state_dir() != folder:
         print("Give the other commands of palserver that folder with --state-dir.")
     for alert in files.alerts_at(clock.wall_s()):
         print(f"Warning: {alert.text}", file=sys.stderr)
+
+
+def _put_back(name: str, command: str, account: str) -> bool:
+    """Start the earlier service again. Return whether it runs."""
+    # The password of any other account has gone with the new configuration.
+    if account.lower() not in {full.lower() for full, _ in ACCOUNTS.values()}:
+        return False
+    with suppress(OSError):
+        services.stop(name)
+        services.configure(name, command, account=account, description=DESCRIPTION)
+        return services.start(name)
+    return False
+
+
+def _read_installed(name: str) -> Installed | None:
+    with suppress(OSError):
+        command = services.read_command(name) or ""
+        if found := _find_ours(command):
+            words = split_windows_command(command[found.end() :])
+            flags = [each for each in words if not each.startswith("--name=")]
+            return Installed(flags, services.read_account(name))
+    return None
 
 
 def _start(name: str, settings: Settings, account: str) -> None:

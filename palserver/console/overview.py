@@ -11,7 +11,6 @@ from palserver import clock
 from palserver.console.holders import HolderList, Holdings
 from palserver.console.visit import Visit
 from palserver.licensing.option_rules import rules_of
-from palserver.model.alerts import NOTICE_S
 from palserver.model.license_lines import LicensedLine, last_day, summary
 from palserver.model.problems import utc_text
 from palserver.model.requests import Usage
@@ -128,15 +127,20 @@ def _licenses(node: Node, *, is_admin: bool) -> list[dict[str, Any]]:
     wall_s, rows = clock.wall_s(), []
     for name, lines in node.files.lines.items():
         if is_admin:
-            rows += [_line(name, line, wall_s) for line in lines]
+            rows += [_line(name, line, wall_s, node.settings.notice_s) for line in lines]
         else:
             valid = [line for line in lines if line.is_valid_at(wall_s)]
-            row = _line(name, max(valid or lines, key=lambda line: line.until_s), wall_s)
+            row = _line(
+                name,
+                max(valid or lines, key=lambda line: line.until_s),
+                wall_s,
+                node.settings.notice_s,
+            )
             rows.append(row | summary(lines, wall_s) | {"source": "", "starts": ""})
     return sorted(rows, key=lambda row: row["left_s"])
 
 
-def _line(feature: str, line: LicensedLine, wall_s: float) -> dict[str, Any]:
+def _line(feature: str, line: LicensedLine, wall_s: float, notice_s: float) -> dict[str, Any]:
     return {
         "feature": feature,
         "version": line.version,
@@ -145,6 +149,6 @@ def _line(feature: str, line: LicensedLine, wall_s: float) -> dict[str, Any]:
         "starts": utc_text(line.from_s)[:10] if line.from_s > wall_s else "",
         "expires": last_day(line.until_s),
         "left_s": line.until_s - wall_s,
-        "ends_soon": line.until_s <= wall_s + NOTICE_S,
+        "ends_soon": line.until_s <= wall_s + notice_s,
         "source": line.source,
     }

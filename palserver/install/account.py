@@ -53,19 +53,29 @@ def hand_over(name: str, paths: Iterable[Path]) -> Iterator[Path]:
 
 def find_unreadable(name: str, paths: Iterable[Path]) -> Path | None:
     """Return the first of these files that exists, and that the account cannot read."""
+    existing = filter(os.path.exists, paths)
+    return next((each for each in existing if _is_denied(name, "-r", each)), None)
+
+
+def find_unwritable(name: str, folder: Path) -> Path | None:
+    """Return the folder, or the one in which it would be made, if the account cannot write it."""
+    existing = next(filter(os.path.exists, (folder, *folder.parents)))
+    return existing if _is_denied(name, "-w", existing) else None
+
+
+def _is_denied(name: str, test: str, path: Path) -> bool:
     if sys.platform != "win32" and _is_root():
         import pwd
 
         with suppress(KeyError, OSError, subprocess.SubprocessError):
             group = pwd.getpwnam(name).pw_gid
-            groups = os.getgrouplist(name, group)
-            for path in filter(Path.exists, paths):
-                test = ["test", "-r", str(path)]
-                if subprocess.call(
-                    test, user=name, group=group, extra_groups=groups, timeout=COMMAND_S
-                ):
-                    return path
-    return None
+            groups, command = os.getgrouplist(name, group), ["test", test, str(path)]
+            return bool(
+                subprocess.call(
+                    command, user=name, group=group, extra_groups=groups, timeout=COMMAND_S
+                )
+            )
+    return False
 
 
 def _is_root() -> bool:

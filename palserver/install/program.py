@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import sys
-from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 from palclient.errors import ConfigError
 from palclient.folders import is_frozen
-from palserver.site.settings import Settings
+
+
+class Installed(NamedTuple):
+    """A service that exists: its flags of ``run``, and its account."""
+
+    flags: list[str]
+    user: str
 
 
 def own_command() -> list[str]:
@@ -18,12 +24,19 @@ def own_command() -> list[str]:
     return [sys.executable] if is_frozen() else [sys.executable, "-m", "palserver"]
 
 
-def name_etcd(settings: Settings) -> Settings:
-    """Return the settings for a service, which has another PATH than its installer."""
-    if settings.with_etcd:
-        with suppress(ConfigError):  # the unit may be for another machine
-            return replace(settings, etcd_program=find_etcd(settings.etcd_program))
-    return settings
+def split_windows_command(command: str) -> list[str]:
+    r"""Undo ``subprocess.list2cmdline``.
+
+    >>> split_windows_command(r'--license "C:\a b\\" C:\c')
+    ['--license', 'C:\\a b\\', 'C:\\c']
+    """
+
+    def unquote(found: re.Match[str]) -> str:
+        pairs, is_escaped = divmod(len(found[1]), 2)
+        return "\\" * pairs + '"' * is_escaped
+
+    words = re.findall(r'(?:\\[\\"]|"(?:\\[\\"]|[^"])*+"|\S)++', command)
+    return [re.sub(r'(\\*)"', unquote, word) for word in words]
 
 
 def find_etcd(named: Path | None) -> Path:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import socket
 import subprocess
 import sys
@@ -12,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from palclient.errors import ConfigError, PalError
-from palserver.install.program import own_command
+from palserver.install.program import Installed, own_command
 from palserver.state.state_folder import SERVICE_FOLDER
 
 UNITS = Path("/etc/systemd/system")
@@ -84,6 +85,27 @@ def _word(text: str) -> str:
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'
 
 
+def read_installed(name: str) -> Installed | None:
+    """Return what the unit of this name runs; None unless that is palserver."""
+    with suppress(OSError, ValueError):
+        text = (UNITS / f"{name}.service").read_text("utf-8").replace("\\\n", " ")
+        if start := re.search(r'^ExecStart=.*?palserver"? run (.*)', text, re.MULTILINE):
+            flags = [each.replace("%%", "%").replace("$$", "$") for each in shlex.split(start[1])]
+            return Installed(flags, ["root", *re.findall(r"(?m)^User=(\S+)", text)][-1])
+    return None
+
+
+def has_added_rights(name: str) -> bool:
+    """Return whether a drop-in may let the service read or write more than its account can."""
+    with suppress(OSError):
+        for path in (UNITS / f"{name}.service.d").glob("*.conf"):
+            if re.search(
+                rb"(?m)^\s*\w*(?:User|Groups?|Capabilities|Directory)=", path.read_bytes()
+            ):
+                return True
+    return False
+
+
 def notify_ready() -> None:
     """Tell systemd, if it asks, that the server listens: see sd_notify(3)."""
     if sys.platform == "linux" and (name := os.environ.get("NOTIFY_SOCKET")):
@@ -93,7 +115,9 @@ def notify_ready() -> None:
 
 
 def install(name: str, text: str, prepare: Callable[[], None] = lambda: None) -> Path:
-    """Write a unit, call ``prepare``, and wait until it serves. Returns its file.
+    """Call ``prepare``, write a unit, and wait until it serves. Returns its file.
+
+    If the new unit does not start, the one that it has replaced is put back.
 
     Raises:
         PalError: It cannot be installed, or does not start.
@@ -102,7 +126,7 @@ def install(name: str, text: str, prepare: Callable[[], None] = lambda: None) ->
     # It fails without systemd or the right to use it, before anything is written.
     _systemctl("daemon-reload")
     try:
-        if path.exists():
+        if old := path.read_bytes() if path.exists() else None:
             _check_ours(path)
         prepare()
         path.write_text(text, "utf-8")
@@ -112,9 +136,23 @@ def install(name: str, text: str, prepare: Callable[[], None] = lambda: None) ->
     try:
         _systemctl("restart", path.name)
     except PalError as error:
-        advice = f"`journalctl -u {name}` has the cause and the remedy. systemd keeps trying."
+        advice = f"`journalctl -u {name}` has the cause and the remedy."
+        if old and old != text.encode():
+            raise PalError(_put_back(path, old), advice=advice) from error
+        advice += " systemd keeps trying."
         raise PalError(f"{path} is installed, but does not start.", advice=advice) from error
     return path
+
+
+def _put_back(path: Path, old: bytes) -> str:
+    """Start the earlier unit again, and say how that has ended."""
+    try:
+        path.write_bytes(old)
+        _systemctl("daemon-reload")
+        _systemctl("restart", path.name)
+    except (OSError, PalError):
+        return f"The new service does not start, and neither does the earlier {path}."
+    return f"The new service does not start. The earlier {path} is back, and runs."
 
 
 def uninstall(name: str) -> Path:

@@ -7,10 +7,7 @@ from dataclasses import dataclass
 
 from palserver.model.license_lines import LicensedLine, covers
 from palserver.model.problems import utc_text
-from palserver.model.timing import HOUR_S, LONG_AGO
-
-NOTICE_S = 30 * 24 * HOUR_S
-"""How long before its end a license or certificate is warned of."""
+from palserver.model.timing import LONG_AGO
 
 NAMES_SHOWN = 3
 
@@ -37,7 +34,7 @@ def has_valid_line(pools: Pools, wall_s: float) -> bool:
 
 
 def license_alerts(
-    pools: Pools, wall_s: float, coming: Mapping[float, Pools] | None = None
+    pools: Pools, wall_s: float, coming: Mapping[float, Pools] | None = None, *, notice_s: float
 ) -> Iterator[Alert]:
     """Warn of seats that end soon, and of pools whose lines have all ended; once for each date.
 
@@ -48,7 +45,7 @@ def license_alerts(
         stages = {LONG_AGO: lines} | {at: e.get(feature, ()) for at, e in (coming or {}).items()}
         last = max(line.until_s for line in lines)
         for end in {*stages, *(line.until_s for each in stages.values() for line in each)}:
-            is_near = wall_s < end <= wall_s + NOTICE_S
+            is_near = wall_s < end <= wall_s + notice_s
             if (is_near and not _is_renewed(stages, end)) or wall_s >= end == last:
                 ending.setdefault(end, []).append(feature)
     for end, features in sorted(ending.items()):
@@ -77,9 +74,11 @@ def _is_renewed(stages: Mapping[float, Sequence[LicensedLine]], end_s: float) ->
     return all(count(starting, v) >= count(ending, v) for v in {line.version for line in ending})
 
 
-def certificate_alerts(until_s: float, wall_s: float, use: str = "TLS") -> Iterator[Alert]:
+def certificate_alerts(
+    until_s: float, wall_s: float, use: str = "TLS", *, notice_s: float
+) -> Iterator[Alert]:
     """Warn of a certificate that ends soon, or has ended."""
-    if until_s <= wall_s + NOTICE_S:
+    if until_s <= wall_s + notice_s:
         yield _ending("certificate", f"The {use} certificate", until_s, wall_s)
 
 

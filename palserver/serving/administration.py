@@ -14,12 +14,15 @@ from palserver import clock
 from palserver.events.event import Query
 from palserver.model.alerts import Alert
 from palserver.model.license_lines import count_seats, describe_seats, valid_spans
-from palserver.serving.disk_watch import DiskWatch, Read
+from palserver.serving.disk_watch import DiskWatch
 from palserver.serving.master import UNSTORED, Pending
 from palserver.serving.node import Node
+from palserver.site.access_keys import key_alerts
 from palserver.site.changes import FORCE, compare, count_held
 from palserver.site.files import Files, read_files
 from palserver.site.license_lock import LicenseLock
+from palserver.site.machine import check_next_place
+from palserver.site.restart import Plan, Read
 from palserver.state.password import Password, decode_password, last_password, write_password
 
 WATCH_S = 1.0
@@ -35,6 +38,7 @@ class Administration:
 
     def __init__(self, node: Node, lock: LicenseLock, read: Read = read_files) -> None:
         self._node, self._lock = node, lock
+        self._port = int(node.name.partition("@")[0])
         self.disk = DiskWatch(node, read)
         self._rereading, self._setting_password = asyncio.Lock(), asyncio.Lock()
 
@@ -46,7 +50,8 @@ class Administration:
                 return await self.reread(**flags)
             case "served":
                 key, held = self._node.settings.server_key, count_held(self._node.held())
-                return {"served": asdict(self.disk.served), "held": held, "key": key and str(key)}
+                served = {"served": asdict(self.disk.served), "held": held}
+                return served | {"key": key and str(key), "port": self._port}
             case "remove":
                 return await self.remove(**arguments)
             case "history":
@@ -83,9 +88,10 @@ class Administration:
                 files = await self.disk.read()
                 held = count_held(node.held())
                 changes, harms = compare(self.disk.served, self.disk.found, held, clock.wall_s())
+                changes += _list_settings(self.disk.plan)
                 if preview:
                     alerts = [*self.disk.notes, *files.alerts_at(clock.wall_s())]
-                    return describe_files(files, changes, harms, alerts)
+                    return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
                 if harms and not force:
                     raise ConfigError("\n".join(harms), advice=FORCE)
                 self._lock.hold(files.license, files.server)
@@ -102,8 +108,25 @@ class Administration:
             for harm in harms:
                 log.warning("Forced: %s", harm)
             self.disk.adopt(files, is_forced=force)
+            node.settings = files.settings
             node.configure(files)
-        return describe_files(files, changes, harms, node.alerts())
+        return describe_files(files, changes, harms, node.alerts(), self.disk.plan.waiting)
+
+    async def check(self, flags: Sequence[str], read: Read) -> Mapping[str, object]:
+        """Judge a reread and the next start, with ``flags`` that outrank this server's own.
+
+        The result is that of a preview. Raises PalError for files that cannot be used.
+        """
+        node, wall_s = self._node, clock.wall_s()
+        plan, found, notes = await self.disk.try_flags(flags, read)
+        changes, harms = compare(self.disk.served, found, count_held(node.held()), wall_s)
+        changes += _list_settings(plan)
+        files, settings = plan.restart, plan.restart.settings
+        notes += await asyncio.to_thread(
+            check_next_place, files.server, settings.listen, self._port
+        )
+        alerts = [*key_alerts(settings), *files.alerts_at(wall_s), *notes]
+        return describe_files(files, changes, harms, alerts, plan.waiting)
 
     async def watch_files(self) -> None:
         """Keep the warnings about the files on disk current, until cancelled."""
@@ -164,10 +187,18 @@ def _similar(holders: Iterable[Mapping[str, Any]], user: str, host: str | None) 
     return sorted([one, on] for one, on in names if is_like(one, user) and is_like(on, host))
 
 
+def _list_settings(plan: Plan) -> list[str]:
+    return [f"The setting {key}: {change}." for key, change in plan.changes.items()]
+
+
 def describe_files(
-    files: Files, changes: Sequence[str], harms: Sequence[str], alerts: Iterable[Alert]
+    files: Files,
+    changes: Sequence[str],
+    harms: Sequence[str],
+    alerts: Iterable[Alert],
+    waiting: Mapping[str, str] | None = None,
 ) -> dict[str, object]:
-    """Return the result of ``reread`` and ``check``."""
+    """Return the result of ``reread`` and ``check``. The settings in ``waiting`` need a restart."""
     pools, wall_s = files.lines.items(), clock.wall_s()
     return {
         "license": files.license.path,
@@ -176,7 +207,8 @@ def describe_files(
         "features": {name: count_seats(valid_spans(each, wall_s)) for name, each in pools},
         "summary": [f"{name}: {describe_seats(each, wall_s)}" for name, each in pools],
         "changes": changes,
+        "after_restart": dict(waiting or {}),
         "problems": harms,
         "needs_force": bool(harms),
-        "warnings": [*files.remarks, *(alert.text for alert in alerts)],
+        "warnings": [*files.remarks, *files.settings.remarks, *(alert.text for alert in alerts)],
     }

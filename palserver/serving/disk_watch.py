@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Sequence
 from contextlib import suppress
 
 from palclient.errors import ConfigError, PalError
-from palclient.licenses.file.server_lines import ServerLine
 from palserver import clock
 from palserver.model.alerts import Alert, some_of
 from palserver.model.timing import NEVER
@@ -18,12 +17,14 @@ from palserver.site.disk import OptionsMemory, fingerprint
 from palserver.site.files import Files, public_cause, refusal_alerts
 from palserver.site.license_memory import note_served
 from palserver.site.machine import find_place, place_of
-from palserver.site.settings import Settings, without_folders
+from palserver.site.restart import Plan, Read, make_plan
+from palserver.site.settings import without_folders
 
 RETRY_S = 30.0
 """How often unusable files are read though they look the same: the cause may be elsewhere."""
 
-Read = Callable[[Settings, ServerLine], Files]
+GRACE_S = 10.0
+"""How long a harmless change may wait for its reread without a warning."""
 
 log = logging.getLogger("palserver")
 
@@ -32,7 +33,8 @@ class DiskWatch:
     """Reads the files of a node, and keeps its notices about them. One call at a time.
 
     Attributes:
-        found: What those of the last `read` would serve.
+        plan: What the last `read` has found.
+        found: What the files of that would serve.
         notes: What the files of the last `read` would warn of, beyond their own alerts.
     """
 
@@ -42,7 +44,10 @@ class DiskWatch:
         self._memory = OptionsMemory(node.settings.state_dir)
         self._seen: object = None
         self._retry_at = NEVER
-        self._last = node.files
+        self._etcd_member = node.files.etcd_member
+        self._unread, self._unread_since = "", NEVER
+        self._alerts: list[Alert] = []
+        self.plan = Plan(node.files, node.files, {}, {})
         self.notes: list[Alert] = []
         self.found = Served.of(node.files)
         self._served: tuple[Files, Served]
@@ -61,43 +66,60 @@ class DiskWatch:
         self._memory.note(files, forgets=is_forced)
         note_served(self._node.settings.state_dir, files.license_paths)
         self._lost = list(self._memory.alerts(files))
-        self._publish(self._check_next_start(files))
+        self._publish(self._check_next_start(self.plan))
 
     async def look(self) -> None:
         """Read the files if they have changed."""
-        seen = await asyncio.to_thread(fingerprint, self._node.settings, self._last)
         is_due = clock.elapsed_s() >= self._retry_at
-        if seen != self._seen or is_due or self._node.files.outlook is not self._outlook:
+        has_changed = await self._fingerprint() != self._seen
+        if has_changed or is_due or self._node.files.outlook is not self._outlook:
             with suppress(PalError):
                 await self.read()
+        self._publish(self._alerts, self._unread)
+
+    async def _fingerprint(self) -> object:
+        return await asyncio.to_thread(fingerprint, self._node.files, self.plan.restart)
 
     async def read(self) -> Files:
         """Return the files on disk, without putting them in force. Raises PalError."""
         node = self._node
-        self._seen = await asyncio.to_thread(fingerprint, node.settings, self._last)
+        self._seen = await self._fingerprint()
         self._retry_at, self._outlook = clock.elapsed_s() + RETRY_S, node.files.outlook
         try:
-            files, self.found = await asyncio.to_thread(self._load, node.settings, node.files)
-            self._last = files
+            self.plan, self.found = await asyncio.to_thread(self._load, self._read)
+            files = self.plan.reread
             _check_place(node.files, files)
         except PalError as error:
-            self._publish([_unfit(public_cause(error, node.settings))])
+            self._publish([_unfit(public_cause(error, self.plan.restart.settings))])
             raise
         self._retry_at = NEVER
-        self.notes = [*self._check_next_start(files), *self._memory.alerts(files)]
-        harms = compare(self.served, self.found, all_held(self.served), clock.wall_s()).harms
+        self.notes = self._list_notes(self.plan)
+        changes, harms = compare(self.served, self.found, all_held(self.served), clock.wall_s())
         if shrunk := list_shrunk(self.served, self.found, clock.wall_s()):
             harms.append(f"They have fewer seats of {some_of(shrunk)}.")
         causes = [without_folders(each, node.settings) for each in harms[:1]]
-        self._publish([*self.notes, *map(_unfit, causes)])
+        unread = ", ".join([*["the files"] * bool(changes), *self.plan.changes])
+        self._publish([*self.notes, *map(_unfit, causes)], "" if harms else unread)
         if files.refusal:
             raise files.refusal
         return files
 
-    def _load(self, settings: Settings, running: Files) -> tuple[Files, Served]:
+    async def try_flags(self, flags: Sequence[str], read: Read) -> tuple[Plan, Served, list[Alert]]:
+        """Return the ``plan``, ``found`` and ``notes`` of a `read` with further flags.
+
+        It changes nothing. Raises PalError.
+        """
+        plan, found = await asyncio.to_thread(self._load, read, flags)
+        if "with-etcd" not in plan.waiting and "etcd" not in plan.waiting:
+            _check_place(self._node.files, plan.reread)
+        if plan.reread.refusal:
+            raise plan.reread.refusal
+        return plan, found, self._list_notes(plan)
+
+    def _load(self, read: Read, flags: Sequence[str] = ()) -> tuple[Plan, Served]:
         try:
-            files = self._read(settings, running.server)
-            return files, Served.of(files)
+            plan = make_plan(self._node.files, read, flags)
+            return plan, Served.of(plan.reread)
         except PalError:
             raise
         except Exception as error:
@@ -106,18 +128,41 @@ class DiskWatch:
             what = f"The files cannot be read: {type(error).__name__}."
             raise ConfigError(what, advice="See the server's log.") from error
 
-    def _check_next_start(self, files: Files) -> list[Alert]:
-        settings, texts = self._node.settings, []
-        if (place := find_place(files.server, settings.listen)) != self._place:
+    def _list_notes(self, plan: Plan) -> list[Alert]:
+        return [*self._check_next_start(plan), *self._memory.alerts(plan.reread)]
+
+    def _check_next_start(self, plan: Plan) -> list[Alert]:
+        files, settings, texts = plan.restart, plan.restart.settings, []
+        if (place := find_place(files.server, self._node.settings.listen)) != self._place:
             texts.append(
                 f"The new host or port of the SERVER line, {place[1] or ''}@{place[0]}, applies"
                 " after a restart. Change the clients' SERVERNAME then, or write the old one back."
             )
         if settings.node not in {None, files.role.value}:
             texts.append(f"The next start of this server needs --node {files.role.value}.")
+        if plan.waiting:
+            texts.append(
+                f"These settings wait for a restart: {', '.join(plan.waiting)}. Restart the server,"
+                " or change them back."
+            )
+        if plan.reread.etcd_member != self._etcd_member:
+            texts.append(
+                "This server's member of etcd gets the new hosts or HEARTBEAT_INTERVAL of the"
+                " SERVER lines at a restart. When all three servers run, restart one at a time."
+            )
         return [*(Alert(kind="files", text=e) for e in texts), *refusal_alerts(files, settings)]
 
-    def _publish(self, alerts: list[Alert]) -> None:
+    def _publish(self, alerts: list[Alert], unread: str = "") -> None:
+        """Set the notices. ``unread`` names what has changed on disk without harm."""
+        now = clock.elapsed_s()
+        self._alerts, self._unread = alerts, unread
+        self._unread_since = min(self._unread_since, now) if unread else NEVER
+        if now >= self._unread_since + GRACE_S:
+            text = (
+                f"A change on disk is not in force, but would be after a restart: {unread}."
+                " `palserver check` shows it. Run `palserver reread`, or undo it."
+            )
+            alerts = [*alerts, Alert(kind="files", text=text)]
         self._node.notices["files"] = list(dict.fromkeys([*self._lost, *alerts]))
 
 

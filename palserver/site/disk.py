@@ -12,18 +12,17 @@ from palclient.errors import ConfigError
 from palclient.licenses.site_files import list_licenses
 from palserver.model.alerts import Alert
 from palserver.site.files import Files
-from palserver.site.settings import Settings
 from palserver.state.json_file import write_json
 
 MEMORY = "options.json"
 MEMORY_VERSION = 1
 
 
-def fingerprint(settings: Settings, *known: Files) -> object:
-    """Return a value that changes with the files. Blocks, but reads none of them."""
-    paths = {str(path) for path in settings.paths()}
-    paths.update(path for files in known for path in files.paths)
-    for folder in filter(os.path.isdir, settings.licenses):
+def fingerprint(*known: Files) -> object:
+    """Return a value that changes with these files. Blocks, but reads none of them."""
+    paths = {str(path) for files in known for path in (*files.paths, *files.settings.paths())}
+    licenses = {path for files in known for path in files.settings.licenses}
+    for folder in filter(os.path.isdir, licenses):
         with suppress(ConfigError):
             paths.update(list_licenses(str(folder)))
     return [_stamp(path) for path in sorted(paths)]

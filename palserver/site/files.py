@@ -69,12 +69,14 @@ class Files:
     """The content of a server's files.
 
     Attributes:
+        settings: Those by which they were read.
         license: All license files, joined, with the lines that count at the time.
         closed: The features that the options file gives to nobody, with the cause.
         server: The SERVER line of this server, which has ``role``.
         lines: The served lines of each feature.
         key_path: The file of ``signer``.
         certificates: That of ``tls`` as ``TLS``, and in a triad that of ``etcd_tls`` as ``etcd``.
+        etcd_member: With ``--with-etcd``, what the member takes from the license at its start.
         access_keys: As for `Guard`.
         remarks: What in the files has no effect, or may be a mistake.
         alerts: What needs the administrator for as long as these files are in force.
@@ -82,6 +84,7 @@ class Files:
         refusal: Why the new files of a license folder are not among these.
     """
 
+    settings: Settings
     license: LicenseFile
     sources: Sources
     outlook: Outlook
@@ -94,6 +97,7 @@ class Files:
     tls: ssl.SSLContext | None
     key_path: Path | None = None
     etcd_tls: RenewableContext | None = None
+    etcd_member: tuple[object, ...] = ()
     certificates: Mapping[str, Certificate] = field(default_factory=dict)
     access_keys: frozenset[bytes] = field(default=frozenset(), repr=False)
     remarks: tuple[str, ...] = ()
@@ -123,10 +127,11 @@ class Files:
 
     def alerts_at(self, wall_s: float) -> Iterator[Alert]:
         """Yield ``alerts``, and what ends soon or has ended."""
+        notice_s = self.settings.notice_s
         yield from self.alerts
         for use, each in self.certificates.items():
-            yield from certificate_alerts(each.until_s, wall_s, use)
-        yield from license_alerts(self.lines, wall_s, self.outlook.coming)
+            yield from certificate_alerts(each.until_s, wall_s, use, notice_s=notice_s)
+        yield from license_alerts(self.lines, wall_s, self.outlook.coming, notice_s=notice_s)
         yield from (Alert(kind="key", text=text) for text in self.outlook.new_keys)
         if self.closed:
             valid = [f for f, pool in self.lines.items() if has_valid_line({f: pool}, wall_s)]
@@ -142,18 +147,18 @@ class Files:
         others = (each for each in self.alerts if each.kind != "key")
         return replace(
             self,
-            **_choose(self.sources, verdict, wall_s),
+            **_choose(self.sources, verdict, wall_s, self.settings.notice_s),
             signer=self.signer and replace(self.signer, license_text=verdict.license.text),
             alerts=(*(Alert(kind="key", text=text) for text in keys), *others),
         )
 
 
-def _choose(sources: Sources, verdict: Verdict, wall_s: float) -> dict[str, Any]:
+def _choose(sources: Sources, verdict: Verdict, wall_s: float, notice_s: float) -> dict[str, Any]:
     """Return the members of `Files` that depend on the day."""
     lines = licensed_lines(verdict.license, strict=True)
     return {
         "license": verdict.license,
-        "outlook": look_ahead(sources, verdict.license, wall_s),
+        "outlook": look_ahead(sources, verdict.license, wall_s, notice_s),
         "lines": lines,
         "features": {name: sum(line.seats for line in each) for name, each in lines.items()},
         "closed": find_closed(sources.options, lines),
@@ -211,7 +216,8 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         "flags": _check_flags(settings, sources),
     }
     return Files(
-        **_choose(sources, verdict, wall_s),
+        **_choose(sources, verdict, wall_s, settings.notice_s),
+        settings=settings,
         sources=sources,
         role=role,
         server=server,

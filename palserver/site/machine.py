@@ -168,6 +168,15 @@ def listen(server: ServerLine, wanted: str | None) -> list[socket.socket]:
     )
 
 
+def check_next_place(server: ServerLine, wanted: str | None, own_port: int) -> list[Alert]:
+    """Try where a server would listen after it has left ``own_port``. Raises ConfigError."""
+    host, port = find_place(server, wanted)
+    if port not in {None, own_port}:
+        for each in listen(server, wanted):
+            each.close()
+    return listen_alerts(server, wanted, find_addresses(host))
+
+
 def bind(address: str, port: int) -> socket.socket:
     """Return a listening socket. Raises OSError."""
     is_dual = address == "::" and socket.has_dualstack_ipv6()

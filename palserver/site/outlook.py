@@ -11,7 +11,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.judgment import find_signers
 from palclient.licenses.line_choice import choose_lines, list_turns
 from palserver.licensing.served_lines import licensed_lines
-from palserver.model.alerts import NOTICE_S, Pools, some_of
+from palserver.model.alerts import Pools, some_of
 from palserver.model.problems import utc_text
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.site.licenses import Sources, utc_day
@@ -32,17 +32,17 @@ class Outlook:
     new_keys: Sequence[str] = ()
 
 
-def look_ahead(sources: Sources, served: LicenseFile, wall_s: float) -> Outlook:
+def look_ahead(sources: Sources, served: LicenseFile, wall_s: float, notice_s: float) -> Outlook:
     """Return the outlook at a time at which these files serve ``served``."""
     if not served.parts:
         return Outlook()
     joined = join_licenses(sources.licenses, sources.main)
     turns = [datetime.combine(day, time(), UTC).timestamp() for day in list_turns(joined)]
-    marks = [*turns, *(each - NOTICE_S for each in turns)]
+    marks = [*turns, *(each - notice_s for each in turns)]
     chosen = {
         turn: choose_lines(joined, utc_day(turn), has_main=sources.main is not None)
         for turn in turns
-        if wall_s < turn <= wall_s + NOTICE_S
+        if wall_s < turn <= wall_s + notice_s
     }
     return Outlook(
         from_s=max((each for each in marks if each <= wall_s), default=LONG_AGO),

@@ -3,13 +3,36 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, fields
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
+from typing import Any, NamedTuple
+
+from palserver.model.timing import HOUR_S
 
 DEFAULT_TTL_S = 120.0
+DEFAULT_WARN_DAYS = 30
 
 KEY_FILE = "server.pem"
 """What ``init`` writes, and what a server looks for beside its license."""
+
+REREAD = ("license", "more_licenses", "options", "access_keys", "alias", "warn_days")
+"""The settings that a reread puts in force; see `with_reread`. All others wait for a restart."""
+
+
+class Origin(NamedTuple):
+    """Where settings come from.
+
+    Attributes:
+        flags: The names of those that the command line gave.
+        outranked: The keys whose value in the file of ``--config`` a flag has replaced.
+        reload: Returns the settings as they would be now, with further flags. Blocks, and raises
+            ConfigError.
+    """
+
+    flags: Collection[str]
+    outranked: Sequence[str]
+    reload: Callable[[Sequence[str]], Settings]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,10 +44,12 @@ class Settings:
         overridden: Each flag whose file does not count, because the flag was repeated.
     """
 
+    config: Path | None = None
     license: Path
     state_dir: Path
     more_licenses: tuple[Path, ...] = ()
     overridden: tuple[tuple[str, Path], ...] = ()
+    origin: Origin | None = field(default=None, compare=False, repr=False)
     options: Path | None = None
     listen: str | None = None
     ttl: float | None = None
@@ -36,6 +61,7 @@ class Settings:
     max_connections: int | None = None
     trusted_proxy: tuple[str, ...] = ()
     alias: tuple[str, ...] = ()
+    warn_days: int | None = None
     node: str | None = None
     with_etcd: bool = False
     etcd_program: Path | None = None
@@ -57,10 +83,58 @@ class Settings:
         """Whether the flags are those of a triad."""
         return self.with_etcd or bool(self.etcd)
 
+    @property
+    def notice_s(self) -> float:
+        """How long before its end a license or certificate is warned of."""
+        return (DEFAULT_WARN_DAYS if self.warn_days is None else self.warn_days) * 24 * HOUR_S
+
+    @property
+    def remarks(self) -> list[str]:
+        """Name the lines of the settings file that have no effect."""
+        return [
+            f"{key} in {self.config} has no effect, since a flag of the command outranks it."
+            for key in (self.origin.outranked if self.origin else ())
+        ]
+
+    def values(self) -> dict[str, Any]:
+        """Return the value of each flag, under the name of its member."""
+        values = {each.name: getattr(self, each.name) for each in fields(self)}
+        del values["more_licenses"], values["overridden"], values["origin"]
+        return values | {"license": self.licenses}
+
     def paths(self) -> list[Path]:
         """Return what the flags name for reading."""
         values = [getattr(self, each.name) for each in fields(self) if each.name != "state_dir"]
         return [*self.more_licenses, *(each for each in values if isinstance(each, Path))]
+
+
+def with_reread(running: Settings, wanted: Settings) -> Settings:
+    """Return the settings of a running server after it has reread the ``wanted`` ones."""
+    names = [*REREAD]
+    if wanted.server_key:  # without a restart, a server never stops signing its answers
+        names.append("server_key")
+    if running.tls_cert and wanted.tls_cert:  # nor does it begin or end TLS
+        names += ["tls_cert", "tls_key"]
+    return replace(running, origin=wanted.origin, **{name: getattr(wanted, name) for name in names})
+
+
+def differences(old: Settings, new: Settings) -> dict[str, str]:
+    """Return the keys whose values differ, each with the two values in words."""
+    before, after = old.values(), new.values()
+    return {
+        name.replace("_", "-"): f"from {show_value(before[name])} to {show_value(after[name])}"
+        for name in before
+        if before[name] != after[name] and name != "config"
+    }
+
+
+def show_value(value: object) -> str:
+    """Return the value of a setting as an administrator would write it."""
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, tuple):
+        return " and ".join(map(str, value)) or "none"
+    return "the default" if value is None else f"{value:g}" if type(value) is float else str(value)
 
 
 def without_folders(text: str, settings: Settings, *more: str | None) -> str:

@@ -26,7 +26,14 @@ from palserver.site.machine import host_of
 from palserver.site.settings import DEFAULT_TTL_S, Settings
 from palserver.site.tls import RenewableContext, describe_chain, load_certificate, read_chain
 from palserver.triad.etcd import Etcd
-from palserver.triad.member_config import CA_FILE, DEFAULT_PORT, Member, members_of, new_leader_s
+from palserver.triad.member_config import (
+    CA_FILE,
+    DEFAULT_PORT,
+    Member,
+    election_ms,
+    members_of,
+    new_leader_s,
+)
 from palserver.triad.roster import Presence
 
 DEFAULT_LEASE_S = 3
@@ -89,10 +96,14 @@ def presence_of(files: Files, name: str = "", digests: str = "") -> Presence:
 def read_triad_files(settings: Settings, running: ServerLine | None = None) -> Files:
     """Return what `read_files` does, and the certificates for etcd. Blocks. Raises ConfigError."""
     files = read_files(settings, running)
+    if not settings.uses_etcd:
+        return files
     if settings.etcd_login:
         _read_login(settings.etcd_login)
     if settings.with_etcd:
         find_etcd(settings.etcd_program)
+        member = {*_read_urls(settings, files)}, election_ms(lease_s(files.license))
+        files = replace(files, etcd_member=member)
     if all(map(_is_plain, _read_urls(settings, files))):
         return files
     ca, cert, key = _certificates(settings, files)

@@ -43,6 +43,12 @@ def read_command(name: str) -> str | None:
         raise
 
 
+def read_account(name: str) -> str:
+    """Return the account as which a service runs."""
+    with _open(name, win32service.SERVICE_QUERY_CONFIG) as service:
+        return str(win32service.QueryServiceConfig(service)[7])
+
+
 def configure(name: str, command: str, *, account: str, description: str) -> None:
     """Create or change a service that starts at each boot, and again after each failure."""
     settings = (

@@ -17,6 +17,7 @@ from palserver.site import machine
 from palserver.site.files import read_files, with_defaults
 from palserver.site.settings import Settings
 from tests.children import LIMIT_S
+from tests.privileges import open_folder
 from tests.servers import HOST
 from tests.systems import needs_posix
 
@@ -204,10 +205,13 @@ def test_an_installation_warns_of_a_license_without_its_key(server, capsys):
 
 @needs_root
 @pytest.mark.usefixtures("units")
-def test_an_installation_warns_of_a_key_that_the_account_cannot_read(server, capsys):
+def test_an_installation_warns_of_a_key_that_the_account_cannot_read(server, monkeypatch, capsys):
     """A third user has run ``init``, so root finds the key and the service does not."""
-    os.chown(key := order(server), 990, -1)
-    assert main(["service", "--install", "--license", str(server.license), "--user=nobody"]) == 0
+    monkeypatch.setattr("sys.executable", "/bin/sh")
+    with open_folder() as folder:
+        server.license = folder / "license.dat"
+        os.chown(key := order(server), 990, -1)
+        assert main(["service", "--install", "--license", str(folder), "--user=nobody"]) == 0
     assert f"nobody cannot read {key}," in capsys.readouterr().err
 
 

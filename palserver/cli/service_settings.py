@@ -1,0 +1,90 @@
+"""The settings of a new service, and what it would lose of the installed one. For all systems."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from palclient.errors import ConfigError, PalError
+from palserver.cli import run
+from palserver.install.program import Installed, find_etcd
+from palserver.site import machine
+from palserver.site.files import Files, with_defaults
+from palserver.site.settings import Settings, show_value
+from palserver.state.admin_channel import send_command
+
+
+def warn(text: str) -> None:
+    """Print a warning."""
+    print(f"Warning: {text}", file=sys.stderr)
+
+
+def read_old(installed: Installed | None) -> Settings | None:
+    """Return the settings with which the installed service would start."""
+    if installed is None:
+        return None
+    try:
+        return run.settings_of(run.new_parser().parse_args(installed.flags))
+    except ConfigError as error:
+        warn(f"The installed service cannot be compared with the new one. {error.message}")
+        return None
+
+
+def new_settings(
+    arguments: argparse.Namespace, old: Settings | None, state_dir: Path | None
+) -> Settings:
+    """Return the settings of the service. ``state_dir`` is its default, unless that is the user's.
+
+    A service has another home and PATH than its installer, so what depends on them becomes a flag.
+    With ``--config``, the service keeps the state folder, and so the seats, of the ``old`` one.
+    """
+    named, added = run.named_values(arguments), {}
+    if "state_dir" not in named:
+        kept = old.state_dir if old and arguments.config else state_dir
+        added["state_dir"] = kept or run.settings_of(arguments).state_dir
+    if named.get("with_etcd") and (arguments.etcd_program or "etcd_program" not in named):
+        with suppress(ConfigError):  # the unit may be for another machine
+            added["etcd_program"] = find_etcd(arguments.etcd_program)
+    return run.settings_of(argparse.Namespace(**vars(arguments) | added))
+
+
+def warn_of_losses(old: Settings | None, new: Settings) -> None:
+    """Name each setting of the installed service that the new one lacks."""
+    if old is None:
+        return
+    gone, kept = [], new.values()
+    for name, value in old.values().items():
+        had = value if isinstance(value, tuple) else (value,)
+        has = kept[name] if isinstance(kept[name], tuple) else (kept[name],)
+        # Another value of a flag is meant, but another state folder lacks the seats.
+        is_replaced = kept[name] is not None and name != "state_dir" and value is not True
+        if is_replaced and not isinstance(value, tuple):
+            continue
+        for each in had:
+            is_in_folder = name == "license" and each.parent in has
+            if each is not None and each is not False and each not in has and not is_in_folder:
+                flag = f"--{name.replace('_', '-')}"
+                gone.append(flag if each is True else f"{flag} {show_value(each)}")
+    if gone:
+        remedy = f"write it into {new.config}" if new.config else "add its flag"
+        warn(
+            f"These settings of the installed service go: {', '.join(gone)}."
+            f" To keep one, {remedy}, and repeat this command."
+        )
+
+
+def check_start(old: Settings | None, new: Settings) -> Files:
+    """Return the files of the new service. Raises ConfigError if it could not read or listen."""
+    from palserver.process import read_site
+
+    files = read_site(new)
+    listen = with_defaults(new, files).listen
+    # The service of Windows would wait for a host that is mistyped.
+    _, port = machine.find_place(files.server, listen)
+    with suppress(PalError):
+        if old:  # only a server that runs can tell which port it would leave
+            port = send_command(old.state_dir, "served").get("port", port)
+    machine.check_next_place(files.server, listen, port or 0)
+    return files
