@@ -5,13 +5,17 @@ server answered. ``str(error)`` is the message followed by the advice. ``error.u
 end users. Errors keep their attributes when pickled.
 """
 
+import sys
+
 from palclient.models import IDLE_REASON, Probe
+from palclient.secrecy import hide_in_exception, hide_secrets
 from palclient.translation import mark, translate
 from palclient.user_messages import (
     CLOCK_IS_RIGHT,
     CONFIG_PROBLEMS,
     DENIALS,
     DENIED,
+    FILE_HINTS,
     LOAN_DENIALS,
     LOCAL_REFUSALS,
     LOCAL_REFUSED,
@@ -38,8 +42,11 @@ class PalError(Exception):
     _for_user = mark("There is a problem with the license. Ask your administrator.")
 
     def __init__(self, message: str, *, advice: str = "", code: int | None = None) -> None:
-        super().__init__(message)
-        self.advice = advice
+        super().__init__(hide_secrets(str(message)))
+        self.advice = hide_secrets(advice or "")
+        if "***" in self.message:
+            # The error that is being handled becomes the cause, and may quote the same value.
+            hide_in_exception(sys.exception())
         if code is not None:
             self.code = code
 
@@ -96,7 +103,7 @@ class ConfigError(PalError, ValueError):
         reason: str = "",
     ) -> None:
         super().__init__(message, advice=advice, code=code)
-        self.path = path
+        self.path = hide_secrets(path, guesses=False) if isinstance(path, str) else path
         self.line = line
         self.column = column
         if reason:
@@ -208,6 +215,8 @@ class SeatsTaken(CheckoutDenied):
 class LocalLicenseRefused(CheckoutDenied):
     """The file of ``license_file`` has no usable line; see ``PalError.local_license``."""
 
+    _hint = ""  # a key of FILE_HINTS, which says more than the reason
+
     @property
     def cause(self) -> str:
         """Why, such as ``other-machine``, ``ended`` or ``trial-ended``; the same as ``reason``."""
@@ -216,6 +225,8 @@ class LocalLicenseRefused(CheckoutDenied):
     @property
     def user_message(self) -> str:
         """See `PalError`."""
+        if self._hint:
+            return translate(FILE_HINTS[self._hint])
         text = translate(LOCAL_REFUSALS.get(self.reason, LOCAL_REFUSED), feature=self.feature)
         return f"{text} {translate(CLOCK_IS_RIGHT)}" if self.reason == "clock" else text
 

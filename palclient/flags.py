@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterator
 from functools import wraps
 from typing import Any
 
+from palclient.secrecy import hide_secrets
+
 FILES = frozenset({"FILE", "FILE.csv", "JOURNAL", "PATH", "REPORT", "ZIP"})
 FOLDERS = frozenset({"DIR"})
 """The names in the help of the values that are files, and folders."""
@@ -54,4 +56,5 @@ def _is_file_name(parse: object) -> bool:
 
 def explain_overridden(flag: str, value: object) -> str:
     """Return the warning for a value that is not used."""
+    value = hide_secrets(str(value))
     return f"{flag} is given more than once, and only the last counts: {value} is not used."

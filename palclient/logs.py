@@ -10,9 +10,12 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from logging import Handler, Logger, LogRecord
 from typing import Any
+
+from palclient.secrecy import hide_secrets
 
 VARIABLE = "PALCLIENT_LOG"
 # The numbers of the levels in ``logging``.
@@ -119,6 +122,9 @@ def write(level: str, message: str, *values: object, error: BaseException | None
             record = found.makeRecord(
                 found.name, LEVELS[level], path, line, message, values, about, function
             )
+            with suppress(TypeError, ValueError):  # the handler reports a wrong format
+                if (hidden := hide_secrets(text := record.getMessage())) != text:
+                    record.msg, record.args = hidden, ()
         except Exception as failure:  # noqa: BLE001 - see ``_handle``
             sys.excepthook(type(failure), failure, failure.__traceback__)
             return True

@@ -136,6 +136,35 @@ LOCAL_REFUSALS = {
 # A text of its own, so that publishers' translations of the one for "clock" stay in use.
 CLOCK_IS_RIGHT = mark("If they are right, ask your supplier for a newly issued license.")
 
+# What a file is that cannot be read as a license.
+FILE_HINTS = {
+    "rtf": mark(
+        "This file was saved as rich text (RTF). Use the license file that your supplier sent you,"
+        " or save it as plain text."
+    ),
+    "html": mark(
+        "This file was saved as a web page (HTML). Use the license file that your supplier sent"
+        " you, or save it as plain text."
+    ),
+    "pdf": mark("This file is a PDF document. Use the license file that your supplier sent you."),
+    "office": mark(
+        "This file is a Word document or an Outlook message. Use the license file that your"
+        " supplier sent you."
+    ),
+    "zip": mark("This file is a ZIP archive. Unpack it, and use the license file in it."),
+    "quoted": mark(
+        "This is a quoted mail: its lines begin with >. Use the license as your supplier sent it."
+    ),
+    "mail": mark(
+        "This file is the source of a whole mail. Open it in your mail program, and save the"
+        " license from there."
+    ),
+    "txt": mark(
+        "The license file was saved with .txt at the end of its name, which Windows may hide."
+        " Remove that ending, or ask your administrator."
+    ),
+}
+
 CONFIG_PROBLEMS = {
     "no-loan": mark("No license is borrowed on this computer, so there is nothing to return."),
     "loan-not-needed": mark(

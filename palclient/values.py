@@ -11,6 +11,8 @@ from inspect import Parameter, Signature, get_annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, dataclass_transform
 
+from palclient.secrecy import hide_secrets
+
 AnyValue = TypeVar("AnyValue", bound="Value")
 
 _NO_DEFAULT = object()
@@ -47,7 +49,7 @@ def as_int(number: object) -> int | None:
 def quoted(value: object) -> str:
     """Return ``repr(value)`` for an error message, in a line of bounded length."""
     try:
-        text = repr(value)
+        text = hide_secrets(repr(value))
     except ValueError:
         return "a number of thousands of digits"
     return text if len(text) <= _QUOTED_LIMIT else f"{text[:_QUOTED_LIMIT]}..."

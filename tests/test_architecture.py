@@ -80,6 +80,7 @@ SHARED = (
     "palclient.lmstat",
     "palclient.text",
     "palclient.models",
+    "palclient.secrecy",
     "palclient.values",
 )
 """What a pure package may import besides the pure packages of its own side."""
@@ -135,6 +136,7 @@ STDLIB_ONLY = (
     "palclient.text",
     "palclient.models",
     "palclient.redirect",
+    "palclient.secrecy",
     "palclient.translation",
     "palclient.user_messages",
     "palclient.values",

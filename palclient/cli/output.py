@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, TextIO
 from palclient.cli.exit_codes import ExitCode, get_exit_code
 from palclient.errors import PalError
 from palclient.platforms.console import enable_escapes, is_closed_pipe
+from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import printable
 
 Progress = Callable[[int, int], None]
@@ -86,7 +87,9 @@ def print_error_json(error: BaseException) -> None:
     elif isinstance(error, KeyboardInterrupt):
         code, message = ExitCode.INTERRUPTED, "Interrupted."
     number = error.code if isinstance(error, PalError) else None
-    print_json({"error": message, "code": number, "advice": advice, "exit_code": code})
+    print_json(
+        {"error": hide_secrets(message), "code": number, "advice": advice, "exit_code": code}
+    )
 
 
 def pluralize(count: int, noun: str) -> str:
@@ -103,7 +106,7 @@ def as_argument(path: str) -> str:
 
 def print_message(text: str) -> None:
     """Print a line to stderr."""
-    _print(text, sys.stderr)
+    _print(hide_secrets(text), sys.stderr)
 
 
 def print_table(

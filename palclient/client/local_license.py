@@ -29,6 +29,7 @@ from palclient.licenses.local import explain_not_local, find_issue_day, find_tri
 from palclient.licenses.versions import version_key
 from palclient.models import Grant
 from palclient.platforms.clock import monotonic
+from palclient.text.source import REMOVE_TXT, find_hidden_txt
 
 DAY_S = 86_400
 # A hardware clock that holds local time and is read as UTC is wrong by up to 14 hours.
@@ -277,7 +278,7 @@ def _read(source: str | bytes, feature: str) -> LicenseFile:
         if isinstance(error.__cause__, FileNotFoundError):
             raise _refusal(name, feature, "missing", "there is no such file") from None
         why = error.message.removeprefix(name).lstrip(":, ").rstrip(".")
-        raise _refusal(name, feature, "unreadable", why) from error
+        raise _refusal(name, feature, "unreadable", why, error.reason) from error
 
 
 def _explain(
@@ -294,7 +295,8 @@ def _explain(
     if not found:
         return _refusal(path, feature, "no-line", f"it has no line for {feature or 'any feature'}")
     _, name, best = max(found, key=lambda each: (each[0], list(_CODES).index(each[2].cause)))
-    return _refusal(path, name, best.cause, best.why)
+    hint = read.wrong_format if best.cause == "unreadable" else ""
+    return _refusal(path, name, best.cause, best.why, hint)
 
 
 def _judge(
@@ -376,11 +378,16 @@ def _find_end(line: FeatureLine, first_at: float) -> float:
     return min(ends_at, first_at + (find_trial_days(line) or inf) * DAY_S)
 
 
-def _refusal(path: str, feature: str, cause: str, why: str) -> LocalLicenseRefused:
+def _refusal(path: str, feature: str, cause: str, why: str, hint: str = "") -> LocalLicenseRefused:
     what = f"license file {path}" if path else "new license"
     message = f"{feature}: the {what}" if feature else f"The {what}"
     message += f" cannot be used: {why}."
-    return LocalLicenseRefused(message, feature=feature, reason=cause, code=_CODES[cause])
+    if beside := path and find_hidden_txt(path):
+        message += f" {beside} is not read. {REMOVE_TXT}"
+        hint = "txt" if cause == "missing" else hint
+    refusal = LocalLicenseRefused(message, feature=feature, reason=cause, code=_CODES[cause])
+    refusal._hint = hint  # noqa: SLF001 - not for applications
+    return refusal
 
 
 def _start_of(day: date) -> float:

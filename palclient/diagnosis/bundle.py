@@ -21,6 +21,7 @@ from palclient import __version__
 from palclient.diagnosis.facts import Facts
 from palclient.errors import ConfigError
 from palclient.folders import is_frozen
+from palclient.secrecy import hide_secrets
 
 # Signatures and keys of license lines, should a message quote one.
 _hide_secrets = re.compile(r'\b(SIGN\d?|AUTH|KEY|CK)=("[^"]*"|\{[^}]*\}|\S+)', re.IGNORECASE).sub
@@ -61,6 +62,7 @@ def write_bundle(
         "servers.json": _describe_servers(facts, redact=redact),
         "system.json": _describe_system(),
     }
+    contents = _mapped(contents, hide_secrets)
     contents = _mapped(contents, lambda each: _hide_secrets(r"\1=(removed)", each))
     contents = _mapped(contents, lambda each: _hide_passwords(r"\1(removed)@", each))
     if redact:

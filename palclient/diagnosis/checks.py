@@ -15,6 +15,7 @@ from palclient.errors import CheckoutDenied, PalError, TriadUnavailable
 from palclient.formats.search_path import names_only
 from palclient.licenses.file.checks import check_expiry, check_servername
 from palclient.models import DEFAULT_PORTS, FeatureUsage, NodeStatus
+from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import printable
 from palclient.values import Value
 
@@ -104,7 +105,7 @@ def _make_check(kind: CheckKind, result: Assessment, *, may_quote: bool) -> Chec
         name=kind.name,
         verdict=reasons[0].verdict if reasons else Verdict.OK,
         reason=found[0][0] if found else "",
-        found=printable("\n".join(text for _, text in found) or summary, keep="\n"),
+        found=printable(hide_secrets("\n".join(text for _, text in found) or summary), keep="\n"),
         advice=" ".join(dict.fromkeys(reason.advice for reason in reasons)),
     )
 

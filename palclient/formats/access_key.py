@@ -10,8 +10,9 @@ from collections.abc import Mapping
 
 from palclient.errors import ConfigError, IniError
 from palclient.formats.ini import IniDocument, IniWarning
+from palclient.secrecy import KEY_VARIABLE, hide_secrets, note_secret
 
-ACCESS_KEY_VARIABLE = "PALCLIENT_ACCESS_KEY"
+ACCESS_KEY_VARIABLE = KEY_VARIABLE
 INI_KEY = "LICENSE_ACCESS_KEY"
 # Our own limit, far below that of servers and proxies for a header.
 MAX_CHARACTERS = 1000
@@ -38,6 +39,7 @@ class AccessKey:
                 f"The access key ({source}) must be {_RULE}.",
                 advice="Copy it again, as the administrator of the license server sent it.",
             )
+        note_secret(text)
         self._text, self.source = text, source
 
     @property
@@ -117,4 +119,4 @@ def find_misplaced(document: IniDocument) -> tuple[IniWarning, ...]:
 
 def hide_access_key(line: str) -> str:
     """Return a line of an INI file without the key that it sets, or was meant to set."""
-    return re.sub(r"(?i)(ACCESS[_ -]?KEY\s*[=:]\s*)\S.*", r"\1***", line)
+    return re.sub(r"(?i)(ACCESS[_ -]?KEY\s*[=:]\s*)\S.*", r"\1***", hide_secrets(line))

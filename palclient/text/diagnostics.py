@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from typing import Literal
 
+from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import mark_position
 
 Severity = Literal["error", "warning"]
@@ -94,6 +95,7 @@ class DiagnosticLog:
 def _add(found: list[Diagnostic], severity: Severity, at: Token, what: str, advice: str) -> None:
     if len(found) < DIAGNOSTICS_LIMIT:
         place = {"line": at.line, "column": at.column}
+        what, advice = hide_secrets(what), hide_secrets(advice)
         found.append(Diagnostic(**place, severity=severity, message=what, advice=advice))
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from palclient.secrecy import hide_secrets
+
 LINE_LIMIT = 100  # characters of a value that are shown: one line of a terminal
 
 
@@ -20,8 +22,8 @@ def printable(text: str, *, limit: int | None = None, keep: str = "") -> str:
 
 
 def clip(text: str) -> str:
-    """Return ``text`` as messages quote it: `printable`, and cut to one line."""
-    return printable(text, limit=LINE_LIMIT)
+    """Return ``text`` as messages quote it: `printable`, without keys, and cut to one line."""
+    return printable(hide_secrets(text), limit=LINE_LIMIT)
 
 
 def as_word(text: str) -> str:
@@ -36,6 +38,7 @@ def mark_position(text: str, position: int) -> str:
 
     Long text is cut around that character. Each of the two lines starts with a newline.
     """
+    text = hide_secrets(text, keeps_length=True)
     start = max(0, position - LINE_LIMIT // 2) if len(text) > LINE_LIMIT else 0
     before = printable(("..." if start else "") + text[start:position], keep="\t")
     after = printable(text[position:], limit=start + LINE_LIMIT - position, keep="\t")

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from palclient.errors import PalError
 from palclient.platforms.files import open_private
+from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import printable
 from palserver.state.standard_error import StandardError
 
@@ -53,7 +54,7 @@ class DebugLog(RotatingFileHandler):
     def emit(self, record: logging.LogRecord) -> None:
         """Write a message."""
         level = f"{record.levelname}: " if record.levelno > logging.INFO else ""
-        lines = self.format(record).split("\n")
+        lines = hide_secrets(self.format(record)).split("\n")
         self.write([level + printable(line, limit=LINE_LIMIT) for line in lines])
 
     def write(self, lines: Iterable[str]) -> None:

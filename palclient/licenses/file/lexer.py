@@ -13,7 +13,8 @@ from itertools import accumulate
 
 from palclient.errors import ConfigError, LicenseFileError
 from palclient.licenses.file.wrong_formats import WORDS, find_binary_format
-from palclient.text.decoding import decode_whole, detect_wide
+from palclient.secrecy import PRIVATE_KEY
+from palclient.text.decoding import count_line_ends, decode_whole, detect_wide
 from palclient.text.diagnostics import DiagnosticLog, Token
 from palclient.text.excerpt import clip
 from palclient.text.lexical import LINE_END
@@ -89,7 +90,19 @@ def read_decoded(source: Source, log: DiagnosticLog) -> tuple[str, str | None, b
     elif raw.startswith(b"\xef\xbb\xbf"):
         advice = "License servers may ignore its first line; save it without BOM."
         log.warning(Token(), "The file starts with a UTF-8 byte order mark (BOM).", advice)
-    return text, path, encoding != "Latin-1"
+    return _remove_private_keys(text, log), path, encoding != "Latin-1"
+
+
+def _remove_private_keys(text: str, log: DiagnosticLog) -> str:
+    """Empty the lines of a private key: this text is signed, stored, and sent to clients."""
+    if not ("PRIVATE KEY" in text or "MC4CAQ" in text):
+        return text
+    pattern = re.compile(rf"(?<![^\r\n])[ \t#>]*+(?:{PRIVATE_KEY})")
+    if first := pattern.search(text):
+        at = Token(line=count_line_ends(text[: first.start()]) + 1)
+        advice = "It is ignored. Delete it; if others have seen the file, replace the key."
+        log.warning(at, "The file has a private key in it.", advice)
+    return pattern.sub(lambda key: "".join(LINE_END.findall(key[0])), text)
 
 
 def split_lines(text: str) -> list[str]:

@@ -1,0 +1,94 @@
+"""Keep private keys and access keys out of messages, also where a user has misplaced them.
+
+Errors quote what they refuse, so a key in the wrong argument, variable or line would reach logs
+and support requests. Every error, diagnostic, log record and diff passes `hide_secrets`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable
+
+KEY_VARIABLE = "PALCLIENT_ACCESS_KEY"
+LEAST_CHARACTERS = 16  # of an access key
+
+# The patterns are compiled at their first use, since most programs never need them.
+PRIVATE_KEY = (
+    # PEM, also with escaped line ends, or cut off.
+    r"-*BEGIN[A-Z0-9 ]{0,30} PRIVATE KEY-----"
+    r"(?:(?s:.){0,20000}?END[A-Z0-9 ]{0,30} PRIVATE KEY-*"
+    r"|(?:(?:\s|\\[rn]){0,80}[A-Za-z0-9+/=]{16,}+)+)"
+    # An Ed25519 key: without the lines around it, in Base64 once more, and as the repr of DER.
+    r"|MC4CAQAwBQYDK2Vw[A-Za-z0-9+/=]*+|LS0tLS1CRUdJTiBQUklWQVRF[A-Za-z0-9+/=]*+"
+    r"|0\.\\x02\\x01\\x000\\x05\\x06\\x03\+ep.*"
+)
+_LABELED = r"(?i)((?:ACCESS[_-]?KEY=|--access-key |Bearer )[\"']?)([^\s\"']{16,})"
+# What `openssl rand -hex` prints. 64 digits are a public key; a serial number, a signature, and a
+# part of a path or of a longer text are no keys either.
+_HEXADECIMAL = (
+    r"(?<![\w-])(?<!SN=)(?<!SIGN=)(?<!ed25519:)(?<![0-9a-f]{64}:)(?<!\.\.\.)"
+    r"[0-9a-fA-F]{32,48}(?![\w/-]|\\[^nr]|\.[\w.])"
+)
+_WORDS = (r"[A-Za-z0-9+/_-]{20,}=*", r"[A-Za-z0-9+_-]{20,}=*")
+_KNOWN_LIMIT = 1000
+
+_known: tuple[str, ...] = ()
+
+
+def note_secret(key: str) -> None:
+    """Hide this access key from now on, whatever its form."""
+    global _known  # noqa: PLW0603 - a key must not appear in any message of the process
+    if len(key) >= LEAST_CHARACTERS and key not in _known:
+        _known = (key, *_known[: _KNOWN_LIMIT - 1])
+
+
+def hide_secrets(text: str, *, keeps_length: bool = False, guesses: bool = True) -> str:
+    """Return ``text`` with ``***`` in place of each private key and each access key.
+
+    Args:
+        text: Any text.
+        keeps_length: Write a ``*`` for each character, so that columns stay valid.
+        guesses: Also hide words that only look like a random key.
+    """
+    if len(text) < LEAST_CHARACTERS:
+        return text
+
+    def mask(secret: str) -> str:
+        return "*" * (len(secret) if keeps_length else 3)
+
+    text = re.sub(PRIVATE_KEY, lambda found: mask(found[0]), text)
+    for key in (os.environ.get(KEY_VARIABLE, "").strip(), *_known):
+        if len(key) >= LEAST_CHARACTERS:
+            # A key that is taken for a host name may come back in lower case.
+            text = text.replace(key, mask(key)).replace(key.lower(), mask(key))
+    text = re.sub(_LABELED, lambda found: found[1] + mask(found[2]), text)
+    return _hide_random_words(text, mask) if guesses else text
+
+
+def _hide_random_words(text: str, mask: Callable[[str], str]) -> str:
+    text = re.sub(_HEXADECIMAL, lambda found: mask(found[0]), text)
+    for word in _WORDS:
+        text = re.sub(
+            word, lambda found: mask(found[0]) if _is_random(found[0]) else found[0], text
+        )
+    return text
+
+
+def _is_random(word: str) -> bool:
+    """Return whether capitals, small letters and digits alternate more than in a name."""
+    if not (re.search("[a-z][A-Z]", word) and re.search("[g-zG-Z]", word)):
+        return False
+    changes = re.findall("[a-z](?=[A-Z0-9])|[A-Z](?=[0-9])|[0-9](?=[A-Za-z])", word)
+    return len(changes) >= 0.28 * len(word)
+
+
+def hide_in_exception(error: BaseException | None) -> None:
+    """Remove secrets from an exception and its causes, which a traceback would print."""
+    for _ in range(10):
+        if error is None:
+            return
+        error.args = tuple(hide_secrets(e) if isinstance(e, str) else e for e in error.args)
+        if isinstance(error, OSError) and isinstance(error.filename, str | os.PathLike):
+            error.filename = hide_secrets(str(error.filename))
+        error = error.__cause__ or error.__context__
