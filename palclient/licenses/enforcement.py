@@ -24,7 +24,7 @@ _HARMLESS = frozenset(
 )
 _EVERYBODY = frozenset({"ALL_USERS", "ALL_HOSTS", "ALL_DISPLAYS", "ALL_GROUPS"})
 _PACKAGE_TERMS = frozenset({"COMPONENTS", "ISSUED", "SUPERSEDE"})
-_FEATURE_TERMS = TERMS - {"COMPONENTS", "HOSTID", "OPTIONS", "TRIAL_DAYS"}
+_FEATURE_TERMS = TERMS - {"COMPONENTS", "HOSTID", "OPTIONS", "TRIAL_DAYS", "TRIAL_ID"}
 _RESTRICTIONS = frozenset(
     "HOSTID HOST_BASED LINGER MINIMUM OPTIONS PLATFORMS TZ USER_BASED VM_PLATFORMS".split()
 )
@@ -64,6 +64,8 @@ def not_served(license_file: LicenseFile, *, strict: bool = False) -> Iterator[t
             yield number, f"no VENDOR line names {feature.vendor}"
         elif feature.kind == "UPGRADE":
             yield number, "UPGRADE is parsed but not enforced"
+        elif number in license_file.rivals:
+            continue
         elif feature.kind == "FEATURE" and first.setdefault(name, number) != number:
             yield number, f"only the first FEATURE line of {name} counts"
         elif strict and restrictions:
@@ -153,18 +155,22 @@ def check_options_enforced(
     """Warn of rules that are not enforced as they are written."""
     log = DiagnosticLog()
     versions: defaultdict[str | None, set[object]] = defaultdict(set)
+    of_rivals: defaultdict[str | None, set[object]] = defaultdict(set)
     for each in entitlements(license_file) if license_file else ():
-        versions[each.name].add(version_key(each.version))
+        is_rival = license_file is not None and each.line.line in license_file.rivals
+        (of_rivals if is_rival else versions)[each.name].add(version_key(each.version))
     for_all: dict[object, OptionRule] = {}
     for rule in options.enforced_rules:
         at, key = Token(line=rule.line), rule.qualifier[0] if rule.qualifier else ""
         if rule.type == "PROJECT":
             advice = "Clients name no project, so the line matches nobody."
             log.warning(at, "PROJECT is not enforced.", advice)
-        if key and key != "VERSION":
+        own, rival = versions[rule.feature], of_rivals[rule.feature]
+        names_rival = rule.qualifier and own and version_key(rule.qualifier[1]) in rival - own
+        if key and (key != "VERSION" or names_rival):
             advice = "The line has no effect. Name the feature alone."
             log.warning(at, f"The qualifier {clip(key)}= is not enforced.", advice)
-        elif key and len(versions[rule.feature]) > 1:
+        elif key and len(own | rival) > 1:
             advice = "The line applies to all seats of the feature."
             log.warning(at, "The qualifier VERSION= is not enforced.", advice)
         if rule.limits_each:

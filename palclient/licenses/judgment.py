@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import date
 
@@ -73,7 +73,7 @@ class Verdict:
     """What a server makes of its files.
 
     Attributes:
-        license: The joined files. Its text is what clients check.
+        license: The joined files, with the lines that are served.
         unchecked: Why signatures were not checked; empty if they were.
     """
 
@@ -113,9 +113,10 @@ def judge_files(
             _check_signatures(joined, publisher, log)
         except ConfigError as error:
             unchecked = error.advice
-    _check_pools(served, log)
-    chosen = {line.line for line in served.features}
-    # These may take over later, when nobody is there to be told.
+    adding = tuple(line for line in served.features if line.line not in served.rivals)
+    _check_pools(replace(served, features=adding), log)
+    chosen = {line.line for line in adding}
+    # Rivals add nothing up. The others may take over later, when nobody is there to be told.
     for line in joined.features:
         if line.line not in chosen and not line.is_expired(today):
             _check_pools(replace(joined, features=(line,)), log)
@@ -220,13 +221,3 @@ def _explain_mail(file: LicenseFile, findings: list[Finding]) -> list[Finding]:
         advice="Save the license from the mail program, or ask for it as an attachment.",
     )
     return [Finding(path=file.path, problem=cause), *(e for e in findings if e not in own)]
-
-
-def find_signers(license_file: LicenseFile) -> Iterator[tuple[str, str]]:
-    """Yield each feature with the public key of a line behind it; empty for an unsigned line.
-
-    An application with ``publisher_keys`` takes seats only if it has all keys of the feature.
-    """
-    for each in entitlements(license_file):
-        for sign in (each.line.sign, *([each.package.sign] if each.package else [])):
-            yield each.name, (read_sign(sign or "") or (b"", b""))[0].hex()

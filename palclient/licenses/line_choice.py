@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from datetime import date, timedelta
@@ -13,18 +13,31 @@ from palclient.licenses.file.checks import ADD_SEATS, check_expiry
 from palclient.licenses.file.feature_lines import FeatureLine, parse_date
 from palclient.licenses.file.joining import drop_lines
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.file.supersede import mark_superseded
+from palclient.licenses.file.supersede import list_superseded, mark_superseded
+from palclient.licenses.rivals import admit_rivals, count_licensed, find_signers
 from palclient.licenses.versions import version_key
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token
 from palclient.text.excerpt import clip
 
+Outranked = dict[FeatureLine, FeatureLine]
+"""FEATURE lines, each with the line of another file that ranks first: the winner."""
+
+_SHARED = "Keep both files."
+_NOT_ADDED = "If their seats were meant to add up, ask the publisher for INCREMENT lines."
+_OTHER_KEY = "It is signed with another key. Orders are combined only if they have the same key."
+_OTHER_VERSION = (
+    "Orders are combined while both are valid and each offers something, unless one is the file of"
+    " the last --license."
+)
+
 
 def choose_lines(joined: LicenseFile, today: date, *, has_main: bool = False) -> LicenseFile:
-    """Leave out the FEATURE lines that another file outranks, and report them.
+    """Return the lines that are served on a day, and report the others.
 
-    Of two files, the line that can be served ``today`` counts; then that of the main file; then
-    the one that ends last, the higher version, and the first. A line supersedes those of other
-    files only when it has started. So a renewal can lie beside the license that it replaces.
+    Of the FEATURE lines of one name, the line that can be served ``today`` wins; then that of the
+    main file; then the one that ends last, the higher version, and the first. Valid lines of other
+    files are served with it as its rivals, unless it is of the main file. A line supersedes those
+    of other files only when it has started. So a renewal can lie beside the license before it.
     """
     if not joined.parts:
         return joined
@@ -33,30 +46,56 @@ def choose_lines(joined: LicenseFile, today: date, *, has_main: bool = False) ->
     for line in waiting:
         what = f"This line of {clip(line.name)} is not served yet."
         log.warning(Token(line=line.line), what, _explain_start(line))
-    lines = [replace(e, superseded_by=None) for e in joined.features if e not in waiting]
-    present = replace(joined, features=tuple(mark_superseded(lines)))
+    lines, lapsed = _apply_supersede(
+        joined, [e for e in joined.features if e not in waiting], today
+    )
+    for line in lapsed:
+        what = f"This line of {clip(line.name)} has ended, and supersedes no order without a date."
+        log.warning(Token(line=line.line), what, "Delete the line, or its file.")
     # Superseded lines go too: they would count again without the line that replaces them.
-    replaced = {line.line for line in present.features if line.superseded_by}
-    dropped = replaced | {line.line for line in waiting}
-    for line, chosen in _find_outranked(present, today, has_main=has_main):
-        what = f"This FEATURE line of {clip(line.name)} is not served: line {chosen.line} counts."
-        advice = _explain_start(line) if _start(line) > today else ADD_SEATS
-        log.warning(Token(line=line.line), what, advice)
-        dropped.add(line.line)
+    replaced = {line.line for line in lines if line.superseded_by}
+    outranked = _find_outranked(joined, lines, today, has_main=has_main)
+    dropped = replaced | {line.line for line in (*waiting, *lapsed, *outranked)}
     if not dropped:
         return joined
-    served = drop_lines(joined, dropped)
+    served = replace(drop_lines(joined, dropped), path=joined.path, parts=joined.parts)
+    rivals = tuple(
+        admit_rivals(served, _list_candidates(joined, outranked, today, has_main=has_main))
+    )
+    if rivals:
+        numbers = frozenset(line.line for line in rivals)
+        text = drop_lines(joined, dropped - numbers).text
+        # Rivals come last, so that each winner remains the first FEATURE line of its name.
+        served = replace(served, features=(*served.features, *rivals), rivals=numbers, text=text)
+    _report_outranked(served, outranked, today, log)
     kept = [each for each in joined.problems if each.line in replaced or each.line not in dropped]
     spared = {line.line for line in joined.features if line.superseded_by} - replaced
     stale = {e for e in kept if e.advice == ADD_SEATS or e.line in spared} - {*served.problems}
     problems = (*(each for each in kept if each not in stale), *log.warnings)
-    return replace(served, path=joined.path, parts=joined.parts, problems=problems)
+    return replace(served, problems=problems)
+
+
+def choose_as_0_3(joined: LicenseFile, today: date, *, has_main: bool = False) -> LicenseFile:
+    """Return the lines that release 0.3.0 serves of the same files.
+
+    The servers of a triad compare these, so that old and new servers agree during an upgrade.
+    That release knows no rivals, lets an ended line supersede, and enables the first package.
+    """
+    if not joined.parts:
+        return joined
+    waiting = set(_find_waiting(joined, today))
+    started = [replace(e, superseded_by=None) for e in joined.features if e not in waiting]
+    lines = [line for line in mark_superseded(started) if not line.superseded_by]
+    outranked = _find_outranked(joined, lines, today, has_main=has_main, own_package_first=False)
+    return replace(joined, features=tuple(e for e in lines if e not in outranked), parts=())
 
 
 def list_turns(joined: LicenseFile) -> list[date]:
-    """Return the days on which `choose_lines` may choose otherwise than on the day before."""
+    """Return the days on which other lines or packages may count than on the day before."""
+    packages = Counter(package.name for package in joined.packages)
     lines = [line for line in joined.features if line.attribute("SUPERSEDE") is not None]
-    for files in _find_rivals(joined, joined.features):
+    lines += [line for line in joined.features if packages[line.name] > 1]
+    for files in _group_by_name_and_file(joined, joined.features):
         lines += [line for some in files.values() for line in some if len(files) > 1]
     ends = {e.expiry + timedelta(days=1) for e in lines if e.expiry and e.expiry < date.max}
     return sorted((ends | set(map(_start, lines))) - {date.min})
@@ -68,23 +107,31 @@ def check_ends(
     """Return `check_expiry` of the chosen lines, except where others take over in full."""
     lines = {line.line: line for line in served.features}
 
+    def count(chosen: LicenseFile, day: date, version: str) -> Counter[str]:
+        lowest = version_key(version)
+        return count_licensed(
+            chosen, lambda each: _is_valid(each.line, day) and version_key(each.version) >= lowest
+        )
+
     @cache
-    def find_new(last: date) -> list[FeatureLine]:
+    def choose_on(day: date) -> LicenseFile:
+        return choose_lines(joined, day, has_main=has_main)
+
+    @cache
+    def find_lost_seats(last: date, version: str) -> Counter[str]:
         day = last + timedelta(days=1)
-        chosen = choose_lines(joined, day, has_main=has_main).features
-        return [e for e in chosen if e.line not in lines and _start(e) <= day <= (e.expiry or day)]
+        return count(served, last, version) - count(choose_on(day), day, version)
 
     def is_renewed(line: FeatureLine) -> bool:
-        if not (joined.parts and line.expiry and today <= line.expiry < date.max):
+        if not (joined.parts and line.count and line.expiry and today <= line.expiry < date.max):
             return False
-        new = [each for each in find_new(line.expiry) if each.name == line.name]
-        seats = sum(
-            e.count or 0 for e in new if version_key(e.version) >= version_key(line.version)
-        )
-        ending = [e for e in lines.values() if (e.name, e.expiry) == (line.name, line.expiry)]
-        return seats >= sum(each.count or 1 for each in ending)
+        return not find_lost_seats(line.expiry, line.version)[line.name]
 
     return [each for each in check_expiry(served, today) if not is_renewed(lines[each.line])]
+
+
+def _is_valid(line: FeatureLine, day: date) -> bool:
+    return _start(line) <= day and not line.is_expired(day)
 
 
 def _start(line: FeatureLine) -> date:
@@ -95,45 +142,118 @@ def _explain_start(line: FeatureLine) -> str:
     return f"It starts on {_start(line)} in UTC; the server then chooses again, without a reread."
 
 
-def _file_of(joined: LicenseFile, number: int) -> int:
-    """Return how many lines come before the file of a line: 0 for the first file."""
-    return number - joined.locate(number)[1]
-
-
 def _find_waiting(joined: LicenseFile, today: date) -> Iterator[FeatureLine]:
     """Yield the lines that have not started, and would supersede a line of another file."""
     files = defaultdict[str, set[int]](set)
     for line in joined.features:
         if line.superseded_by:
-            files[line.name].add(_file_of(joined, line.line))
+            files[line.name].add(joined.file_of(line.line))
     for line in joined.features:
         if (names := line.attribute("SUPERSEDE")) is not None and _start(line) > today:
-            own = {_file_of(joined, line.line)}
+            own = {joined.file_of(line.line)}
             if any(files[name] - own for name in names.split() or [line.name]):
                 yield line
 
 
-def _find_rivals(
+def _apply_supersede(
+    joined: LicenseFile, started: list[FeatureLine], today: date
+) -> tuple[list[FeatureLine], list[FeatureLine]]:
+    """Return the lines with ``superseded_by`` set, and apart from them the lines that have lapsed.
+
+    A line without a date counts as older than all others, but it may be the newest order: releases
+    up to 0.3.0 wrote no date. So a SUPERSEDE line that has ended no longer replaces such a line of
+    another file. It has lapsed, and must leave the text: clients would still apply it.
+    """
+    lines = list(mark_superseded(replace(line, superseded_by=None) for line in started))
+    superseding = [line for line in lines if list_superseded(line)]
+    lapsed: dict[int, FeatureLine] = {}
+    for index, line in enumerate(lines):
+        if line.superseded_by and line.issued is None and not line.is_expired(today):
+            causes = [e for e in superseding if (line.vendor, line.name) in list_superseded(e)]
+            file = joined.file_of(line.line)
+            if all(each.is_expired(today) and joined.file_of(each.line) != file for each in causes):
+                lines[index] = replace(line, superseded_by=None)
+                lapsed |= {each.line: each for each in causes}
+    return [line for line in lines if line.line not in lapsed], list(lapsed.values())
+
+
+def _group_by_name_and_file(
     joined: LicenseFile, lines: Iterable[FeatureLine]
 ) -> Iterable[dict[int, list[FeatureLine]]]:
-    """Return the FEATURE lines of each name, by their file."""
-    rivals: defaultdict[str, dict[int, list[FeatureLine]]] = defaultdict(dict)
+    """Return the counted FEATURE lines of each name, by their file."""
+    by_name: defaultdict[str, dict[int, list[FeatureLine]]] = defaultdict(dict)
     for line in lines:
         if line.kind == "FEATURE" and line.count is not None:
-            rivals[line.name].setdefault(_file_of(joined, line.line), []).append(line)
-    return rivals.values()
+            by_name[line.name].setdefault(joined.file_of(line.line), []).append(line)
+    return by_name.values()
+
+
+def _can_be_served(license_file: LicenseFile, line: FeatureLine) -> bool:
+    return not any(not_served(replace(license_file, features=(line,)), strict=True))
 
 
 def _find_outranked(
-    joined: LicenseFile, today: date, *, has_main: bool
-) -> Iterator[tuple[FeatureLine, FeatureLine]]:
+    joined: LicenseFile,
+    lines: Iterable[FeatureLine],
+    today: date,
+    *,
+    has_main: bool,
+    own_package_first: bool = True,
+) -> Outranked:
+    with_packages = joined if own_package_first else replace(joined, parts=())
+
     def rank(line: FeatureLine) -> tuple[bool, bool, bool, date, object]:
-        is_served = not any(not_served(replace(joined, features=(line,)), strict=True))
-        is_valid = _start(line) <= today and not line.is_expired(today)
-        is_main = is_valid and has_main and not _file_of(joined, line.line)
+        is_served = _can_be_served(with_packages, line)
+        is_valid = _is_valid(line, today)
+        is_main = is_valid and has_main and not joined.file_of(line.line)
         return is_served, is_valid, is_main, line.expiry or date.max, version_key(line.version)
 
-    for files in _find_rivals(joined, (e for e in joined.features if not e.superseded_by)):
+    outranked: Outranked = {}
+    for files in _group_by_name_and_file(joined, (e for e in lines if not e.superseded_by)):
         if len(files) > 1:
-            best = max(files.values(), key=lambda lines: rank(lines[0]))
-            yield from ((line, best[0]) for some in files.values() if some != best for line in some)
+            best = max(files.values(), key=lambda some: rank(some[0]))
+            outranked |= {line: best[0] for some in files.values() if some != best for line in some}
+    return outranked
+
+
+def _list_candidates(
+    joined: LicenseFile, outranked: Outranked, today: date, *, has_main: bool
+) -> dict[FeatureLine, list[FeatureLine]]:
+    """Return the valid lines that each winner outranks; of each file only the first."""
+    candidates = defaultdict[FeatureLine, list[FeatureLine]](list)
+    for files in _group_by_name_and_file(joined, outranked):
+        for line, *_ in files.values():
+            winner = outranked[line]
+            wins_alone = has_main and not joined.file_of(winner.line)
+            if not wins_alone and _is_valid(line, today) and _can_be_served(joined, line):
+                candidates[winner].append(line)
+    return candidates
+
+
+def _report_outranked(
+    served: LicenseFile, outranked: Outranked, today: date, log: DiagnosticLog
+) -> None:
+    def find_keys(line: FeatureLine) -> set[str]:
+        return {key for _, key in find_signers(replace(served, features=(line,)))}
+
+    for line, winner in outranked.items():
+        at, name = Token(line=line.line), clip(line.name)
+        is_same_version = version_key(line.version) == version_key(winner.version)
+        if line.line in served.rivals:
+            rivals = [e for e in served.features if e.name == line.name and e.line in served.rivals]
+            seats = max(each.count or 0 for each in (winner, *rivals))
+            what = (
+                f"This FEATURE line of {name} shares its seats with line {winner.line}: the orders"
+                f" give {seats} at a time, up to {line.count} of them under this line"
+                f" (version {line.version}, last day {line.expiry or 'none'})."
+            )
+            log.warning(at, what, _SHARED + (f" {_NOT_ADDED}" if is_same_version else ""))
+            continue
+        if _start(line) > today:
+            advice = _explain_start(line)
+        elif not line.is_expired(today) and find_keys(line) != find_keys(winner):
+            advice = _OTHER_KEY
+        else:
+            advice = ADD_SEATS if is_same_version else _OTHER_VERSION
+        what = f"This FEATURE line of {name} is not served: line {winner.line} counts."
+        log.warning(at, what, advice)

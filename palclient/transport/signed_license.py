@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from dataclasses import replace
 from datetime import date
 
 from palclient.core.signatures import SignedLicense
 from palclient.errors import LicenseFileError
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
-from palclient.licenses.file.packages import entitlements
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.packages import Entitlement, entitlements
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import Signature, check_signature
 
@@ -31,7 +33,8 @@ def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedL
     tampered = set()
     seats: dict[str, list[tuple[int | None, date | None]]] = {}
     terms: dict[str, list[tuple[date | None, str]]] = {}
-    for each in entitlements(read):
+    licensed = list(_list_entitlements(read, signed))
+    for each in licensed:
         line = each.line
         if line.line in signed and (each.package is None or each.package.line in signed):
             count = each.count + each.overdraft if each.count else None
@@ -42,6 +45,22 @@ def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedL
     if not seats:
         return None
     # Seats that were added to a suite would let more of its components run at once.
-    tampered |= {each.name for each in entitlements(read) if each.line.name in tampered}
+    tampered |= {each.name for each in licensed if each.line.name in tampered}
     keys = frozenset(server.key for server in read.servers if server.key)
     return SignedLicense(server_keys=keys, seats=seats, tampered=frozenset(tampered), terms=terms)
+
+
+def _list_entitlements(read: LicenseFile, signed: Collection[int]) -> Iterator[Entitlement]:
+    """Yield the entitlements, and the components that only a later package of the same name has.
+
+    On the server each line enables the package of its own file, but the text does not show files.
+    """
+    found = list(entitlements(read))
+    yield from found
+    known = {each.name for each in found}
+    enabled = {each.package.line for each in found if each.package}
+    for package in read.packages:
+        if package.line in signed and package.line not in enabled:
+            lines = tuple(line for line in read.features if line.name == package.name)
+            alone = replace(read, features=lines, packages=(package,))
+            yield from (each for each in entitlements(alone) if each.name not in known)

@@ -11,7 +11,14 @@ from palserver import clock
 from palserver.console.holders import HolderList, Holdings
 from palserver.console.visit import Visit
 from palserver.licensing.option_rules import rules_of
-from palserver.model.license_lines import LicensedLine, last_day, summary
+from palserver.model.license_lines import (
+    LicensedLine,
+    all_spans,
+    has_rivals,
+    largest_order,
+    last_day,
+    summary,
+)
 from palserver.model.problems import utc_text
 from palserver.model.requests import Usage
 from palserver.model.roles import Role
@@ -123,11 +130,17 @@ def _standby_pools(node: Node) -> dict[str, dict[str, Any]]:
 
 
 def _licenses(node: Node, *, is_admin: bool) -> list[dict[str, Any]]:
-    """Return each line, or without login the sum of each feature; what ends first comes first."""
+    """Return each line, or without login the sum of each feature; what ends first comes first.
+
+    Rival orders have no sum, so their lines are always shown.
+    """
     wall_s, rows = clock.wall_s(), []
     for name, lines in node.files.lines.items():
-        if is_admin:
-            rows += [_line(name, line, wall_s, node.settings.notice_s) for line in lines]
+        if is_admin or has_rivals(lines):
+            for line in lines:
+                row = _line(name, line, wall_s, node.settings.notice_s)
+                shared = largest_order(all_spans(lines), line.rivalry) if line.rivalry else 0
+                rows.append(row | {"shared": shared, "source": line.source if is_admin else ""})
         else:
             valid = [line for line in lines if line.is_valid_at(wall_s)]
             row = _line(
@@ -146,6 +159,7 @@ def _line(feature: str, line: LicensedLine, wall_s: float, notice_s: float) -> d
         "version": line.version,
         "total": line.seats,
         "overdraft": line.seats * line.is_overdraft,
+        "shared": 0,
         "starts": utc_text(line.from_s)[:10] if line.from_s > wall_s else "",
         "expires": last_day(line.until_s),
         "left_s": line.until_s - wall_s,

@@ -17,7 +17,7 @@ from palserver.licensing.room import Offer, Room
 from palserver.licensing.seat_counts import SeatCounts
 from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, group_name
 from palserver.model import timing
-from palserver.model.license_lines import Span, count_seats, lines_at
+from palserver.model.license_lines import Span, count_seats, has_rivals, lines_at
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import Outcome, problem
 from palserver.model.requests import Checkout
@@ -58,13 +58,19 @@ class Allocation:
     def plan(self, request: Checkout, eligible: Mapping[str, list[Span]]) -> list[Claim] | Outcome:
         """Return the claim of the feature, and that of its suite if it needs one; or the refusal.
 
-        Of several ways, the first that adds the fewest seats is taken.
+        Of several ways, the first that adds the fewest seats is taken. A way that only the rivals
+        of a FEATURE line offer comes after all others.
         """
         ways = [self._plan_way(request, suite, spans) for suite, spans in eligible.items()]
         if len(ways) == 1:
             return ways[0]
-        if possible := [way for way in ways if isinstance(way, list)]:
-            return min(possible, key=lambda way: sum(len(claim.indexes) for claim in way))
+        possible = [
+            (all(span.line.rival for span in spans), sum(len(claim.indexes) for claim in way), way)
+            for way, spans in zip(ways, eligible.values(), strict=True)
+            if isinstance(way, list)
+        ]
+        if possible:
+            return min(possible, key=lambda each: each[:2])[2]
         # 503 and 409 may pass, 403 is final.
         refusals = [way for way in ways if isinstance(way, Outcome)]
         return max(refusals, key=lambda refusal: refusal.status)
@@ -107,6 +113,8 @@ class Allocation:
             return None
         licensed = self._licensed(feature)
         if self.table.in_use(feature) > count_seats(licensed):
+            return None
+        if not grant.borrowed_until and self._exceeds_loans(request, licensed):
             return None
         if self.counts is not None:
             # No seat is added to those in use, so MAX refuses only who is over it.
@@ -217,11 +225,26 @@ class Allocation:
         choice = Choice(
             table=self.table, feature=feature, licensed=licensed, fitting=spans, own=own
         )
-        if offer.allowed >= request.count and (
-            found := choice.complete(chain(own, choice.free(offer.kept)), request.count)
+        if (
+            offer.allowed >= request.count
+            and not self._exceeds_loans(request, licensed)
+            and (found := choice.complete(chain(own, choice.free(offer.kept)), request.count))
         ):
             return Claim(request=request, indexes=found[0], moves=found[1])
         return self._taken(request, choice)
+
+    def _exceeds_loans(self, request: Checkout, licensed: list[Span]) -> bool:
+        """Whether rival orders would lend more seats than their lines allow.
+
+        A free seat of such a line is no proof: each new order gives the rivals other numbers, and
+        the loans keep the old ones.
+        """
+        if not (request.for_s and has_rivals(span.line for span in licensed)):
+            return False
+        held = self.table.held_in(request.feature)
+        lent = sum(1 for seat in held if grant_of(seat).borrowed_until)
+        lending = [span for span in licensed if span.line.borrow_s]
+        return lent + request.count > count_seats(lending, licensed)
 
     def _licensed(self, feature: str) -> list[Span]:
         return licensed_spans(feature, self.config, self.rules, self.wall_s)
@@ -229,8 +252,8 @@ class Allocation:
     def _taken(self, request: Checkout, choice: Choice) -> Outcome:
         feature, fitting = request.feature, ""
         total, in_use = count_seats(choice.licensed), self.table.in_use(feature)
-        if count_seats(choice.fitting) < total:
-            total, fitting = count_seats(choice.fitting), describe_fitting(request)
+        if (that_fit := count_seats(choice.fitting, choice.licensed)) < total:
+            total, fitting = that_fit, describe_fitting(request)
             free = sum(self.table.count_free(feature, span.seats) for span in choice.fitting)
             offer = Room(self.table, feature, choice.licensed, None).offer(request)
             in_use = total - max(0, min(free, offer.free))

@@ -3,33 +3,61 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
 from palclient.licenses.versions import version_key
 from palserver.licensing.sharing import SUITE_PREFIX, group_name
-from palserver.model.license_lines import LicensedLine, Span, covers
+from palserver.model.license_lines import LicensedLine, Span, covers, has_rivals, largest_order
 from palserver.model.requests import Checkout
 from palserver.model.seats import SeatRecord, Table, grant_of
 from palserver.model.values import fast_dataclass
 
 Move = tuple[SeatRecord, int]
-"""A held seat, and the number of the free one that its holder gets in exchange."""
+"""A held seat, and the number of the free one that its holder gets in exchange.
+
+Or a seat without a grant and its own number, if a holder leaves it and nobody follows.
+"""
 
 
 def in_order_of_use(spans: list[Span], request: Checkout, wall_s: float) -> list[Span]:
-    """Sort by ``sort=``, and then put first what the fewest others could use. Overdraft is last."""
+    """Sort by ``sort=``, and then put first what the fewest others could use. Overdraft is last.
+
+    The rivals of a FEATURE line follow the other lines, unless they can lend a seat for longer.
+    """
+    if len(spans) < 2:
+        return spans
+    is_loan_among_rivals = request.for_s and has_rivals(span.line for span in spans)
 
     def rank(span: Span) -> tuple[object, ...]:
         line = span.line
         lending = shortfall_s(line, request, wall_s) if request.for_s else line.borrow_s
-        return line.is_overdraft, line.sort, version_key(line.version), lending, line.until_s
+        among_rivals = lending if is_loan_among_rivals else 0, bool(line.rival)
+        version = version_key(line.version)
+        return line.is_overdraft, line.sort, among_rivals, version, lending, line.until_s
 
-    return sorted(spans, key=rank) if len(spans) > 1 else spans
+    return sorted(spans, key=rank)
 
 
 def shortfall_s(line: LicensedLine, request: Checkout, wall_s: float) -> float:
     """Return by how much a loan of this line would be shorter than it was asked for."""
     return max(0.0, request.for_s - min(line.borrow_s, line.until_s - wall_s))
+
+
+@dataclass
+class _Plan:
+    """What has been decided so far for one checkout.
+
+    Attributes:
+        spare: For each rivalry, how many more of its seats may be held. It is negative if a new
+            license has numbered the seats differently, and too many are among them.
+        left: The seats whose holders move away, and those that count as free anyway.
+        filled: The free seats to which holders move.
+    """
+
+    spare: dict[str, int]
+    left: set[int]
+    filled: set[int] = field(default_factory=set)
 
 
 @fast_dataclass
@@ -68,43 +96,102 @@ class Choice:
         return [index for span in spans for index in sorted(self.own) if index in span.seats]
 
     def complete(self, free: Iterable[int], count: int) -> tuple[list[int], list[Move]] | None:
-        """Return ``count`` seats: ``free`` ones, and then those whose holders can move."""
-        indexes = list(islice(free, count))
+        """Return ``count`` seats: ``free`` ones, and then those that moves make available."""
+        spare = self._count_spare()
+        indexes = list(islice(self._within(spare, free) if spare else free, count))
         moves: list[Move] = []
         if len(indexes) < count:
-            vacated = self._vacate(self.fitting, set(self.fitting), set(self.own), set())
-            for chained in islice(vacated, count - len(indexes)):
-                indexes.append(chained[0][0].index)
-                moves += chained
+            plan = _Plan(spare=spare, left=set(self.own), filled=set(indexes))
+            for index, needed in islice(self._make_way(plan), count - len(indexes)):
+                indexes.append(index)
+                moves += needed
         return (sorted(indexes), moves) if len(indexes) == count else None
 
-    def _vacate(
-        self, spans: Sequence[Span], seen: set[Span], left: set[int], filled: set[int]
-    ) -> Iterator[list[Move]]:
+    def _count_spare(self) -> dict[str, int]:
+        """Return `_Plan.spare` before anything is decided."""
+        spare: dict[str, int] = {}
+        for span in self.licensed:
+            if rivalry := span.line.rivalry:
+                free = self.table.count_free(self.feature, span.seats) + len(self.own_in([span]))
+                spare.setdefault(rivalry, largest_order(self.licensed, rivalry))
+                spare[rivalry] -= len(span.seats) - free
+        return spare
+
+    def _within(self, spare: dict[str, int], free: Iterable[int]) -> Iterator[int]:
+        """Yield the free seats that rival orders have to spare, and count them as held."""
+        for index in free:
+            rivalry = next(span.line.rivalry for span in self.fitting if index in span.seats)
+            if not rivalry:
+                yield index
+            elif spare[rivalry] > 0:
+                spare[rivalry] -= 1
+                yield index
+
+    def _make_way(self, plan: _Plan) -> Iterator[tuple[int, list[Move]]]:
+        """Yield the seats that fit and become available, each with the moves that this takes."""
+        for chained in self._vacate(self.fitting, set(self.fitting), plan):
+            yield chained[0][0].index, chained
+        for span in self.fitting if plan.spare else ():
+            for index in self._unfilled(span, plan):
+                if (moves := self._admit(span, set(self.fitting), plan)) is None:
+                    break
+                plan.filled.add(index)
+                yield index, moves
+
+    def _unfilled(self, span: Span, plan: _Plan) -> Iterator[int]:
+        free = chain(self.own_in([span]), self.table.free(self.feature, span.seats))
+        return (index for index in free if index not in plan.filled)
+
+    def _admit(self, span: Span, seen: set[Span], plan: _Plan) -> list[Move] | None:
+        """Return the moves after which one more seat of a line may be held; None if none help.
+
+        Only rival orders need any. If they carry all that they may, one of their holders must
+        move to a line that is not among them, such as an INCREMENT line.
+        """
+        rivalry = span.line.rivalry
+        if not rivalry:
+            return []
+        if plan.spare[rivalry] > 0:
+            plan.spare[rivalry] -= 1
+            return []
+        orders = [each for each in self.licensed if each.line.rivalry == rivalry]
+        excess = 1 - plan.spare[rivalry]
+        chains = list(islice(self._vacate(orders, seen | set(orders), plan), excess))
+        if len(chains) < excess:
+            return None
+        plan.spare[rivalry] = 0
+        # Nobody takes the seats that these holders leave, so they need records that free them.
+        vacated = [chained[0][0] for chained in chains]
+        return [*chain(*chains), *((replace(seat, grant=None), seat.index) for seat in vacated)]
+
+    def _vacate(self, spans: Sequence[Span], seen: set[Span], plan: _Plan) -> Iterator[list[Move]]:
         """Yield the moves that free a seat of ``spans``, of which the first leaves that seat.
 
         Its holder came when a lesser line was full, or a new license has numbered the seats
-        differently. ``left`` and ``filled`` collect the seats that moves have dealt with.
+        differently. No holder moves to a line in ``seen``.
         """
         others = [span for span in self.licensed if span not in seen]
         for to in others:
-            free = chain(self.own_in([to]), self.table.free(self.feature, to.seats))
-            unfilled = (index for index in free if index not in filled)
-            for index, seat in zip(unfilled, self._movable(spans, to.line, left), strict=False):
-                left.add(seat.index)
-                filled.add(index)
-                yield [(seat, index)]
+            movable = self._movable(spans, to.line, plan.left)
+            for index, seat in zip(self._unfilled(to, plan), movable, strict=False):
+                plan.left.add(seat.index)
+                if (moves := self._admit(to, seen, plan)) is None:
+                    plan.left.remove(seat.index)
+                    break
+                plan.filled.add(index)
+                yield [(seat, index), *moves]
         # A full line of a lower version can make room in its turn.
         highest = max(version_key(span.line.version) for span in spans)
         for to in others:
             if to not in seen and version_key(to.line.version) < highest:
                 further = None
-                for seat in self._movable(spans, to.line, left):
+                for seat in self._movable(spans, to.line, plan.left):
                     seen.add(to)
-                    further = further or self._vacate([to], seen, left, filled)
+                    plan.left.add(seat.index)
+                    further = further or self._vacate([to], seen, plan)
                     if (chained := next(further, None)) is None:
+                        plan.left.remove(seat.index)
                         break
-                    left.add(seat.index)
                     yield [(seat, chained[0][0].index), *chained]
 
     def _movable(

@@ -58,7 +58,7 @@ def eligible_seats(
     for span in in_order_of_use(licensed, request, wall_s):
         if not lines or _is_usable(span.line, request):
             by_suite.setdefault(span.line.suite, []).append(span)
-    total = max(map(count_seats, by_suite.values()), default=0)
+    total = max((count_seats(spans, licensed) for spans in by_suite.values()), default=0)
     if request.count <= min(total, SEATS_LIMIT):
         return by_suite
     limit = f"the pool has {total}" + describe_fitting(request) * (total < count_seats(licensed))

@@ -15,7 +15,7 @@ from palclient.licenses.options.names import is_like_address
 from palclient.licenses.options.reader import OptionRule, OptionsFile
 from palclient.licenses.options.slips import matches_nobody
 from palserver.licensing.option_rules import Holder, OptionRules, rules_of
-from palserver.model.license_lines import LicensedLine
+from palserver.model.license_lines import LicensedLine, all_spans, count_seats
 from palserver.model.requests import ADDRESS_MEMBER
 
 CLIENTS_LIMIT = 200
@@ -43,7 +43,7 @@ def find_closed(
         if rule.keyword in _ADMITTING:
             admitting[rule.feature].append(rule)
     for feature, lines in pools.items():
-        seats = sum(line.seats for line in lines)
+        seats = count_seats(all_spans(lines))
         if not (cause := _bar(rules, feature, seats, _STRANGERS[0])):
             continue
         scopes = {None, feature, *(line.package for line in lines)}

@@ -52,11 +52,20 @@ def rules_of(options: OptionsFile, lines: Mapping[str, Sequence[LicensedLine]]) 
     """Return the rules of an options file for the pools with these license lines."""
     return OptionRules(
         options,
-        {name: {line.version for line in pool} for name, pool in lines.items()},
+        {name: _versions_for_rules(pool) for name, pool in lines.items()},
         # The rules of a suite apply to the seats that its components take of it.
         {name: {line.package for line in pool if not line.suite} for name, pool in lines.items()},
         {name: {line.suite for line in pool if line.suite} for name, pool in lines.items()},
     )
+
+
+def _versions_for_rules(pool: Sequence[LicensedLine]) -> set[str]:
+    """Return the versions by which a rule can name a pool.
+
+    Such a rule applies to all seats. So the versions of rivals are left out: a rule for the seats
+    of an upgrade would lock out the users of the old version.
+    """
+    return {line.version for line in pool if not line.rival} or {line.version for line in pool}
 
 
 class OptionRules:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from palserver.licensing.sharing import GUEST_POOL_PREFIX, feature_of, is_guest
-from palserver.model.license_lines import covers
+from palserver.model.license_lines import all_spans, count_seats, covers
 from palserver.model.node_config import NodeConfig
 from palserver.model.seats import Grant, SeatRecord, Table, Version, grant_of
 from palserver.model.timing import HOUR_S, NEVER
@@ -70,7 +70,7 @@ def outlived(
         if min(grant.license_ends, last_s) > since_s:
             continue
         left = [line for line in lines if line.from_s <= wall_s and line.until_s > since_s]
-        seats = sum(line.seats for line in left)
+        seats = count_seats(all_spans(left))
         has_room = table.in_use(feature) - freed.setdefault(feature, 0) <= seats
         if not (has_room and any(covers(line, grant.version) for line in left)):
             freed[feature] += 0 if is_guest(seat) else grant.count

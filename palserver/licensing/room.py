@@ -51,10 +51,13 @@ class Room:
         self._versions = {version_key(span.line.version) for span in licensed}
         self._by_version = Counter[tuple[int, ...]]()
         if len(self._versions) > 1:
-            for span in licensed:
-                self._by_version[version_key(span.line.version)] += len(span.seats)
-            for version, seats in table.in_use_by_version(feature).items():
-                self._by_version[version_key(version)] -= seats
+            # Each version gets the seats that its lines add to those of the higher versions.
+            for version in sorted(self._versions, reverse=True):
+                covering = [span for span in licensed if version_key(span.line.version) >= version]
+                higher = self._by_version.total()
+                self._by_version[version] = count_seats(covering, licensed) - higher
+            for held, seats in table.in_use_by_version(feature).items():
+                self._by_version[version_key(held)] -= seats
         for seat in filter(None, [table.seat(feature, index) for index in own]):
             grant = grant_of(seat)
             self._count(grant.version, self._lines_of(grant.client), -1)

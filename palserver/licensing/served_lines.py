@@ -16,6 +16,7 @@ from palclient.licenses.file.feature_lines import parse_date
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import Entitlement, enabled_packages, entitlements
 from palclient.licenses.options.reader import OptionsFile, check_options
+from palclient.licenses.rivals import find_rivalries
 from palclient.text.lexical import is_number
 from palserver.licensing.borrowing import DEFAULT_BORROW_S
 from palserver.model.license_lines import DEFAULT_SORT, LicensedLine
@@ -27,7 +28,11 @@ _HOLDER_MEMBERS = {"U": "user", "H": "host", "D": "display"}
 def licensed_lines(
     license_file: LicenseFile, *, strict: bool = False
 ) -> dict[str, tuple[LicensedLine, ...]]:
-    """The lines behind each pool, as its seats are numbered: its own, of packages, overdraft."""
+    """The lines behind each pool, as its seats are numbered: its own, of packages, overdraft.
+
+    Rivals follow them all, so that the held seats keep their lines when a rival comes or goes.
+    """
+    rivalries = find_rivalries(license_file)
     unserved = {line for line, _ in not_served(license_file, strict=strict)}
     is_suite = {package.line: enforcement.is_suite(package) for package in license_file.packages}
     suites = {line.line for line, one, _ in enabled_packages(license_file) if is_suite[one.line]}
@@ -45,12 +50,15 @@ def licensed_lines(
             source = _source(license_file, each.line.line, strict=strict)
             read[key] = _licensed(each, source, daemon, of_suite=each.line.line in suites)
         line = replace(read[key], version=each.version, seats=each.count)
+        if rivalry := rivalries.get(each.line.line):
+            rival = each.line.line if each.line.line in license_file.rivals else 0
+            line = replace(line, rivalry=rivalry, rival=rival)
         pool = pools.setdefault(each.name, [])
         pool.append(line)
         if each.overdraft:
             pool.append(replace(line, seats=each.overdraft, borrow_s=0.0, is_overdraft=True))
     return {
-        name: tuple(sorted(pool, key=lambda line: line.is_overdraft))
+        name: tuple(sorted(pool, key=lambda line: (line.rival, line.is_overdraft)))
         for name, pool in pools.items()
     }
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from palserver.model.license_lines import LicensedLine, covers
+from palserver.model.license_lines import LicensedLine, count_for_version, valid_spans
 from palserver.model.problems import utc_text
 from palserver.model.timing import LONG_AGO
 
@@ -50,7 +50,10 @@ def license_alerts(
                 ending.setdefault(end, []).append(feature)
     for end, features in sorted(ending.items()):
         yield _ending("license", f"A license of {some_of(features)}", end, wall_s)
-    if not has_valid_line(pools, wall_s) and not any(end <= wall_s for end in ending):
+    if not pools:
+        text = "No seat is granted: the license has no line that is served. The log says why."
+        yield Alert(kind="license", text=text)
+    elif not has_valid_line(pools, wall_s) and not any(end <= wall_s for end in ending):
         text = (
             "No seat is granted: no license line that is served has started. Check the server's"
             " clock, and see its log."
@@ -59,19 +62,13 @@ def license_alerts(
 
 
 def _is_renewed(stages: Mapping[float, Sequence[LicensedLine]], end_s: float) -> bool:
-    """Whether as many seats start at this time as end, for each version."""
-
-    def valid_at(wall_s: float) -> list[LicensedLine]:
-        lines = stages[max(at for at in stages if at <= wall_s)]
-        return [line for line in lines if line.is_valid_at(wall_s)]
-
-    before, after = valid_at(end_s - 1), valid_at(end_s)
-    ending, starting = set(before) - set(after), set(after) - set(before)
-
-    def count(some: Iterable[LicensedLine], version: str) -> int:
-        return sum(line.seats for line in some if covers(line, version))
-
-    return all(count(starting, v) >= count(ending, v) for v in {line.version for line in ending})
+    """Whether each version has as many seats from this time on as before it."""
+    before, after = (
+        valid_spans(stages[max(at for at in stages if at <= wall_s)], wall_s)
+        for wall_s in (end_s - 1, end_s)
+    )
+    versions = {span.line.version for span in before}
+    return all(count_for_version(after, v) >= count_for_version(before, v) for v in versions)
 
 
 def certificate_alerts(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
 from operator import attrgetter
 
@@ -22,10 +22,15 @@ PARTS = {
 """The parts that are compared, and how the log describes a difference in each."""
 
 
-def digest_configuration(config: NodeConfig, options: OptionsFile | None) -> str:
+def digest_configuration(
+    config: NodeConfig,
+    options: OptionsFile | None,
+    pools: Mapping[str, Sequence[LicensedLine]] | None = None,
+) -> str:
     """Return a digest for each of ``PARTS``, separated by blanks.
 
-    Comments, blank lines and the paths of the files do not count.
+    Comments, blank lines and the paths of the files do not count. ``pools`` are compared in the
+    place of the lines of ``config``.
     """
     servers = (
         config.triad,
@@ -36,11 +41,16 @@ def digest_configuration(config: NodeConfig, options: OptionsFile | None) -> str
         config.ttl_s,
         config.grants,
     )
+    features = config.features
+    if pools is None:
+        pools = config.lines
+    else:
+        features = {name: sum(line.seats for line in lines) for name, lines in pools.items()}
     licenses = (
-        sorted(config.features.items()),
+        sorted(features.items()),
         sorted(
             (name, line.version, line.seats, line.from_s, line.until_s, *_terms(line))
-            for name, lines in config.lines.items()
+            for name, lines in pools.items()
             for line in lines
         ),
     )

@@ -2,11 +2,15 @@
 
 Each line adds its seats, in the order of the file: the first five seats of a pool may end this
 year, and its last two may be for an older version.
+
+Rival orders (``palclient.licenses.rivals``) have numbered seats like all lines, but not all of
+them can be held at a time. So count seats with `count_seats`, and never as a sum.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -37,6 +41,8 @@ class LicensedLine:
         is_overdraft: These are the extra seats of the line's OVERDRAFT.
         shows_terms: Whether grants name its end and its ``vendor_string``.
         sort: Lines with a lower number are used first.
+        rivalry: The name of its FEATURE line, if that shares its seats with those of other files.
+        rival: Tells these lines apart: 0 for the winner, and for a line without rivals.
     """
 
     version: str
@@ -53,6 +59,8 @@ class LicensedLine:
     is_overdraft: bool = False
     shows_terms: bool = True
     sort: int = DEFAULT_SORT
+    rivalry: str = ""
+    rival: int = 0
 
     def is_valid_at(self, wall_s: float) -> bool:
         """Whether the line has started and has not expired."""
@@ -80,17 +88,68 @@ def valid_spans(
 ) -> list[Span]:
     """The seats that are valid now, with at most ``max_overdraft`` of overdraft."""
     spans = [span for span in all_spans(lines) if span.line.is_valid_at(wall_s)]
-    if max_overdraft is not None:
-        for at, (line, seats) in enumerate(spans):
-            if line.is_overdraft:
-                spans[at] = Span(line, seats[:max_overdraft])
-                max_overdraft -= len(spans[at].seats)
+    if max_overdraft is None:
+        return spans
+    allowed = Counter[str]()
+    for at, (line, seats) in enumerate(spans):
+        if line.is_overdraft:
+            # A rival shares the overdraft that its winner was allowed, so that is not taken twice.
+            shared = allowed[line.rivalry] if line.rival else 0
+            spans[at] = Span(line, seats[: shared + max_overdraft])
+            added = max(0, len(spans[at].seats) - shared)
+            allowed[line.rivalry] += added
+            max_overdraft -= added
     return spans
 
 
-def count_seats(spans: Iterable[Span]) -> int:
-    """How many seats these are."""
-    return sum([len(span.seats) for span in spans])
+def count_seats(spans: Iterable[Span], pool: Sequence[Span] | None = None) -> int:
+    """How many of these seats can be held at a time.
+
+    If they are only some of the valid seats, pass all as ``pool``: rival orders together carry as
+    many seats as the largest of them, which may be among the others.
+    """
+    seats = 0
+    shared = []
+    for span in spans:
+        if span.line.rivalry:
+            shared.append(span)
+        else:
+            seats += len(span.seats)
+    if not shared:
+        return seats
+    pool = pool or shared
+    for rivalry in {span.line.rivalry for span in shared}:
+        own = [span for span in shared if span.line.rivalry == rivalry]
+        regular = sum(len(span.seats) for span in own if not span.line.is_overdraft)
+        overdraft = sum(len(span.seats) for span in own if span.line.is_overdraft)
+        most_regular = largest_order([span for span in pool if not span.line.is_overdraft], rivalry)
+        seats += min(min(regular, most_regular) + overdraft, largest_order(pool, rivalry))
+    return seats
+
+
+def largest_order(pool: Iterable[Span], rivalry: str) -> int:
+    """How many seats the largest of some rival orders has in a pool."""
+    by_order = Counter[int]()
+    for line, seats in pool:
+        if line.rivalry == rivalry:
+            by_order[line.rival] += len(seats)
+    return max(by_order.values(), default=0)
+
+
+def count_for_version(pool: Sequence[Span], version: str) -> int:
+    """How many seats of a pool can run this version at a time."""
+    return count_seats([span for span in pool if covers(span.line, version)], pool)
+
+
+def has_rivals(lines: Iterable[LicensedLine]) -> bool:
+    """Whether some lines of a pool share their seats."""
+    return any(line.rival for line in lines)
+
+
+def describe_line(line: LicensedLine) -> str:
+    """The seats and terms of one line: ``2 of version 2.0 until 2030-12-31``."""
+    end = "" if line.until_s == NEVER else f" until {last_day(line.until_s)}"
+    return f"{line.seats}{' overdraft' * line.is_overdraft} of version {line.version}{end}"
 
 
 def describe_seats(lines: Sequence[LicensedLine], wall_s: float) -> str:
@@ -101,7 +160,11 @@ def describe_seats(lines: Sequence[LicensedLine], wall_s: float) -> str:
         "not started": sum(line.seats for line in lines if wall_s < min(line.from_s, line.until_s)),
     }
     rest = ", ".join(f"{seats} {why}" for why, seats in others.items() if seats)
-    return f"{valid} seat{'s' * (valid != 1)}" + (f" ({rest})" if rest else "")
+    text = f"{valid} seat{'s' * (valid != 1)}" + (f" ({rest})" if rest else "")
+    if has_rivals(lines):
+        parts = [describe_line(line) for line in lines if line.is_valid_at(wall_s)]
+        return f"{text} at a time, out of {' and '.join(parts)}"
+    return text
 
 
 def lines_at(spans: Iterable[Span], indexes: Sequence[int]) -> list[LicensedLine]:
@@ -124,10 +187,11 @@ def summary(
     """What the usage report says of a pool: the seats that are valid now, and their license."""
     spans = valid_spans(lines, wall_s, max_overdraft)
     valid = [span.line for span in spans]
-    overdraft = count_seats(span for span in spans if span.line.is_overdraft)
+    total = count_seats(spans)
+    overdraft = total - count_seats(span for span in spans if not span.line.is_overdraft)
     until_s = max(line.until_s for line in valid or lines)
     return {
-        "total": count_seats(spans),
+        "total": total,
         **({"overdraft": overdraft} if overdraft else {}),
         "version": max((line.version for line in valid or lines), key=version_key),
         "vendor": (valid or lines)[0].vendor,

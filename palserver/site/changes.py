@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from palclient.licenses.file.lexer import split_lines
-from palclient.licenses.judgment import find_signers
+from palclient.licenses.rivals import find_signers
 from palclient.licenses.versions import version_key
 from palclient.text.excerpt import as_word
 from palserver.licensing.lingering import is_lingering
 from palserver.licensing.sharing import feature_of
 from palserver.model.addresses import named
 from palserver.model.alerts import NAMES_SHOWN, some_of
-from palserver.model.license_lines import last_day
+from palserver.model.license_lines import all_spans, count_seats, last_day
 from palserver.model.seats import SeatRecord, grant_of
 from palserver.site.files import Files
 from palserver.site.tls import Certificate
@@ -52,6 +52,7 @@ class Served:
         access_keys: The beginning of the digest of each.
         closed: The features that the options file gives to nobody, with the cause.
         licenses: The paths of the files; ``left_out`` has those of flags that are not served.
+        shared: By how many seats a pool is smaller than the sum of its lines, through rival orders.
     """
 
     pools: Mapping[str, Sequence[Seats]]
@@ -63,6 +64,7 @@ class Served:
     closed: Mapping[str, str]
     licenses: Sequence[str]
     left_out: Mapping[str, str]
+    shared: Mapping[str, int] = field(default_factory=dict)
 
     @classmethod
     def of(cls, files: Files) -> Served:
@@ -86,6 +88,10 @@ class Served:
             closed=files.closed,
             licenses=files.license_paths,
             left_out=files.sources.left_out,
+            shared={
+                name: sum(line.seats for line in pool) - count_seats(all_spans(pool))
+                for name, pool in files.lines.items()
+            },
         )
 
     @classmethod
@@ -101,6 +107,7 @@ class Served:
             closed=members["closed"],
             licenses=members["licenses"],
             left_out=members["left_out"],
+            shared=members.get("shared", {}),
         )
 
     def valid(self, feature: str, wall_s: float) -> list[Seats]:
@@ -108,6 +115,10 @@ class Served:
         return [
             each for each in self.pools.get(feature, ()) if each.from_s <= wall_s < each.until_s
         ]
+
+    def count(self, feature: str, wall_s: float) -> int:
+        """Return how many seats of a feature can be held now."""
+        return sum(line.seats for line in self.valid(feature, wall_s)) - self.shared.get(feature, 0)
 
     def covers(self, held: Held, wall_s: float) -> bool:
         """Return whether these checkouts could be granted now."""
@@ -158,18 +169,14 @@ def compare(old: Served, new: Served, held: Collection[Held], wall_s: float) -> 
 
 def list_shrunk(old: Served, new: Served, wall_s: float) -> list[str]:
     """Return the features of which ``new`` has fewer valid seats."""
-
-    def count(served: Served, feature: str) -> int:
-        return sum(line.seats for line in served.valid(feature, wall_s))
-
-    return [feature for feature in old.pools if count(new, feature) < count(old, feature)]
+    return [name for name in old.pools if new.count(name, wall_s) < old.count(name, wall_s)]
 
 
 def _list_changes(old: Served, new: Served) -> Iterator[str]:
     if old.servers != new.servers:
         yield f"SERVER lines: from {old.servers} to {new.servers}."
     for feature in {**old.pools, **new.pools}:
-        before, after = (_describe(each.pools.get(feature, ())) for each in (old, new))
+        before, after = (_describe(each, feature) for each in (old, new))
         if before != after:
             yield f"{feature}: from {before} to {after}."
         if feature in old.pools and feature in new.pools:
@@ -200,13 +207,15 @@ def _describe_certificate(use: str, old: Certificate | None, new: Certificate) -
         yield f"It is no longer for {some_of(lost)}: clients that use such a name cannot connect."
 
 
-def _describe(pool: Iterable[Seats]) -> str:
+def _describe(served: Served, feature: str) -> str:
     counts = Counter[str]()
-    for line in pool:
+    for line in served.pools.get(feature, ()):
         start = f"from {last_day(line.from_s + 1)}, " if line.from_s > 0 else ""
         end = last_day(line.until_s)
         counts[f"{line.version}, {start}{'until ' * end[0].isdigit()}{end}"] += line.seats
     parts = [f"{n} seat{'s' * (n != 1)} (version {terms})" for terms, n in sorted(counts.items())]
+    if shared := served.shared.get(feature):
+        return f"{counts.total() - shared} at a time, out of {' and '.join(parts)}"
     return " and ".join(parts) or "no seats"
 
 

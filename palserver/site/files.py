@@ -20,10 +20,10 @@ from palclient.licenses.file.signing import read_key
 from palclient.licenses.judgment import (
     RESTORE,
     Verdict,
-    find_signers,
     place_problems,
 )
 from palclient.licenses.options.reader import OptionsFile
+from palclient.licenses.rivals import find_signers
 from palclient.licenses.site_files import (
     explain_no_options,
     list_options,
@@ -40,12 +40,13 @@ from palserver.model.alerts import (
     license_alerts,
     some_of,
 )
-from palserver.model.license_lines import LicensedLine
+from palserver.model.license_lines import LicensedLine, all_spans, count_seats
 from palserver.model.roles import Role
 from palserver.model.timing import NEVER
 from palserver.site.access_keys import read_access_keys
+from palserver.site.client_text import write_client_text
 from palserver.site.license_memory import find_served
-from palserver.site.licenses import Sources, read_sources
+from palserver.site.licenses import Sources, read_sources, utc_day
 from palserver.site.machine import own_hostids, own_line, widen
 from palserver.site.outlook import Outlook, look_ahead
 from palserver.site.settings import KEY_FILE, Settings, without_folders
@@ -71,6 +72,7 @@ class Files:
     Attributes:
         settings: Those by which they were read.
         license: All license files, joined, with the lines that count at the time.
+        license_of_0_3: The lines that release 0.3.0 would serve; see `choose_as_0_3`.
         closed: The features that the options file gives to nobody, with the cause.
         server: The SERVER line of this server, which has ``role``.
         lines: The served lines of each feature.
@@ -86,6 +88,7 @@ class Files:
 
     settings: Settings
     license: LicenseFile
+    license_of_0_3: LicenseFile
     sources: Sources
     outlook: Outlook
     closed: Mapping[str, str]
@@ -138,17 +141,27 @@ class Files:
             if valid and all(feature in self.closed for feature in valid):
                 yield Alert(kind="options", text=_NOBODY)
 
+    def has_lines_of(self, other: Files) -> bool:
+        """Whether both give the same lines to the licensing rules, to clients and to the triad."""
+        return self is other or (
+            self.license.text == other.license.text
+            and self.license_of_0_3.features == other.license_of_0_3.features
+            and getattr(self.signer, "license_text", "")
+            == getattr(other.signer, "license_text", "")
+        )
+
     def at(self, wall_s: float) -> Files:
         """Return the same files with the lines that count at this time. Reads nothing."""
         if self.outlook.from_s <= wall_s < self.outlook.until_s:
             return self
         verdict = self.sources.judge(wall_s)
         keys = _check_keys(verdict.license, self.server, self.key_path)
+        client_text = write_client_text(verdict.license, utc_day(wall_s))
         others = (each for each in self.alerts if each.kind != "key")
         return replace(
             self,
             **_choose(self.sources, verdict, wall_s, self.settings.notice_s),
-            signer=self.signer and replace(self.signer, license_text=verdict.license.text),
+            signer=self.signer and replace(self.signer, license_text=client_text),
             alerts=(*(Alert(kind="key", text=text) for text in keys), *others),
         )
 
@@ -158,9 +171,10 @@ def _choose(sources: Sources, verdict: Verdict, wall_s: float, notice_s: float) 
     lines = licensed_lines(verdict.license, strict=True)
     return {
         "license": verdict.license,
+        "license_of_0_3": sources.choose_as_0_3(wall_s),
         "outlook": look_ahead(sources, verdict.license, wall_s, notice_s),
         "lines": lines,
-        "features": {name: sum(line.seats for line in each) for name, each in lines.items()},
+        "features": {name: count_seats(all_spans(each)) for name, each in lines.items()},
         "closed": find_closed(sources.options, lines),
         "remarks": tuple(_list_remarks(verdict)),
     }
@@ -221,7 +235,7 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         sources=sources,
         role=role,
         server=server,
-        signer=_read_signer(key_path, read, server),
+        signer=_read_signer(key_path, read, server, wall_s),
         key_path=key_path,
         tls=tls,
         certificates=certificates,
@@ -317,7 +331,9 @@ def _check_etcd(read: LicenseFile, settings: Settings) -> None:
         raise ConfigError(f"{read.path} has one SERVER line.", advice=advice)
 
 
-def _read_signer(path: Path | None, read: LicenseFile, server: ServerLine) -> Signer | None:
+def _read_signer(
+    path: Path | None, read: LicenseFile, server: ServerLine, wall_s: float
+) -> Signer | None:
     if path is None:
         return None
     key = read_key(str(path))
@@ -326,7 +342,7 @@ def _read_signer(path: Path | None, read: LicenseFile, server: ServerLine) -> Si
             f"{path}: line {server.line} of {read.path} does not have KEY={key.public.hex()}.",
             advice="Use the key that the license is for, or send this public key to the publisher.",
         )
-    return Signer(key=key.private, license_text=read.text)
+    return Signer(key=key.private, license_text=write_client_text(read, utc_day(wall_s)))
 
 
 def _read_certificate(

@@ -1,7 +1,8 @@
 """Keep a second server on this machine from granting the same seats.
 
-Each feature has a lock, named after what its signature covers. So another port, folder, user or
-selection of lines makes no difference, and a license cannot run beside its successor.
+Each feature has a lock, named after what its signature covers. So another port, folder, user,
+selection of lines or publisher's key makes no difference, and a license cannot run beside its
+successor.
 """
 
 from __future__ import annotations
@@ -68,8 +69,10 @@ def _lock_names(license_file: LicenseFile, server: ServerLine, slot: object) -> 
     names = {}
     for line in license_file.features:
         publisher, _ = read_sign(line.sign or "") or (b"", b"")
-        parts = _identity(server), slot, publisher, line.vendor, line.name
-        names[f"palserver-{sha256(ascii(parts).encode()).hexdigest()[:32]}"] = line.name
+        # Servers up to 0.3.0 take only the lock that is named with the publisher's key.
+        for key in (b"", publisher):
+            parts = _identity(server), slot, key, line.vendor, line.name
+            names[f"palserver-{sha256(ascii(parts).encode()).hexdigest()[:32]}"] = line.name
     return names
 
 

@@ -12,6 +12,7 @@ from palclient.errors import ConfigError, LicenseFileError
 from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.judgment import RESTORE, Finding, Verdict, judge_files
+from palclient.licenses.line_choice import choose_as_0_3
 from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palclient.licenses.site_files import find_main, find_options, find_passed_over, read_licenses
 from palserver.licensing.license_file import BAD_SIGNATURE, objection
@@ -41,6 +42,11 @@ class Sources:
         """Return what these files serve at a time."""
         verdict = judge_files(self.licenses, self.options, today=utc_day(wall_s), main=self.main)
         return replace(verdict, findings=(*verdict.findings, *self.passed_over))
+
+    def choose_as_0_3(self, wall_s: float) -> LicenseFile:
+        """Return what release 0.3.0 would serve of these files at a time."""
+        joined = join_licenses(self.licenses, self.main)
+        return choose_as_0_3(joined, utc_day(wall_s), has_main=self.main is not None)
 
 
 def utc_day(wall_s: float) -> date:

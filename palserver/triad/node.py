@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from palserver import clock
+from palserver.licensing.served_lines import licensed_lines
 from palserver.model import timing
 from palserver.model.digests import digest_configuration, with_access_keys
 from palserver.model.seats import SeatRecord
@@ -52,7 +53,7 @@ class TriadNode(Node):
     def __init__(
         self, settings: Settings, files: Files, store: EtcdStore, debug_log: DebugLog, *, port: int
     ) -> None:
-        self._given, self._etcd_tls = settings, files.etcd_tls
+        self._etcd_tls = files.etcd_tls
         self._connected: set[str] = set()
         super().__init__(settings, files, store, debug_log, port=port)
         self.history.file.create()
@@ -64,23 +65,27 @@ class TriadNode(Node):
 
     def configure(self, files: Files) -> None:
         """See `Node`."""
-        self.settings = configuration.with_ttl(self._given, files.license)
+        self.settings = configuration.with_ttl(files.settings, files.license)
         super().configure(files)
         if self._etcd_tls and files.etcd_tls:
             self._etcd_tls.current = files.etcd_tls.current
         store, own = self.store, configuration.presence_of(files, self.name)
         store.lease_s = configuration.lease_s(files.license)
-        ttl_s = configuration.compared_ttl_s(self._given, files.license)
+        ttl_s = configuration.compared_ttl_s(files.settings, files.license)
         compared = replace(
             self.config, triad=tuple(own.servers), heartbeat_s=store.lease_s, ttl_s=ttl_s
         )
-        self.digests = digest_configuration(compared, files.options)
+        pools_of_0_3 = licensed_lines(files.license_of_0_3, strict=True)
+        self.digests = digest_configuration(compared, files.options, pools_of_0_3)
         self.names = dict(zip(own.servers, self.config.triad, strict=True))
         store.names |= self.names
         store.lookout.lines = dict(zip(own.servers, files.license.servers, strict=True))
         store.lookout.features, store.lookout.has_tls = files.features, files.tls is not None
         digests = with_access_keys(self.digests, files.access_keys)
-        store.own = replace(own, digests=digests, history=self.history.file.id)
+        served = digest_configuration(compared, files.options)
+        store.own = replace(
+            own, digests=digests, served_digests=served, history=self.history.file.id
+        )
         store.wake()
         safe_s = configuration.safe_ttl_s(files.license)
         if self.config.ttl_s < safe_s:

@@ -20,6 +20,8 @@ class Presence:
         name: Its ``port@host``, with the port that it has taken (T13).
         servers: The three lines of its license, in order.
         alphabetical: The same, by host.
+        digests: Of its files, as release 0.3.0 would serve them; all releases compare these.
+        served_digests: Of what it really serves, with rival orders. Empty up to 0.3.0.
         history: The id of its usage history.
         is_ready: It has loaded the table.
         brings: Term and writes of its local copy, if etcd lacks them.
@@ -32,6 +34,7 @@ class Presence:
     alphabetical: list[str]
     primary_is_master: bool = False
     digests: str = ""
+    served_digests: str = ""
     history: str = ""
     is_ready: bool = False
     brings: list[int] = field(default_factory=list)
@@ -45,7 +48,9 @@ class Presence:
     def decode(cls, value: bytes) -> Presence:
         """Read a stored value. A later version may add members."""
         members = json.loads(value)
-        return cls(**{each.name: members[each.name] for each in fields(cls)})
+        return cls(
+            **{each.name: members[each.name] for each in fields(cls) if each.name in members}
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -149,6 +154,11 @@ class Roster:
             return False
         return self.has_order_mismatch or primary.servers[0] == primary.server
 
+    def _differing_parts(self, other: Presence) -> tuple[str, ...]:
+        if other.served_digests:
+            return differing_parts(self.own.served_digests, other.served_digests)
+        return differing_parts(self.own.digests, other.digests)
+
     def differences(self) -> Iterator[str]:
         """Say which servers have other files than this one."""
         if self.is_intruder:
@@ -161,7 +171,7 @@ class Roster:
             if {*other.servers}.isdisjoint(self.own.servers):
                 if not (self.is_intruder or self.is_outsider):
                     yield f"{other.name} of another triad needs its own --etcd-prefix."
-            elif parts := differing_parts(self.own.digests, other.digests):
+            elif parts := self._differing_parts(other):
                 what = " and ".join(PARTS[part] for part in parts)
                 yield (
                     f"The files differ: {other.name} has {what}."

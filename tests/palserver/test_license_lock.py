@@ -6,7 +6,9 @@ from contextlib import ExitStack, closing
 import pytest
 
 from palclient import ConfigError, read_license_file
+from palclient.licenses.file.signing import new_key
 from palserver.site.license_lock import LicenseLock
+from tests.licenses import signed
 
 
 def test_lines_may_move_but_not_multiply():
@@ -28,3 +30,16 @@ def test_lines_may_move_but_not_multiply():
         hold(four, 4, [2, 3, 4])
         with pytest.raises(ConfigError, match="already serves"):
             hold(one, 5, [5, 6, 7])
+
+
+def test_another_publishers_key_makes_no_second_license():
+    head = f"SERVER a ANY 27000\nVENDOR {(vendor := f'v{uuid.uuid4().hex[:9]}')}"
+    old, new = (
+        read_license_file(signed(new_key(), head, f"FEATURE F {vendor} 1.0 permanent 1").encode())
+        for _ in range(2)
+    )
+    with closing(LicenseLock()) as one, closing(LicenseLock()) as two:
+        one.hold(old, old.servers[0])
+        with pytest.raises(ConfigError, match="already serves"):
+            two.hold(new, new.servers[0])
+        one.hold(new, new.servers[0])

@@ -97,10 +97,9 @@ def test_no_warning_comes_when_the_end_draws_near(site):
         (OLD, NEW.replace("1.0", "0.9"), PUBLISHER, "expires on 2030-03-01"),
         (OLD, NEW.replace("2-mar", "3-mar"), PUBLISHER, "expires on 2030-03-01"),
         (OLD, f"{NEW} USER_BASED", PUBLISHER, "expires on 2030-03-01"),
-        (OLD.replace("mar", "dec"), NEW.replace(" 2 ", " 1 "), PUBLISHER, "expires on 2030-03-01"),
         (OLD, NEW, new_key(), "From 2030-03-02, F is signed with another key"),
     ],
-    ids=["fewer", "older", "gap", "not served", "fewer and early", "key"],
+    ids=["fewer", "older", "gap", "not served", "key"],
 )
 def test_a_renewal_that_takes_something_away_is_warned_of(site, old, new, key, words):
     put(site, "old", old)

@@ -19,7 +19,8 @@ class LicenseFile:
     ``features`` has the FEATURE, INCREMENT and UPGRADE lines. Invalid lines appear only in
     ``problems``. With ``server_errors``, the errors of SERVER lines, no server can start.
 
-    If several files were joined, ``parts`` has the first line and the path of each.
+    If several files were joined, ``parts`` has the first line and the path of each, and
+    ``rivals`` the numbers of the FEATURE lines that are served beside the first of their name.
     ``wrong_format`` says why a file that is not plain text fails, such as ``rtf`` or ``html``.
     """
 
@@ -33,6 +34,7 @@ class LicenseFile:
     path: str | None = None
     text: str = field(default="", repr=False, compare=False)
     parts: tuple[tuple[int, str | None], ...] = field(default=(), repr=False, compare=False)
+    rivals: frozenset[int] = field(default=frozenset(), repr=False, compare=False)
     wrong_format: str = field(default="", repr=False, compare=False)
 
     @property
@@ -61,6 +63,10 @@ class LicenseFile:
         begun = [part for part in self.parts if part[0] <= line]
         first, path = begun[-1] if begun else (1, self.path)
         return path, line - first + 1
+
+    def file_of(self, line: int) -> int:
+        """Return how many lines come before the file that a line comes from: 0 for the first."""
+        return line - self.locate(line)[1]
 
     def explain(self, problem: Diagnostic) -> str:
         """Return a problem with its position, its line and a caret, and the advice."""

@@ -63,16 +63,24 @@ def enabled_packages(license_file: LicenseFile) -> Iterator[tuple[FeatureLine, P
     """Yield each enabling line, its package, and whether that is within `COMPONENTS_LIMIT`.
 
     A line enables the first package with its name, vendor and version, or else without a version.
-    So a copy of a PACKAGE line adds no seats.
+    So a copy of a PACKAGE line adds no seats. Among joined files it looks in its own file first:
+    a renewal may have other components than the order before it.
     """
-    packages = {
-        (package.vendor, package.name, version_key(package.version or "")): package
-        for package in reversed(_not_superseded(license_file.packages))
-    }
+    packages: dict[object, PackageLine] = {}
+    for each in _not_superseded(license_file.packages):
+        for file in (license_file.file_of(each.line), None):
+            version = version_key(each.version or "")
+            packages.setdefault((file, each.vendor, each.name, version), each)
+    if not packages:
+        return
     room = COMPONENTS_LIMIT
     for line in license_file.features:
-        name = line.vendor, line.name
-        package = packages.get((*name, version_key(line.version))) or packages.get((*name, ()))
+        fitting = (
+            packages.get((file, line.vendor, line.name, version))
+            for file in (license_file.file_of(line.line), None)
+            for version in (version_key(line.version), ())
+        )
+        package = next(filter(None, fitting), None)
         if package and line.kind != "UPGRADE" and not line.superseded_by:
             room -= len(package.components)
             yield line, package, room >= 0

@@ -19,11 +19,16 @@ def mark_superseded(features: Iterable[FeatureLine]) -> Iterator[FeatureLine]:
     features = tuple(features)
     latest: dict[tuple[str, str], tuple[date, int]] = {}
     for line in features:
-        names, issued = line.attribute("SUPERSEDE"), line.issued
-        if names is not None and issued is not None:
-            for name in names.split() or [line.name]:
-                key = line.vendor, name
-                latest[key] = max(latest.get(key, (date.min, 0)), (issued, line.line))
+        for key in list_superseded(line):
+            latest[key] = max(latest.get(key, (date.min, 0)), (line.issued or date.min, line.line))
     for line in features:
         issued, number = latest.get((line.vendor, line.name), (date.min, 0))
         yield replace(line, superseded_by=number) if (line.issued or date.min) < issued else line
+
+
+def list_superseded(line: FeatureLine) -> list[tuple[str, str]]:
+    """Return vendor and name of the features whose older lines this line replaces."""
+    names = line.attribute("SUPERSEDE")
+    if names is None or line.issued is None:
+        return []
+    return [(line.vendor, name) for name in names.split() or [line.name]]

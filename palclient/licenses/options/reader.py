@@ -17,6 +17,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import entitlements
 from palclient.licenses.options.names import GROUP_TYPES, NameMatcher, Target
 from palclient.licenses.options.slips import check_name
+from palclient.licenses.rivals import count_licensed
 from palclient.licenses.versions import version_key
 from palclient.text.diagnostics import (
     Diagnostic,
@@ -478,11 +479,8 @@ def check_options(
     Superseded lines, and those that have expired before ``today``, bring no seats.
     """
     log = DiagnosticLog()
-    seats: Counter[str] = Counter()
-    versions = set()
-    for each in entitlements(license_file):
-        seats[each.name] += 0 if today is not None and each.line.is_expired(today) else each.count
-        versions.add((each.name, version_key(each.version)))
+    seats = count_licensed(license_file, lambda each: not (today and each.line.is_expired(today)))
+    versions = {(each.name, version_key(each.version)) for each in entitlements(license_file)}
     known = {line.name for line in license_file.features}
     for package in license_file.packages:
         known |= {package.name, *(component.name for component in package.components)}

@@ -72,7 +72,7 @@ def test_of_two_feature_lines_in_a_file_the_first_counts():
 @pytest.mark.parametrize(
     "terms, today, count",
     [
-        ("31-dec-2031 3", date(2030, 6, 1), 3),
+        ("31-dec-2031 6", date(2030, 6, 1), 6),
         ("31-dec-2029 3", date(2030, 6, 1), 5),
         ("31-dec-2030 3", date(2030, 6, 1), 5),
         ("31-dec-2031 3 START=1-jan-2031", date(2030, 12, 31), 5),
@@ -83,7 +83,7 @@ def test_of_two_files_the_feature_line_that_serves_longest_counts(terms, today, 
     verdict = judge(BASE, signed(KEY, HEAD, f"FEATURE CAM acme 1.0 {terms}"), today=today)
     assert seats(verdict) == {"CAM": count}
     (finding,) = verdict.findings
-    loser, winner = "ab" if count == 3 else "ba"
+    loser, winner = "ab" if count != 5 else "ba"
     assert (finding.path, finding.problem.line) == (loser, 3)
     assert f"not served: line 3 of {winner} counts" in finding.text
 

@@ -1,0 +1,109 @@
+"""Rival orders: valid FEATURE lines of one name in different files.
+
+They give the best of each, and never their sum. No line carries more than its own count, and all
+together no more than the largest count. The *winner* is the line that ranks first, and its *rivals*
+are the others that are served with it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.packages import Entitlement, entitlements
+from palclient.licenses.file.signing import read_sign
+from palclient.licenses.versions import version_key
+
+
+def admit_rivals(
+    served: LicenseFile, candidates: Mapping[FeatureLine, Sequence[FeatureLine]]
+) -> Iterator[FeatureLine]:
+    """Yield the lines that are served with their winner, of the ``candidates`` of each winner.
+
+    An application refuses a whole feature if one of its lines has a key that the application does
+    not know. So a rival must not bring a further key to any feature, not even through its package.
+    """
+    keys = defaultdict[str, set[str]](set)
+    for feature, key in find_signers(served):
+        keys[feature].add(key)
+    for winner, lines in candidates.items():
+        key = _signer(winner)
+        fitting = [
+            line
+            for line in lines
+            if all(
+                signer == key and key in keys.get(feature, {key})
+                for feature, signer in find_signers(replace(served, features=(line,)))
+            )
+        ]
+        given = list(entitlements(replace(served, features=(winner,))))
+        offered = list(entitlements(replace(served, features=tuple(fitting))))
+        # A plain renewal makes the older order pointless, so its end must not raise a warning.
+        if not all(any(_includes(own, each) for own in given) for each in offered):
+            yield from fitting
+            for each in offered:
+                keys[each.name].add(key)
+
+
+def _includes(own: Entitlement, other: Entitlement) -> bool:
+    """Return whether ``own`` allows every checkout that ``other`` allows."""
+    return (
+        own.name == other.name
+        and version_key(own.version) >= version_key(other.version)
+        and own.count >= other.count
+        and own.count + own.overdraft >= other.count + other.overdraft
+        and other.line.attribute("BORROW") in {None, own.line.attribute("BORROW")}
+        and _package_options(own) == _package_options(other)
+    )
+
+
+def _package_options(each: Entitlement) -> str | None:
+    return each.package.attribute("OPTIONS") if each.package else None
+
+
+def find_signers(license_file: LicenseFile) -> Iterator[tuple[str, str]]:
+    """Yield each feature with the public key of a line behind it; empty for an unsigned line.
+
+    An application with ``publisher_keys`` takes seats only if it has all keys of the feature.
+    """
+    for each in entitlements(license_file):
+        yield each.name, _signer(each.line)
+        if each.package:
+            yield each.name, _signer(each.package)
+
+
+def _signer(line: FeatureLine | PackageLine) -> str:
+    public_key, _ = read_sign(line.sign or "") or (b"", b"")
+    return public_key.hex()
+
+
+def find_rivalries(served: LicenseFile) -> dict[int, str]:
+    """Return the name of each rival and of each winner that has rivals, by line number."""
+    rivals = {line.line: line.name for line in served.features if line.line in served.rivals}
+    names = set(rivals.values())
+    winners: dict[str, int] = {}
+    for line in served.features:
+        if line.name in names and line.kind == "FEATURE" and line.count is not None:
+            winners.setdefault(line.name, line.line)
+    return rivals | {number: name for name, number in winners.items()}
+
+
+def count_licensed(served: LicenseFile, counts: Callable[[Entitlement], bool]) -> Counter[str]:
+    """Return how many of the seats that ``counts`` selects each feature can use at a time."""
+    rivalries = find_rivalries(served)
+    seats = Counter[str]()
+    selected = Counter[tuple[str, str]]()
+    of_line = defaultdict[tuple[str, str], Counter[int]](Counter)
+    for each in entitlements(served):
+        count = each.count if counts(each) else 0
+        if name := rivalries.get(each.line.line):
+            selected[each.name, name] += count
+            of_line[each.name, name][each.line.line] += each.count
+        else:
+            seats[each.name] += count
+    for (feature, name), count in selected.items():
+        seats[feature] += min(count, max(of_line[feature, name].values()))
+    return seats

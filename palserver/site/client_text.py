@@ -1,0 +1,81 @@
+"""The license text that a server sends to clients that check signatures. No I/O.
+
+Anybody may ask for it, so it has only what a client checks: no comments, no paths, and none of the
+keywords in lower case, in which administrators keep their notes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from datetime import date
+
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.lexer import Record, read_records
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.packages import enabled_packages
+from palclient.licenses.file.reader import KEYWORDS
+from palclient.licenses.versions import version_key
+from palclient.text.diagnostics import DiagnosticLog, Token
+
+_is_plain = re.compile(r"[!-\[\]-~]*").fullmatch  # ASCII without blanks and backslashes
+
+
+def write_client_text(served: LicenseFile, today: date) -> str:
+    """Return the SERVER lines, the names of the vendors, and the lines that license something."""
+    records = {
+        record.tokens[0].line: record
+        for record in read_records(served.text, KEYWORDS, DiagnosticLog())
+    }
+    licenses: list[FeatureLine | PackageLine] = [*_order_packages(served, today)]
+    licenses += [line for line in served.features if not line.superseded_by]
+    lines = [_write_tokens(records[server.line].tokens) for server in served.servers]
+    lines += [f"VENDOR {vendor.name}" for vendor in served.vendors]
+    lines += [_write_tokens(_without_notes(records[line.line], line)) for line in licenses]
+    return "\n".join([*lines, ""])
+
+
+def _without_notes(record: Record, line: FeatureLine | PackageLine) -> list[Token]:
+    notes = {key for key, _ in line.attributes if key.islower() and key != "sign"}
+    return [token for token in record.tokens if token.key not in notes]
+
+
+def _order_packages(served: LicenseFile, today: date) -> list[PackageLine]:
+    """Return the packages that a line enables, the most useful one first.
+
+    Of several packages with one name and version, clients up to 0.3.0 read only the first, and
+    refuse the components that it lacks. Servers up to 0.3.0 served the first one in the files. So
+    the package that keeps most of that one's components leads, and then the largest.
+    """
+    enabled = [(line, package) for line, package, _ in enabled_packages(served)]
+    valid = {package.line for line, package in enabled if not line.is_expired(today)}
+    first_in_files = {_identify(package): package for package in reversed(served.packages)}
+
+    def rank(package: PackageLine) -> tuple[bool, int, int, int]:
+        own, earlier = _factors(package), _factors(first_in_files[_identify(package)])
+        kept = sum(own.get(name, 0) >= factor for name, factor in earlier.items())
+        return package.line not in valid, -kept, -len(own), package.line
+
+    return sorted({package.line: package for _, package in enabled}.values(), key=rank)
+
+
+def _identify(package: PackageLine) -> object:
+    return package.vendor, package.name, version_key(package.version or "")
+
+
+def _factors(package: PackageLine) -> dict[str, int]:
+    return {part.name: 1 if part.count is None else part.count for part in package.components}
+
+
+def _write_tokens(tokens: Iterable[Token]) -> str:
+    return " ".join(map(_write_token, tokens))
+
+
+def _write_token(token: Token) -> str:
+    """Return a word that is read as the same token. The reader has removed its quotes."""
+    if token.is_quoted:
+        return f'"{token.text}"'
+    if _is_plain(token.text):
+        return token.text
+    plain_length = len(token.key) + 1
+    return f'{token.text[:plain_length]}"{token.text[plain_length:]}"'

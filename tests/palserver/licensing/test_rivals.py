@@ -1,0 +1,250 @@
+"""Rival orders give the best of each, and never their sum: how their seats are counted."""
+
+from collections import Counter
+from dataclasses import replace
+from datetime import date
+from itertools import product
+from random import Random
+
+import pytest
+
+from palclient import read_license_file, read_options_file
+from palclient.licenses.judgment import judge_files
+from palserver.licensing.option_rules import rules_of
+from palserver.licensing.served_lines import licensed_lines
+from palserver.model.license_lines import all_spans, covers
+from tests.palserver.licensing.master import DAY_S, HEAD, Master
+
+OLD_10, NEW_2 = "FEATURE A acme 1.0 permanent 10", "FEATURE A acme 2.0 31-dec-2030 2"
+
+
+class Orders(Master):
+    """Its license is a list with the text of each file."""
+
+    def _read(self, lines, options):
+        super()._read("FEATURE A acme 1.0 permanent 1", "")
+        files = [
+            replace(read_license_file((HEAD + text).encode()), path=f"{number}.lic")
+            for number, text in enumerate(lines)
+        ]
+        verdict = judge_files(files, today=date(2030, 1, 1))
+        assert verdict.errors == ()
+        pools = licensed_lines(verdict.license, strict=True)
+        self.rules = rules_of(read_options_file(options.encode()), pools) if options else None
+        self.config = replace(self.config, features=dict.fromkeys(pools, 0), lines=pools)
+        self.taken = getattr(self, "taken", 0)
+
+    def fill(self, who="", **asked):
+        """Take single seats until one is refused, and return how many there were."""
+        for granted in range(500):
+            self.taken += 1
+            if self.take(f"id{self.taken}", who or f"user{self.taken}", **asked) != 201:
+                return granted
+        raise AssertionError("the seats do not end")
+
+    def pool(self, feature="A"):
+        """Return what the usage report says of a feature."""
+        (found,) = (each for each in self.service.pools(self.now) if each["feature"] == feature)
+        return found
+
+
+@pytest.mark.parametrize(
+    "versions, granted", [(("2.0", "1.0"), [2, 8]), (("1.0", "2.0"), [10, 0])], ids=["new", "old"]
+)
+@pytest.mark.parametrize("files", [[OLD_10, NEW_2], [NEW_2, OLD_10]], ids=["in order", "reversed"])
+def test_an_upgrade_of_some_seats_adds_none(files, versions, granted):
+    master = Orders(files)
+    assert [master.fill(version=version) for version in versions] == granted
+    assert (master.pool()["total"], master.pool()["in_use"]) == (10, 10)
+
+
+def test_the_winner_is_used_first_and_each_seat_has_the_terms_of_its_line():
+    master = Orders(
+        [
+            "FEATURE A acme 1.0 30-jun-2030 3 VENDOR_STRING=old",
+            "FEATURE A acme 2.0 31-dec-2030 2 VENDOR_STRING=new",
+        ]
+    )
+    terms = []
+    for name in "abc":
+        assert master.take(name, name, version="1.0") == 201
+        terms.append((master.body["vendor_string"], master.body["license_expires"]))
+    assert terms == [("new", "2030-12-31")] * 2 + [("old", "2030-06-30")]
+    assert master.take("d") == "seats-taken"
+
+
+def test_an_administrator_can_have_a_rival_used_first():
+    master = Orders(["FEATURE A acme 1.0 30-jun-2030 3 sort=1", NEW_2])
+    assert (master.take("a", version="1.0"), master.fill(version="2.0")) == (201, 2)
+
+
+def test_one_checkout_takes_no_more_than_the_largest_order():
+    master = Orders([OLD_10, NEW_2])
+    assert (master.take("a", count=11), master.body["total"]) == ("too-many-asked", 10)
+    assert (master.take("a", count=3, version="2"), master.body["total"]) == ("too-many-asked", 2)
+    assert master.take("a", count=10) == 201
+
+
+def test_an_add_on_of_the_old_version_does_not_raise_the_new_one():
+    master = Orders(
+        [
+            "FEATURE A acme 2.0 permanent 3",
+            "FEATURE A acme 3.0 31-dec-2030 3",
+            "INCREMENT A acme 1.0 permanent 2",
+        ]
+    )
+    assert master.take("a", count=4, version="2.0") == "too-many-asked"
+    assert (master.fill(version="2.0"), master.fill(version="1.0")) == (3, 2)
+
+
+def test_a_holder_moves_to_an_add_on_so_that_the_upgrade_can_be_used():
+    master = Orders(
+        ["FEATURE A acme 1.0 permanent 2", NEW_2, "INCREMENT A acme 1.0 permanent 2 SN=1"]
+    )
+    assert master.take("old", count=2, version="1.0") == 201
+    assert (master.fill(version="2.0"), master.fill(version="1.0")) == (2, 0)
+    master.restart()
+    assert (master.renew("old"), master.in_use()) == (["old"], {"A": 4})
+    master.give("old")
+    assert master.in_use() == {"A": 2}
+
+
+def test_only_the_line_with_borrow_lends():
+    files = [OLD_10, f"{NEW_2} BORROW=48"]
+    master = Orders(files)
+    assert master.take("a", for_s=5 * DAY_S) == 201
+    assert master.body["borrowed_until"].startswith("2030-01-03")
+    assert master.fill(for_s=DAY_S) == 1
+    # The add-on gives the seats of the upgrade other numbers.
+    master.reread([*files, "INCREMENT A acme 1.0 permanent 3"])
+    assert master.take("lease") == 201
+    assert master.take("loan", for_s=DAY_S, replaces="lease") == "seats-taken"
+    assert (master.fill(for_s=DAY_S), master.fill()) == (0, 10)
+
+
+def test_a_loan_takes_the_rival_only_if_that_lends_for_longer():
+    master = Orders([f"{OLD_10} BORROW=24", f"{NEW_2} BORROW=240"])
+    assert (master.take("a", for_s=DAY_S), master.body["license_expires"]) == (201, "permanent")
+    assert master.take("b", for_s=5 * DAY_S) == 201
+    assert master.body["borrowed_until"].startswith("2030-01-06")
+    assert master.fill(for_s=DAY_S) == 8
+
+
+def test_a_lease_becomes_a_loan_of_the_rival_in_a_full_pool():
+    master = Orders([OLD_10, f"{NEW_2} BORROW"])
+    assert (master.take("lease"), master.fill()) == (201, 9)
+    assert master.take("loan", for_s=DAY_S, replaces="lease") == 201
+    assert (master.in_use(), master.fill()) == ({"A": 10}, 0)
+
+
+@pytest.mark.parametrize(
+    "options, asked, others",
+    [("RESERVE 3 A USER ann", {}, 7), ("BORROW_LOWWATER A 4", {"for_s": DAY_S}, 6)],
+    ids=["RESERVE", "BORROW_LOWWATER"],
+)
+def test_options_count_from_the_largest_order(options, asked, others):
+    master = Orders([f"{OLD_10} BORROW", f"{NEW_2} BORROW"], options)
+    assert (master.fill(**asked), master.fill("ann")) == (others, 10 - others)
+
+
+def test_a_rule_for_the_version_of_an_upgrade_locks_nobody_out():
+    assert Orders([OLD_10, NEW_2], "INCLUDE A:VERSION=2.0 USER ann").fill(version="1.0") == 10
+
+
+@pytest.mark.parametrize(
+    "winner, rival, options, total, overdraft",
+    [
+        ("5 OVERDRAFT=2", "8", "", 8, 0),
+        ("5 OVERDRAFT=4", "8", "", 9, 1),
+        ("5 OVERDRAFT=2", "8 OVERDRAFT=3", "", 11, 3),
+        ("5 OVERDRAFT=2", "8 OVERDRAFT=3", "MAX_OVERDRAFT A 2", 10, 2),
+        ("5 OVERDRAFT=2", "5 OVERDRAFT=3", "MAX_OVERDRAFT A 1", 6, 1),
+    ],
+)
+def test_overdraft_belongs_to_its_line(winner, rival, options, total, overdraft):
+    files = [
+        f"FEATURE A acme 1.0 permanent {winner} BORROW",
+        f"FEATURE A acme 1.0 31-dec-2030 {rival} BORROW",
+    ]
+    master = Orders(files, options)
+    assert (master.pool()["total"], master.pool().get("overdraft", 0)) == (total, overdraft)
+    assert (master.fill(for_s=DAY_S), master.fill()) == (total - overdraft, overdraft)
+
+
+def package(components, end, count, more=""):
+    return f'PACKAGE S acme 1.0 COMPONENTS="{components}" {more}\nFEATURE S acme 1.0 {end} {count}'
+
+
+def test_each_component_has_the_best_of_the_packages():
+    master = Orders([package("A:1.0:4 B", "30-jun-2030", 2), package("A:2.0 C", "permanent", 3)])
+    assert master.fill(version="2.0") == 3
+    assert [master.fill(feature=name) for name in "ABCS"] == [5, 2, 3, 3]
+
+
+def test_rival_suites_share_the_seats_of_the_suite():
+    suite = "OPTIONS=SUITE"
+    master = Orders([package("A B", "30-jun-2030", 2, suite), package("A", "permanent", 3, suite)])
+    assert (master.fill(feature="B"), master.fill(feature="A")) == (2, 1)
+
+
+def test_the_suite_of_the_winner_is_used_before_the_plain_package_of_a_rival():
+    master = Orders([package("A", "30-jun-2030", 2), package("A", "permanent", 2, "OPTIONS=SUITE")])
+    assert (master.take("a"), master.body["license_expires"]) == (201, "permanent")
+    assert master.fill() == 1
+
+
+def test_after_the_end_of_an_add_on_as_many_leases_stay_as_the_largest_order_has():
+    files = [OLD_10, NEW_2, "INCREMENT A acme 1.0 1-jan-2030 2"]
+    master = Orders(files, ttl_s=9 * DAY_S, grace_s=DAY_S)
+    assert master.fill() == 12
+    master.wait(3 * DAY_S)
+    assert len(master.renew(*(f"id{number}" for number in range(1, 13)))) == 10
+
+
+def can_be_seated(lines, asked):
+    """Try every way to give each checkout a line. Both are (version, lends), a line with more."""
+    largest = max(count for _, _, count, is_order in lines if is_order)
+    ways = [
+        [at for at, line in enumerate(lines) if line[0] >= version and line[1] >= is_loan]
+        for version, is_loan in asked
+    ]
+    return any(
+        all(count <= lines[at][2] for at, count in Counter(way).items())
+        and sum(lines[at][3] for at in way) <= largest
+        for way in product(*ways)
+    )
+
+
+@pytest.mark.parametrize("with_loans", [False, True], ids=["leases", "loans"])
+def test_random_orders_against_every_way_to_seat_the_holders(with_loans):
+    """Leases get a seat whenever there is a way. With loans, never when there is none."""
+    rng = Random(1)
+    for _ in range(80):
+        kinds = [True] * rng.randint(2, 3) + [False] * rng.randint(0, 2)
+        lines = [
+            (rng.randint(1, 3), with_loans and rng.random() < 0.6, rng.randint(1, 2), is_order)
+            for is_order in kinds
+        ]
+        master, held = Orders(list(map(written, lines, range(9)))), {}
+        for step in range(25):
+            if held and rng.random() < 0.3:
+                master.give(name := rng.choice(sorted(held)))
+                del held[name]
+                continue
+            asked = rng.randint(1, 3), with_loans and rng.random() < 0.4
+            answer = master.take(f"id{step}", version=str(asked[0]), for_s=DAY_S * asked[1])
+            is_possible = can_be_seated(lines, [*held.values(), asked])
+            assert (answer == 201) == is_possible or (with_loans and is_possible), (lines, held)
+            if answer == 201:
+                held[f"id{step}"] = asked
+            assert master.table.in_use("A") == len(held)
+            for line, seats in all_spans(master.config.lines["A"]):
+                grants = [e.grant for e in master.table.held_in("A") if e.index in seats]
+                assert all(covers(line, each.version) for each in grants)
+                assert line.borrow_s or not any(each.borrowed_until for each in grants)
+
+
+def written(line, serial):
+    version, lends, count, is_order = line
+    kind = "FEATURE" if is_order else "INCREMENT"
+    return f"{kind} A acme {version}.0 permanent {count} SN={serial}" + " BORROW" * lends
