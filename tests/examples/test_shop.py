@@ -1,0 +1,142 @@
+"""The example shop over HTTP, with the program's function and a real checkout."""
+
+import json
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from functools import partial
+
+import httpx
+import pytest
+import uvicorn
+
+from examples import activation
+from examples import shop as example
+from palclient import ActivationRefused, ConfigError, checkout, computer_id, install_license
+from tests.children import LIMIT_S, wait_until
+
+
+A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
+
+
+@pytest.fixture
+def shop(local_license, tmp_path):
+    return example.Shop(str(tmp_path / "shop.db"), local_license.key)
+
+
+@pytest.fixture
+def url(shop, monkeypatch):
+    monkeypatch.setenv("NO_PROXY", "127.0.0.1")
+    server = uvicorn.Server(uvicorn.Config(example.make_app(shop), log_config=None, ws="none"))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=server.run, args=([listener],))
+        thread.start()
+        try:
+            wait_until(lambda: server.started, "the shop has started")
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}/activate"
+        finally:
+            server.should_exit = True
+            thread.join(LIMIT_S)
+
+
+@pytest.fixture
+def activate(url):
+    return partial(activation.activate, url=url)
+
+
+def test_a_key_as_people_type_it_gives_a_dated_license(shop, activate, local_license):
+    key = shop.sell("17", "Müller & Söhne")
+    text = activate(key.lower().replace("-", " \N{EN DASH} "), computer_id())
+    install_license(text, **local_license.arguments)
+    with checkout("SKETCH", version="1.0", **local_license.arguments) as lease:
+        assert lease.vendor_string == "Müller & Söhne"
+        assert str(lease.license_expires) == json.loads(shop.show(key))["last_day"]
+
+
+def test_a_known_computer_is_not_counted_again(shop, activate):
+    key = shop.sell("17", "Example Ltd", 2)
+    for computer in (A, A.lower(), B, A):
+        assert f"HOSTID={computer.upper()}" in activate(key, computer)
+    with pytest.raises(ActivationRefused, match="as many computers"):
+        activate(key, C)
+
+
+def test_support_releases_a_limited_number_of_computers(shop):
+    key = shop.sell("17", "Example Ltd")
+    with pytest.raises(example.Refused, match="not in use"):
+        shop.release(key, A)
+    for computer in (A, B, C):
+        shop.activate(key, computer)
+        shop.release(key, computer)
+    shop.activate(key, A)
+    with pytest.raises(example.Refused, match="No more"):
+        shop.release(key, A)
+
+
+def test_the_same_key_delivers_a_renewal(shop, local_license, monkeypatch):
+    key, later = shop.sell("17", "Example Ltd"), example._today() + timedelta(days=400)
+    install_license(shop.activate(key, computer_id()), **local_license.arguments)
+    monkeypatch.setattr(example, "_today", lambda: later)
+    local_license.move_clock(days=400)
+    with pytest.raises(example.Refused, match="renew it"):
+        shop.activate(key, computer_id())
+    shop.renew(key, later + example.TERM)
+    with pytest.raises(example.Refused, match="already lasts"):
+        shop.renew(key, later)
+    install_license(shop.activate(key, computer_id()), **local_license.arguments)
+    with checkout("SKETCH", **local_license.arguments) as lease:
+        assert lease.license_expires == later + example.TERM
+
+
+def test_what_the_shop_refuses_is_told_to_the_user(shop, activate):
+    key, blocked = shop.sell("17", "Example Ltd"), shop.sell("18", "Example Ltd")
+    shop.block(blocked)
+    for typed, computer, words in (
+        (blocked, A, "no longer valid"),
+        ("' OR 1=1 --", A, "do not know"),
+        (key * 100, A, "too long"),
+        (key, "ANY", "not the ID"),
+    ):
+        with pytest.raises(ActivationRefused, match=words):
+            activate(typed, computer)
+    assert json.loads(shop.show(key))["in_use_on"] == []
+
+
+def test_a_malformed_request_and_a_wrong_address_are_no_refusals(url):
+    with httpx.Client(timeout=LIMIT_S) as client:
+        for body in (b"", b"[]", b"{}", b"\xff", b"[" * 1000):
+            assert client.post(url, content=body).status_code == 400
+    with pytest.raises(json.JSONDecodeError):
+        activation.activate("KEY", A, url=f"{url}d")
+
+
+def test_a_sale_that_could_not_be_activated_is_refused(shop):
+    with pytest.raises(ConfigError, match="double quotes"):
+        shop.sell("17", 'The "Example" Ltd')
+    with pytest.raises(example.Refused, match="at least one"):
+        shop.sell("17", "Example Ltd", 0)
+
+
+def test_concurrent_requests_get_no_more_than_was_sold(shop, url, monkeypatch):
+    """Each request waits after counting, so that any two without a lock would count the same."""
+    count, together = example._list_computers, threading.Barrier(8)
+
+    def count_and_wait(db, sale):
+        found = count(db, sale)
+        threading.Event().wait(0.05)
+        return found
+
+    monkeypatch.setattr(example, "_list_computers", count_and_wait)
+    with ThreadPoolExecutor(8) as pool, httpx.Client(timeout=LIMIT_S) as client:
+        [key] = set(pool.map(lambda _: shop.sell("17", "Example Ltd", 2), range(8)))
+
+        def ask(number):
+            together.wait(LIMIT_S)
+            return client.post(url, json={"key": key, "computer_id": f"{number:012X}"}).status_code
+
+        assert sorted(pool.map(ask, range(1, 9))) == [200] * 2 + [403] * 6
+        first, _ = json.loads(shop.show(key))["in_use_on"]
+        releases = [pool.submit(shop.release, key, first) for _ in range(4)]
+        assert sum(each.exception() is None for each in releases) == 1
+    assert json.loads(shop.show(key))["releases_left"] == example.RELEASES - 1

@@ -1,0 +1,152 @@
+"""``install_license`` refuses what could never serve, and loses nothing that could."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import date
+
+import pytest
+
+from palclient import (
+    ConfigError,
+    LocalLicenseRefused,
+    checkout,
+    computer_id,
+    install_license,
+    read_license_file,
+)
+from palclient.client import install as installing
+from palclient.folders import find_state_directory
+from palclient.issuing import Feature, PublisherKey, Server, issue_license
+from palclient.licenses.file.templates import sign_license
+
+OTHER = "0200DEADBEEF"
+
+
+@pytest.fixture
+def issue(local_license):
+    def issue(name="CAM", *, hostid=None, key=local_license.key, **terms):
+        hostid = None if "trial_days" in terms else hostid or computer_id()
+        return issue_license(key, vendor="acme", hostid=hostid, features=[Feature(name, **terms)])
+
+    return issue
+
+
+@pytest.fixture
+def sign(local_license):
+    return lambda text: sign_license(text, local_license.key._pair)
+
+
+@pytest.fixture
+def install(local_license):
+    """Return a function that installs a license, and returns the features of the file."""
+
+    def install(text):
+        install_license(text, **local_license.arguments)
+        read = read_license_file(local_license.path)
+        assert read.errors == ()
+        return [line.name for line in read.features]
+
+    return install
+
+
+@pytest.mark.parametrize(
+    "deliver",
+    [
+        lambda text: text.encode("utf-16"),
+        lambda text: text.encode("cp1252"),
+        lambda text: text.replace("    ", "\N{NO-BREAK SPACE} " * 2).replace("\n", "\r\n"),
+        lambda text: f"Dear customer,\n\nhere it is:\n\n{text}\nKind regards\n  The shop",
+        lambda text: text[:-40] + "\n" + text[-40:],
+    ],
+)
+def test_a_mailed_license_joins_the_present_one(local_license, issue, install, deliver):
+    install(deliver(issue("CAD", vendor_string="Œuvre")))
+    assert install(deliver(issue(vendor_string="Œuvre"))) == ["CAD", "CAM"]
+    for name in ("CAD", "CAM"):
+        with checkout(name, **local_license.arguments) as lease:
+            assert lease.vendor_string == "Œuvre"
+
+
+def test_what_could_never_serve_changes_nothing(local_license, issue, sign, install):
+    install(issue("CAD"))
+    before = local_license.path.read_bytes()
+    pool = {"servers": [Server(name="lic1", hostid="ANY")], "features": [Feature("CAM", seats=1)]}
+    for text, cause in (
+        (issue(hostid=OTHER), "other-machine"),
+        (issue(key=PublisherKey.generate()), "other-publisher"),
+        (issue().replace(" 1.0 ", " 9.0 "), "changed"),
+        (issue_license(local_license.key, vendor="acme", **pool), "not-local"),
+        (sign("FEATURE CAM acme 1.0 1-jan-2020 uncounted HOSTID=ANY"), "ended"),
+        ("", "unreadable"),
+        ("Downloads/cam.lic", "unreadable"),
+        (b"\x89PNG\0", "unreadable"),
+    ):
+        with pytest.raises(LocalLicenseRefused) as caught:
+            install(text)
+        assert caught.value.cause == cause
+    with pytest.raises(ConfigError, match="read_bytes"):
+        install(local_license.path)
+    assert local_license.path.read_bytes() == before
+    assert not find_state_directory("palclient").exists()
+
+
+def test_every_line_that_could_serve_any_computer_stays(local_license, issue, sign, install):
+    kept = [
+        issue("THERE", hostid=OTHER),
+        issue("LATER", starts=date(2090, 1, 1)),
+        issue("STRANGE", key=PublisherKey.generate()),
+        issue("UNUSED", trial_days=9),
+        sign("FEATURE NEWER acme 1.0 permanent uncounted HOSTID=ANY CORES=4"),
+    ]
+    spent = [
+        issue("CHANGED").replace(" 1.0 ", " 9.0 "),
+        sign("FEATURE ENDED acme 1.0 1-jan-2020 uncounted HOSTID=ANY"),
+        "FEATURE CUT acme\n",
+    ]
+    local_license.path.write_text("".join([*spent, *kept]))
+    wanted = ["THERE", "LATER", "STRANGE", "UNUSED", "NEWER", "CAM"]
+    renewal = issue(starts=date(2090, 1, 1))
+    assert install(renewal) == install(renewal) == wanted
+
+
+def test_a_clock_that_is_ahead_deletes_no_license(local_license, issue, install):
+    install(issue("CAD", expires=date(2090, 1, 1)))
+    local_license.move_clock(days=40_000)
+    assert install(issue()) == ["CAD", "CAM"]
+
+
+def test_a_superseded_license_is_refused(sign, install):
+    line = "FEATURE CAM acme 1.0 permanent uncounted HOSTID=ANY ISSUED=1-jan-"
+    install(sign(f"{line}2021 SUPERSEDE"))
+    with pytest.raises(LocalLicenseRefused, match="supersedes"):
+        install(sign(f"{line}2020"))
+
+
+def test_lines_that_one_file_cannot_hold_are_not_lost(local_license, issue, sign, install):
+    old = sign("SERVER a ANY\nVENDOR acme\nFEATURE CAD acme 1.0 permanent uncounted HOSTID=ANY")
+    local_license.path.write_text(old)
+    with pytest.raises(ConfigError, match="cannot be combined"):
+        install(issue())
+    assert local_license.path.read_text() == old
+
+
+def test_a_license_for_a_server_in_its_place_is_set_aside(local_license, issue, sign, install):
+    old = sign("SERVER a ANY\nVENDOR acme\nFEATURE CAM acme 1.0 permanent 5")
+    local_license.path.write_text(old)
+    assert install(issue()) == ["CAM"]
+    [aside] = local_license.path.parent.glob("*.old")
+    assert aside.read_text() == old
+
+
+def test_programs_that_install_at_the_same_time_lose_nothing(local_license, issue, monkeypatch):
+    merge = installing.merge_licenses
+
+    def merge_slowly(*arguments):
+        threading.Event().wait(0.05)
+        return merge(*arguments)
+
+    monkeypatch.setattr(installing, "merge_licenses", merge_slowly)
+    texts = [issue(name) for name in "ABCD"]
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda text: install_license(text, **local_license.arguments), texts))
+    assert sorted(line.name for line in read_license_file(local_license.path).features) == [*"ABCD"]
