@@ -73,7 +73,8 @@ class Shop:
         key = _format_key("".join(secrets.choice(LETTERS) for _ in range(20)))
         with self._transaction() as db:
             db.execute(
-                "INSERT INTO sales VALUES (?, ?, ?, ?, ?, ?, ?, 0) ON CONFLICT (order_id) DO NOTHING",
+                "INSERT INTO sales VALUES (?, ?, ?, ?, ?, ?, ?, 0)"
+                " ON CONFLICT (order_id) DO NOTHING",
                 (key, order_id, customer, VERSION, computers, str(_today() + TERM), RELEASES),
             )
             return db.execute("SELECT key FROM sales WHERE order_id = ?", (order_id,)).fetchone()[0]
@@ -95,12 +96,16 @@ class Shop:
                     "This key is in use on as many computers as it allows. Our support can move it"
                     " to this one."
                 )
-            db.execute("INSERT OR IGNORE INTO activations VALUES (?, ?)", (sale["key"], computer_id))
+            db.execute(
+                "INSERT OR IGNORE INTO activations VALUES (?, ?)", (sale["key"], computer_id)
+            )
             # Issued anew each time: that delivers a renewal, and helps after a wrong clock.
             sold = Feature(
                 FEATURE, version=sale["version"], expires=last_day, vendor_string=sale["customer"]
             )
-            return issue_license(self._publisher, vendor=VENDOR, hostid=computer_id, features=[sold])
+            return issue_license(
+                self._publisher, vendor=VENDOR, hostid=computer_id, features=[sold]
+            )
 
     def release(self, key: str, computer_id: str) -> None:
         """Make room for another computer. This one keeps its license until the last day."""
@@ -112,7 +117,9 @@ class Shop:
                 raise Refused("No more computers of this key can be released.")
             where = (sale["key"], computer_id)
             db.execute("DELETE FROM activations WHERE key = ? AND computer_id = ?", where)
-            db.execute("UPDATE sales SET releases_left = releases_left - 1 WHERE key = ?", where[:1])
+            db.execute(
+                "UPDATE sales SET releases_left = releases_left - 1 WHERE key = ?", where[:1]
+            )
 
     def renew(self, key: str, last_day: date) -> None:
         """Move the last day. The customer then enters the same key again."""
@@ -125,7 +132,9 @@ class Shop:
     def block(self, key: str) -> None:
         """Issue no more licenses for a key that was refunded or has leaked."""
         with self._transaction() as db:
-            db.execute("UPDATE sales SET is_blocked = 1 WHERE key = ?", (_find_sale(db, key)["key"],))
+            db.execute(
+                "UPDATE sales SET is_blocked = 1 WHERE key = ?", (_find_sale(db, key)["key"],)
+            )
 
     def show(self, key: str) -> str:
         """Describe a sale and its computers."""
@@ -178,7 +187,9 @@ def make_app(shop: Shop) -> Starlette:
         except (ValueError, TypeError, KeyError, RecursionError):
             return JSONResponse({"error": "Send JSON with key and computer_id."}, 400)
         try:
-            return JSONResponse({"license": await run_in_threadpool(shop.activate, key, computer_id)})
+            return JSONResponse(
+                {"license": await run_in_threadpool(shop.activate, key, computer_id)}
+            )
         except Refused as refusal:
             return JSONResponse({"refusal": str(refusal)}, 403)
 
@@ -209,7 +220,10 @@ def main() -> None:
             command.add_argument(name, type=kind)
     given = vars(parser.parse_args())
     try:
-        print(given.pop("run")(Shop("shop.db", PublisherKey.load("publisher.pem")), **given) or "Done.")
+        print(
+            given.pop("run")(Shop("shop.db", PublisherKey.load("publisher.pem")), **given)
+            or "Done."
+        )
     except (Refused, ConfigError) as error:
         sys.exit(str(error))
 

@@ -38,6 +38,8 @@ BORROW_LIMIT_HOURS = 99_999
 
 _Kind = TypeVar("_Kind")
 _NAME = "a name of at most 100 letters, digits and the characters _ . + -"
+# The first line of a key file, or the Base64 with which every private key of Ed25519 starts.
+_find_key_text = re.compile("-----BEGIN |MC4CAQAwBQYDK2Vw").search
 _match_name = re.compile(r"\w[\w.+-]{0,99}").fullmatch
 
 
@@ -55,7 +57,7 @@ class PublisherKey:
     @classmethod
     def load(cls, path: str | os.PathLike[str]) -> PublisherKey:
         """Read a key that `save` or ``palclient license keygen`` wrote. Raises ConfigError."""
-        if "-----BEGIN" in str(path):
+        if _find_key_text(str(path)):
             raise ConfigError(
                 "PublisherKey.load takes the path of a key file, but got the key itself.",
                 advice="Use PublisherKey.from_pem(text).",

@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import date
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
+from time import monotonic, sleep
 
 from palclient.atomic_write import create_file, replace_file
 from palclient.client.arguments import check_keys, check_license_file
 from palclient.client.local_license import check_installable, has_trial_ended, read_today
 from palclient.errors import ConfigError, LicenseFileError, explain
+from palclient.folders import find_state_directory
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.local import find_issue_day
 from palclient.licenses.local_merge import list_signed, merge_licenses
+from palclient.platforms.files import make_private_directory, try_lock
+
+_LOCK_LIMIT_S = 10.0
 
 
 def install_license(
@@ -68,18 +75,44 @@ def install_for(
     )
     path = Path(target)
     try:
-        old = _read_present(path)
-        merged = merge_licenses(old, new, partial(_is_spent, new, keys))
-        if merged is None:
-            raise OSError("its licenses cannot be combined with the new one")  # noqa: TRY301
-        # A SUPERSEDE line of the present file may void the new license.
-        check_installable(merged.encode(), feature, version, keys, among=list_signed(new))
-        if merged != old.text:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            (replace_file if path.exists() else create_file)(target, merged.encode())
+        with _taking_turns():
+            old = _read_present(path)
+            merged = merge_licenses(old, new, partial(_is_spent, new, keys))
+            if merged is None:
+                raise OSError("its licenses cannot be combined with the new one")  # noqa: TRY301
+            # A SUPERSEDE line of the present file may void the new license.
+            check_installable(merged.encode(), feature, version, keys, among=list_signed(new))
+            if merged != old.text:
+                _write(path, merged, old)
     except OSError as error:
         message = f"The license is not copied to {target}: {explain(error)}."
         raise ConfigError(message, path=target, reason="not-copied") from error
+
+
+@contextmanager
+def _taking_turns() -> Iterator[None]:
+    """Wait for this user's other programs: two that read the file at once would lose a license.
+
+    Without a state folder or after the limit, the license is installed anyway.
+    """
+    with ExitStack() as stack:
+        with suppress(OSError, ConfigError):
+            make_private_directory(folder := find_state_directory("palclient") / "local")
+            lock = stack.enter_context(open(folder / "install.lock", "ab"))
+            deadline = monotonic() + _LOCK_LIMIT_S
+            while try_lock(lock) is False and monotonic() < deadline:
+                sleep(0.02)
+        yield
+
+
+def _write(path: Path, text: str, old: LicenseFile) -> None:
+    # A server's license in this place serves nobody, but it may be the customer's only copy.
+    if any(line.count is not None for line in old.features):
+        content = path.read_bytes()
+        with suppress(FileExistsError):
+            create_file(f"{path}.{sha256(content).hexdigest()[:8]}.old", content)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    (replace_file if path.exists() else create_file)(str(path), text.encode())
 
 
 def _read_present(path: Path) -> LicenseFile:

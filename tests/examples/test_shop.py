@@ -16,7 +16,6 @@ from examples import shop as example
 from palclient import ActivationRefused, ConfigError, checkout, computer_id, install_license
 from tests.children import LIMIT_S, wait_until
 
-
 A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 
 

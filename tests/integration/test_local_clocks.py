@@ -20,14 +20,17 @@ class Desk:
         self.keys = [self.key.public]
 
     def issue(self, *, issued=ISSUED, key=None, hostid=None, **terms):
+        """Return a trial, or a license for this computer."""
         hostid = hostid or (None if "trial_days" in terms else computer_id())
         sold = [Feature("CAM", **terms)]
         return issue_on(issued, key or self.key, vendor="acme", features=sold, hostid=hostid)
 
     def write(self, **terms):
+        """Replace the file."""
         self.path.write_text(self.issue(**terms))
 
     def install(self, **terms):
+        """Add to the file."""
         install_license(self.issue(**terms), license_file=self.path, publisher_keys=self.keys)
 
     def start(self, at, **more):

@@ -87,7 +87,7 @@ def test_what_could_never_serve_changes_nothing(local_license, issue, sign, inst
     with pytest.raises(ConfigError, match="read_bytes"):
         install(local_license.path)
     assert local_license.path.read_bytes() == before
-    assert not find_state_directory("palclient").exists()
+    assert not list(find_state_directory("palclient").rglob("*.json"))
 
 
 def test_every_line_that_could_serve_any_computer_stays(local_license, issue, sign, install):

@@ -1,6 +1,7 @@
 """A publisher issues licenses from code, and with ``license new`` and ``license sign``."""
 
 import json
+import traceback
 from datetime import UTC, date, datetime
 
 import pytest
@@ -244,3 +245,79 @@ def test_only_signed_keywords_count():
     [honest] = signed_lines(text.encode())
     [line] = signed_lines(text.replace(" HOSTID", " trial_days=9999 sn=1 HOSTID").encode())
     assert (line.attribute("TRIAL_DAYS"), line.attribute("SN")) == ("14", honest.attribute("SN"))
+
+
+def test_issued_lines_have_their_day_and_a_template_gets_none(office):
+    before = datetime.now(UTC).date()
+    assert cli.main(f"{NEW} --key key.pem".split()) == 0
+    trial = issue(servers=None, features=[Feature("CAM", trial_days=9, starts=date(2090, 1, 1))])
+    for source in (issue().encode(), trial.encode(), office / "out.dat"):
+        assert before <= signed_lines(source)[0].issued <= datetime.now(UTC).date()
+    (office / "template").write_text(TEMPLATE)
+    assert cli.main("license sign template signed --key key.pem".split()) == 0
+    assert "ISSUED" not in (office / "signed").read_text()
+
+
+def test_an_order_that_starts_later_is_dated_by_its_start(office):
+    """Otherwise a SUPERSEDE line of the time in between would void it."""
+    assert cli.main(f"{NEW} --key key.pem --starts 2090-01-01".split()) == 0
+    [line] = signed_lines(office / "out.dat")
+    assert (line.attribute("START"), line.issued) == ("01-jan-2090", date(2090, 1, 1))
+
+
+def test_license_new_refuses_an_end_before_the_start(office, capsys):
+    with pytest.raises(SystemExit):
+        cli.main(f"{NEW} --key key.pem --starts 2090-01-02 --expires 2090-01-01".split())
+    assert "before --starts" in capsys.readouterr().err
+    assert not (office / "out.dat").exists()
+
+
+@pytest.mark.parametrize("terms", [{"trial_id": "a"}, {"trial_id": "a SN=1", "trial_days": 9}])
+def test_a_trial_id_is_one_word_and_needs_trial_days(terms):
+    with pytest.raises(ConfigError, match="trial_id"):
+        Feature("CAM", **terms)
+
+
+def test_a_key_is_read_from_its_text_and_no_error_shows_it(office):
+    pem = (office / "key.pem").read_text()
+    secret = pem.splitlines()[1]
+    for text in (pem, pem.encode("utf-16"), pem.replace("\n", "\\n"), pem.replace("\n", " ")):
+        assert PublisherKey.from_pem(text).public == KEY.public
+    for read, text, words in (
+        (PublisherKey.load, pem, "from_pem"),
+        (PublisherKey.load, pem.encode(), "from_pem"),
+        (PublisherKey.load, secret, "from_pem"),
+        (PublisherKey.from_pem, pem[:-9], "cut off"),
+        (PublisherKey.from_pem, secret, "lacks the lines"),
+        (PublisherKey.from_pem, "", "has none"),
+        (PublisherKey.from_pem, None, "str or bytes"),
+    ):
+        with pytest.raises(ConfigError, match=words) as caught:
+            read(text)
+        shown = [*traceback.format_exception(caught.value), str(vars(caught.value))]
+        assert secret[-30:] not in "".join(shown)
+
+
+@pytest.mark.parametrize(
+    "hostid", ["INTERNET=127.0.0.1", "internet=::1", "HOSTNAME=localhost", "005056c00008"]
+)
+def test_a_host_id_of_every_machine_is_signed_with_a_warning(office, capsys, hostid):
+    request = json.dumps(json.loads(SERVER.as_request()) | {"hostid": hostid})
+    with pytest.warns(UserWarning, match="every machine"):
+        assert Server.from_request(request.encode()).hostid == hostid
+    (office / "request.json").write_text(request)
+    assert cli.main(f"{NEW} --key key.pem".split()) == 0
+    assert capsys.readouterr().err.count("every machine") == 1
+
+
+def test_a_local_license_for_every_machine_is_signed_with_a_warning():
+    with pytest.warns(UserWarning, match="every machine") as caught:
+        issue(servers=None, hostid="HOSTNAME=localhost", features=[Feature("CAM")])
+    assert caught[0].filename == __file__
+
+
+def test_an_endless_host_id_is_refused():
+    request = json.loads(SERVER.as_request()) | {"hostid": "7" * 900_000}
+    with pytest.raises(ConfigError, match="too long") as caught:
+        Server.from_request(json.dumps(request).encode())
+    assert len(str(caught.value)) < 1000

@@ -10,7 +10,7 @@ import pytest
 
 from palclient import ConfigError, PalError, checkout
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
-from palclient.licenses.machine import machine_ids
+from palclient.licenses.machine import MachineId, machine_ids
 from palserver.cli import init, main
 from palserver.install import account, systemd
 from palserver.site import machine
@@ -84,6 +84,13 @@ def test_a_damaged_key_and_a_file_as_the_folder_are_kept(tmp_path, capsys):
     assert "move this file away" in capsys.readouterr().err
     assert key.read_text() == "half of a key"
     assert not (tmp_path / "request.json").exists()
+
+
+def test_a_random_address_gets_a_warning(tmp_path, monkeypatch, capsys):
+    own = MachineId(hostid="7A0000000002", interface="wlan0", lasting=False, is_made_up=True)
+    monkeypatch.setattr(init, "machine_ids", lambda: (own,))
+    assert main(["init", str(tmp_path)]) == 0
+    assert "Warning: 7A0000000002 of wlan0 is random" in capsys.readouterr().err
 
 
 def test_a_machine_without_an_adapter_or_the_name_gets_a_request(tmp_path, monkeypatch, capsys):

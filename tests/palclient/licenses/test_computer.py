@@ -36,7 +36,11 @@ def be(monkeypatch):
 
 def test_the_formula_never_changes(be):
     """Issued licenses name these values."""
-    assert (be(FIRMWARE), be(system=SYSTEM), be()) == ("BDA9882D5870", "4FDE42F6D4EE", "0335BCCC43A4")
+    assert (be(FIRMWARE), be(system=SYSTEM), be()) == (
+        "BDA9882D5870",
+        "4FDE42F6D4EE",
+        "0335BCCC43A4",
+    )
 
 
 def test_it_follows_the_laptop_and_not_its_adapters_or_its_disk(be):

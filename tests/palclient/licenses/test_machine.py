@@ -129,3 +129,18 @@ def test_this_machine_has_addresses_of_the_right_form() -> None:
     """Whatever machine runs the test."""
     assert machine.NETWORK.is_dir()
     assert all(len(bytes.fromhex(own.hostid)) == 6 for own in machine_ids())
+
+
+def test_the_command_warns_of_each_address_that_is_random_or_shared(tmp_path, capsys, monkeypatch):
+    interface(tmp_path, "eth0", 2, device="pci/2")
+    interface(tmp_path, "vmnet", 3, device="pci/3", address="00:50:56:c0:00:08")
+    interface(tmp_path, "wlan0", 4, device="pci/4", addr_assign_type=1)
+    interface(tmp_path, "wlan1", 5, device="pci/5", addr_assign_type=3)
+    ids = machine_ids(tmp_path / "net")
+    assert [own.lasting for own in ids] == [True, False, False, False]
+    monkeypatch.setattr("palclient.cli.license.hostid.machine_ids", lambda: ids)
+    assert cli.main(["license", "hostid"]) == 0
+    output = capsys.readouterr()
+    assert output.out.split() == [own.hostid for own in ids]
+    for words in ("vmnet is the same on many", "wlan0 is random", "wlan1 is random", "--computer"):
+        assert words in output.err

@@ -103,3 +103,17 @@ def test_windows_lists_all_adapters_and_physical_ones_first(monkeypatch):
         ("Wi-Fi", True),
         ("VPN", False),
     ]
+
+
+def test_windows_tells_a_random_address_and_that_of_vmware(monkeypatch):
+    adapters = {
+        "A40000000001": ("Ethernet", True),
+        "7A0000000002": ("Wi-Fi", True),
+        "005056C00001": ("VMnet1", True),
+    }
+    monkeypatch.setattr("palclient.licenses.machine.sys", SimpleNamespace(platform="win32"))
+    monkeypatch.setattr("palclient.licenses.machine.read_adapters", lambda: adapters)
+    wired, wifi, vmware = machine_ids()
+    assert not wired.warning
+    assert "random" in wifi.warning
+    assert "many computers" in vmware.warning
