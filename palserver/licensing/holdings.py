@@ -64,7 +64,7 @@ class Holdings:
                 request.id,
                 version=request.version,
                 count=request.count,
-                holder_json=encode_holder(request.client, claim.group, ends),
+                holder_json=encode_holder(request.client, claim.group, ends, request.ttl_s),
                 ttl_s=ttl_s,
                 granted_at=self.wall_s,
                 nonce=request.nonce,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from itertools import chain
 from typing import Any, Protocol
 
 from palserver.licensing.allocation import Allocation, Claim
@@ -15,6 +16,7 @@ from palserver.licensing.borrowing import borrow_limit_s, loan_shared_by
 from palserver.licensing.eligibility import eligible_seats
 from palserver.licensing.expiry import STEPS_LIMIT, EndTimes
 from palserver.licensing.holdings import Holdings
+from palserver.licensing.lengthening import lengthened
 from palserver.licensing.lingering import is_lingering
 from palserver.licensing.option_rules import OptionRules, describe_seen
 from palserver.licensing.queue import QUEUED_PREFIX, WaitQueue, place_record
@@ -83,7 +85,8 @@ class LicenseService:
 
     The service reads ``table``; the caller writes it, with the versions of ``replication``.
     ``expired`` are features whose licenses a test has declared expired. Leases renew for
-    ``grace_s`` seconds after the end of their license.
+    ``grace_s`` seconds after the end of their license. The caller sets ``grown_ttl_s`` while leases
+    are to last longer than the ttl of ``config``.
     """
 
     def __init__(
@@ -103,6 +106,7 @@ class LicenseService:
         self.replication = replication
         self.rules = rules
         self.expired = expired
+        self.grown_ttl_s = 0.0
         self._failover = failover
         self._poll_s = timing.poll_s(config.ttl_s)
         self._grace_s, self._has_cutoff = grace_s, grace_s != timing.NEVER
@@ -296,7 +300,7 @@ class LicenseService:
             return self._written(plan.reply, left, (*dequeued, *plan.usage)) if left else plan
         claims, replaced = plan
         left, dequeued = self._leave_queue(request.id)
-        ttl_s = self.config.ttl_s
+        ttl_s = max(self.config.ttl_s, 0.0 if request.for_s else self.grown_ttl_s)
         if request.ttl_s is not None:
             ttl_s = timing.lease_ttl_s(request.ttl_s, ttl_s=ttl_s, failover_s=self._failover)
         lent_until = 0.0
@@ -457,20 +461,29 @@ class LicenseService:
         results: dict[str, object] = {}
         needs_op = 0
         ended = self._outlived(request.ids, now)
+        # A release may hand seats to another of these leases, which must not be written twice.
+        longer = {} if ended else self._lengthened(request.ids)
         for checkout_id in request.ids:
             seat = self._table.holding(checkout_id)
             if seat is None or grant_of(seat).borrowed_until or checkout_id in ended:
                 is_removed = self._table.holding(REMOVED_PREFIX + checkout_id) is not None
                 results[checkout_id] = _LEASE_REMOVED if is_removed else _LEASE_UNKNOWN
                 continue
-            grant = grant_of(seat)
+            grant = grant_of(longer[checkout_id][0] if checkout_id in longer else seat)
             self._extend(grant, now)
             # A seat that is not on two nodes yet must not be reported as held.
             needs_op = max(needs_op, self._op_of(seat))
             results[checkout_id] = {"ttl_s": grant.ttl_s}
         body = {"results": results, "waited_s": waited_s}
         records, usage = self._release(ended, now, reason=LICENSE_ENDED)
+        records += chain.from_iterable(longer.values())
         return self._written(Outcome(status=200, body=body), records, usage, needs_op)
+
+    def _lengthened(self, ids: Iterable[str]) -> Mapping[str, Sequence[SeatRecord]]:
+        if not self.grown_ttl_s or self.replication.unconfirmed_records() >= BACKLOG_LIMIT:
+            return {}
+        version, usual_s = self.replication.next_version, self.config.ttl_s
+        return lengthened(self._table, ids, version, usual_s=usual_s, grown_s=self.grown_ttl_s)
 
     def _return(self, request: Return, now: float) -> Decision:
         """Free the seats, and record every id as dead, known or not: its checkout may be late."""

@@ -73,11 +73,20 @@ class Grant:
         """When the license line of the seats ends (wall clock), as far as that was stored."""
         return float(self.client.get("_ends", NEVER)) if '"_ends"' in self.holder_json else NEVER
 
+    @property
+    def asked_ttl_s(self) -> float:
+        """The ttl that the client asked for; infinite if it left that to the server."""
+        return float(self.client.get("_ttl", NEVER)) if '"_ttl"' in self.holder_json else NEVER
 
-def encode_holder(client: Mapping[str, object], group: str, license_ends: float) -> str:
+
+def encode_holder(
+    client: Mapping[str, object], group: str, license_ends: float, asked_ttl_s: float | None = None
+) -> str:
     """Return a `Grant.holder_json`. The server's own members start with ``_``."""
     if group:
         client = {"_group": group, **client}
+    if asked_ttl_s is not None:
+        client = {**client, "_ttl": asked_ttl_s}
     return to_json(client if license_ends == NEVER else {**client, "_ends": license_ends})
 
 
@@ -251,6 +260,10 @@ class Table:
     def held(self) -> Iterator[SeatRecord]:
         """The first seat of every checkout that holds any."""
         return iter(self._held.values())
+
+    def count_held(self) -> int:
+        """How many checkouts hold seats."""
+        return len(self._held)
 
     def holding(self, checkout_id: str) -> SeatRecord | None:
         """The first seat held under this id."""

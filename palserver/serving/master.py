@@ -117,6 +117,10 @@ class Master:
         """Return the first seat of each checkout."""
         return self._table.held()
 
+    def count_held(self) -> int:
+        """Count the checkouts that hold seats."""
+        return self._table.count_held()
+
     def is_held(self, checkout_id: str) -> bool:
         """Whether seats are held under this id."""
         return self._table.holding(checkout_id) is not None
@@ -135,13 +139,15 @@ class Master:
         self.service.reconfigure(config, rules)
         self._schedule_expiry()
 
-    def tick(self, config: NodeConfig) -> None:
-        """Follow the wall clock of ``config``, and forget old returned ids."""
+    def tick(self, config: NodeConfig, grown_ttl_s: float = 0.0) -> None:
+        """Follow the wall clock of ``config`` and the grown ttl, and forget old returned ids."""
         if abs(config.safe_epoch_s - self._scheduled_by) > JUMP_S:
             # Borrowed seats end at other times.
             self.service = self._new_service(config)
             self._schedule_expiry()
         self.service.config = config
+        # A client must not hear a ttl that cannot be stored: the next term would not wait for it.
+        self.service.grown_ttl_s = 0.0 if self.is_read_only else grown_ttl_s
         if self._expiry is not None and self._expiry_at <= clock.elapsed_s():
             # The timers of an event loop stand still while the machine sleeps.
             self._expiry.cancel()

@@ -29,6 +29,7 @@ from palserver.model.seats import SeatRecord
 from palserver.model.timing import HOUR_S, LONG_AGO
 from palserver.serving import plain_clients
 from palserver.serving.configuration import guard_of, node_config, with_clock
+from palserver.serving.growing_ttl import GrowingTtl
 from palserver.serving.master import Master, Pending
 from palserver.site.access_keys import key_alerts
 from palserver.site.files import Files
@@ -75,6 +76,7 @@ class Node:
         self.events = EventLog(settings.state_dir)
         self.denials: Counter[tuple[str, str]] = Counter()
         self._folded = Denials()
+        self.growing_ttl = GrowingTtl(is_given=settings.ttl is not None)
         self.plain_clients = plain_clients.PlainClients()
         self.notices: dict[str, Sequence[Alert]] = {}
         self.debug_log, self._port = debug_log, port
@@ -271,6 +273,7 @@ class Node:
             *([HISTORY_FAILS] if self.history.file.is_failing else []),
             *([FAILS] if self.events.is_failing else []),
             *key_alerts(self.settings),
+            *self.growing_ttl.alerts,
             *self.plain_clients.alerts(self.settings, is_master=bool(self.master)),
             *(alert for alerts in self.notices.values() for alert in alerts),
             *self.files.alerts_at(clock.wall_s()),
@@ -329,7 +332,7 @@ class Node:
         self.follow_clock()
         self._follow_day()
         if master := self.master:
-            master.tick(self.config)
+            master.tick(self.config, self.growing_ttl.grown_s)
         self._follow_store()
         self._list(self._folded.take_repeats(clock.elapsed_s()))
         self._warn()

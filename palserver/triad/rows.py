@@ -18,6 +18,7 @@ from palserver.model.seats import (
     SeatRecord,
     Table,
     Version,
+    grant_of,
     has_borrowed,
 )
 from palserver.triad.head import TABLE, Mark
@@ -181,7 +182,20 @@ def merging(
         )
         return replace(seat, index=next(i for i in unwanted if not known.table.seat(pool, i)))
 
-    return returned | {key: _value(list(map(placed, seats))) for key, seats in added.items()}
+    placed_rows = {key: _value(list(map(placed, seats))) for key, seats in added.items()}
+    return dict(_lengthened(stored, copy)) | returned | placed_rows
+
+
+def _lengthened(
+    stored: Mapping[str, bytes], copy: Mapping[str, bytes]
+) -> Iterator[tuple[str, bytes | None]]:
+    """Yield the stored rows with the longer ttl that the copy has: a client may rely on it."""
+    for key, value in stored.items():
+        if key.startswith(HELD) and copy.get(key, value) != value:
+            seats, ttl_s = _seats(value), grant_of(_seats(copy[key])[0]).ttl_s
+            if ttl_s > grant_of(seats[0]).ttl_s:
+                grant = replace(grant_of(seats[0]), ttl_s=ttl_s)
+                yield key, _value([replace(seat, grant=grant) for seat in seats])
 
 
 def _returned(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Iterator[str]:

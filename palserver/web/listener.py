@@ -25,6 +25,7 @@ from palserver.state.admin_channel import Execute
 from palserver.web import connections, handshakes
 from palserver.web.app import new_app
 from palserver.web.connections import Connection
+from palserver.web.crowd import Crowd
 from palserver.web.scheduler import Scheduler
 
 WINDOWS_SOCKETS = 100_000
@@ -90,6 +91,7 @@ class WebServer:
         self._opening: dict[Connection, asyncio.Task[None]] = {}
         self._accepting: list[asyncio.Task[None]] = []
         self._is_full = False
+        self._crowd = Crowd()
         self.scheduler = Scheduler(node.is_store_late, node.storing_s)
         self.state = ServerState()
         self.config = Config(
@@ -114,6 +116,18 @@ class WebServer:
             for each in [each for each in (*self._kept, *self._guests) if each.closes_at < now]:
                 self._drop(each)
             self.scheduler.shares.forget_idle(time.perf_counter())
+            await self._follow_crowd()
+
+    async def _follow_crowd(self) -> None:
+        """Tell the node how long its desktops would need to connect again."""
+        node = self.node
+        desktops = node.master.count_held() if node.master else 0
+        if len(self._kept) < self.limit:
+            # One program may hold many leases. Beyond the limit, connections do not tell how many.
+            desktops = min(desktops, len(self._kept))
+        handshakes_s = await self._crowd.handshakes_s(desktops, node.files.tls)
+        failover_s = node.store.view().failover_s
+        node.growing_ttl.follow(handshakes_s, ttl_s=node.config.ttl_s, failover_s=failover_s)
 
     def add(self, sock: socket.socket) -> None:
         """Accept connections on a further socket, once `serve` runs."""
@@ -159,7 +173,8 @@ class WebServer:
     def _drop_unused(self, now: float) -> bool:
         """Close a connection that no lease can depend on, if there is one."""
         oldest, used_at = next(iter(self._kept.items()))
-        is_unused = used_at < now - self.node.config.ttl_s and not oldest.is_waiting
+        ttl_s = max(self.node.config.ttl_s, self.node.growing_ttl.grown_s)
+        is_unused = used_at < now - ttl_s and not oldest.is_waiting
         if is_unused:
             self._drop(oldest)
         return is_unused

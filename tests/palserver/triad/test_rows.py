@@ -2,6 +2,7 @@
 
 import random
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
@@ -174,3 +175,11 @@ def test_a_first_election_without_its_second_row_is_a_gap():
     elected = Head().elected(1, ["a", "b", "c"], 0.0, Head().meta)
     assert Head().updated(elected.rows()).follows(Head())
     assert not Head().updated({MARK: elected.mark.encode()}).follows(Head())
+
+
+def test_a_merge_keeps_the_longer_ttl_of_a_lease():
+    """Its client may have heard it, whichever side has it."""
+    short = seat(0, 1, "a")
+    longer = replace(short, grant=replace(short.grant, ttl_s=300.0))
+    assert merging(rows_of([short]), rows_of([longer])) == rows_of([longer])
+    assert merging(rows_of([longer]), rows_of([short])) == {}

@@ -11,6 +11,7 @@ from tests.proof.simulation import checks
 
 CHECKERS = checks.CHECKERS | {
     "unfenced": "etcd takes seats from a server that does not hold the master key (G4)",
+    "unstored ttl": "a new master would wait for less than the ttl that a client has heard",
     "copies differ": "at rest, a server's table or its file differs from what etcd has",
 }
 
@@ -34,6 +35,10 @@ class TriadChecks(checks.Checks):
             for key in (*leases, *loans):
                 if not server.table.holding(key):
                     self.fail("lost grant", f"{server.name} begins a term without {key}")
+            for key in leases:
+                seat, heard_s = server.table.holding(key), client.records[key].ttl_s
+                if seat and seat.grant.ttl_s < heard_s:
+                    self.fail("unstored ttl", f"{key} has {seat.grant.ttl_s} s, not {heard_s} s")
 
     def on_write(self, etcd, sender, events):
         """Check who changes seats."""

@@ -87,6 +87,15 @@ def reread(history, rolls):
     return _lasting
 
 
+def crowd(history, rolls):
+    """Let the servers find that leases must last longer, each by another time, or no longer."""
+    more_s = history.profile.grown_ttl_s - history.ttl_s
+    for server, roll in zip(history.nodes, rolls, strict=False):
+        if server.node:
+            server.node.growing_ttl.grown_s = history.ttl_s + more_s * min(1, 1.5 * roll)
+    return _lasting
+
+
 # --- between a server and etcd ---
 
 
@@ -184,6 +193,7 @@ FAULTS = {
             *(stop_members, depose, revoke_early, compact, fill, restore),
         )
     },
+    "crowd": crowd,
     "freeze": partial(pause, sleeps=False),
     "suspend": partial(pause, sleeps=True),
     "unanswered": partial(_mark, "unanswered"),

@@ -111,10 +111,9 @@ class TriadHistory(History):
             VirtualClient(number, world, self.nodes, self.servername, self._clock())
             for number in range(profile.clients)
         ]
-        calm_s = -1.0 if profile.spares_leases else SETTLED_S[0] + self.ttl_s
-        self.checks = TriadChecks(
-            world, profile.seats, self.nodes, self.clients, self.ttl_s, calm_s
-        )
+        longest_s = max(self.ttl_s, profile.grown_ttl_s)
+        calm_s = -1.0 if profile.spares_leases else SETTLED_S[0] + longest_s
+        self.checks = TriadChecks(world, profile.seats, self.nodes, self.clients, longest_s, calm_s)
         self.checks.users_share = profile.windows > 1
         self.etcd.on_write = partial(self.checks.on_write, self.etcd)
         for server in self.nodes:
@@ -157,14 +156,15 @@ class TriadHistory(History):
         for _ in range(2):
             world.at(self.rng.uniform(0, FAULTS_S / 2), self._take_snapshot)
         world.at(FAULTS_S, self._heal)
-        world.run_until(FAULTS_S + SETTLED_S[0])
-        while world.now < FAULTS_S + SETTLED_S[1] and not self._has_settled():
+        healed_at = FAULTS_S + self.profile.grown_ttl_s
+        world.run_until(healed_at + SETTLED_S[0])
+        while world.now < healed_at + SETTLED_S[1] and not self._has_settled():
             world.run_until(world.now + 1)
         self._ask_everyone()
         world.run_until(world.now + ASKED_S)
         self.checks.at_the_end()
         # The master's table is ahead of etcd during a write, such as that of a loan that ends now.
-        while world.now < FAULTS_S + SETTLED_S[1] + 2 * ASKED_S and self._is_writing():
+        while world.now < healed_at + SETTLED_S[1] + 2 * ASKED_S and self._is_writing():
             world.run_until(world.now + 0.05)
         self.checks.copies_agree(self.etcd)
 

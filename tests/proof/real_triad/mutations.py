@@ -2,10 +2,12 @@
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 from unittest.mock import patch
 
+from palserver.licensing.service import LicenseService
 from palserver.triad import replica
 from palserver.triad.election import Election
 from palserver.triad.head import MARK
@@ -38,6 +40,17 @@ def _stands_still_in_sleep(server):
     return server.loop.time()
 
 
+def _renewing(**changes):
+    """Return `LicenseService._renew`, with these changes to a decision that writes."""
+    renew = LicenseService._renew
+
+    def changed(*arguments):
+        decision = renew(*arguments)
+        return replace(decision, **changes) if decision.records else decision
+
+    return changed
+
+
 def _without(owner, name, replacement):
     return partial(patch.object, owner, name, replacement)
 
@@ -48,6 +61,12 @@ MUTATIONS = {
     ),
     "the check for gaps in a watch": Mutation(
         "watches", _without(replica, "_continues", _trusts_the_watch)
+    ),
+    "the record of a longer ttl": Mutation(
+        "crowds", _without(LicenseService, "_renew", _renewing(records=(), needs_op=0))
+    ),
+    "the wait for that record": Mutation(
+        "crowds", _without(LicenseService, "_renew", _renewing(needs_op=0))
     ),
     "the master's own deadline": Mutation(
         "pauses", _without(Election, "is_master", property(lambda self: self.fence is not None))

@@ -13,11 +13,13 @@ class TriadProfile(Profile):
 
     The ttl is shorter than a failover, so that a seat is soon granted again. The dates of the
     servers are wrong by up to ``skew_s``. No fault begins before ``calm_start_s``. With ``grows``,
-    the primary begins as a single server.
+    the primary begins as a single server. The fault ``crowd`` lengthens the ttl, up to
+    ``grown_ttl_s``.
     """
 
     kinds: Mapping[str, float]
     ttl_s: float = 6.0
+    grown_ttl_s: float = 0.0
     skew_s: float = 2.0
     calm_start_s: float = 0.0
     grows: bool = False
@@ -38,7 +40,7 @@ def _each(*names, **weights):
 
 # After a restore the only copy of a grant may be on one server. So that none is lost, as the guide
 # demands, all servers must then be there.
-_ALL_BUT_RESTORE = _each(*[name for name in FAULTS if name != "restore"])
+_ALL_BUT_RESTORE = _each(*[name for name in FAULTS if name not in {"restore", "crowd"}])
 _FAILOVERS = _each("kill", "stop", "cut_off", "freeze")
 
 PROFILES = {
@@ -83,6 +85,24 @@ PROFILES = {
         ),
         TriadProfile(name="shared", kinds=_ALL_BUT_RESTORE, windows=2, clients=6, borrows=0.0),
         TriadProfile(name="growth", kinds=_FAILOVERS, grows=True, calm_start_s=12.0, faults=2),
+        TriadProfile(
+            name="crowds",
+            kinds=_FAILOVERS | _each("blackout", "fill", late_writes=2, cut_client=3, crowd=6),
+            faults=14,
+            grown_ttl_s=20.0,
+            hold_s=10.0,
+            borrows=0.0,
+        ),
+        TriadProfile(
+            name="crowds, restored",
+            kinds=_each("gaps", "unanswered", restore=2, crowd=3),
+            faults=7,
+            grown_ttl_s=20.0,
+            hold_s=10.0,
+            windows=2,
+            clients=6,
+            borrows=0.0,
+        ),
         TriadProfile(
             name="one fault",
             kinds=_each("kill", "stop", "freeze", "suspend", "lose_machine", "lose_disk", "depose"),

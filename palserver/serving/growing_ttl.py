@@ -1,0 +1,59 @@
+"""The default ttl grows with a site, so that leases last until all desktops have reconnected."""
+
+from __future__ import annotations
+
+import logging
+import math
+
+from palserver.model.alerts import Alert
+from palserver.model.timing import smallest_ttl_s
+
+LIMIT_S = 600.0
+"""Clients renew after a third of this, and give up a connection that was idle for longer."""
+
+STEP_S = 60.0
+"""Each step writes all held seats again."""
+
+RESTART_S = 10.0
+"""The least outage that is allowed for."""
+
+COST_IN_HANDSHAKES = 3
+"""With its connection and renewal a desktop takes 1.3. The rest is for attempts that time out."""
+
+log = logging.getLogger("palserver")
+
+
+class GrowingTtl:
+    """What the desktops of a server need. ``is_given``: ``--ttl`` is set, so nothing grows.
+
+    Attributes:
+        grown_s: The ttl of leases where it is longer than the configured one; else 0.
+        alerts: A warning while the ttl is too short.
+    """
+
+    def __init__(self, *, is_given: bool) -> None:
+        self._is_given = is_given
+        self.grown_s = 0.0
+        self.alerts: list[Alert] = []
+
+    def follow(self, handshakes_s: float, *, ttl_s: float, failover_s: float) -> None:
+        """Note the time for a handshake with each desktop. ``ttl_s`` is the configured ttl."""
+        outage_s = max(failover_s, RESTART_S) + COST_IN_HANDSHAKES * handshakes_s
+        needed_s = smallest_ttl_s(outage_s) if handshakes_s else 0.0
+        enough_s = STEP_S * math.ceil(needed_s / STEP_S)
+        may_grow = not self._is_given and ttl_s < min(needed_s, LIMIT_S)
+        grown_s = min(enough_s, LIMIT_S) if may_grow else 0.0
+        if grown_s != self.grown_s:
+            self.grown_s = grown_s
+            log.info("For this number of desktops on TLS, the ttl is %g s.", grown_s or ttl_s)
+        self.alerts = []
+        if needed_s > (in_force_s := grown_s or ttl_s):
+            what = f"--ttl {ttl_s:g}" if self._is_given else f"A ttl of {in_force_s:g} s"
+            advice = f"Remove --ttl, or set it to {enough_s:g}."
+            if enough_s > LIMIT_S:
+                advice = f"Use an ECDSA certificate or a faster machine, or set --ttl {enough_s:g}."
+            text = (
+                f"{what} is too short for this many desktops: after a restart or a failover, leases"
+                f" can end before each has had its TLS handshake. {advice}"
+            )
+            self.alerts = [Alert(kind="ttl", text=text)]
