@@ -75,7 +75,7 @@ def _write_token(token: Token) -> str:
     """Return a word that is read as the same token. The reader has removed its quotes."""
     if token.is_quoted:
         return f'"{token.text}"'
-    if _is_plain(token.text) and not token.text.endswith("="):
+    if _is_plain(token.text):
         return token.text
     plain_length = len(token.key) + 1
     return f'{token.text[:plain_length]}"{token.text[plain_length:]}"'

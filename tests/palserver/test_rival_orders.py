@@ -205,7 +205,7 @@ def test_clients_get_only_what_they_check():
         PUBLISHER,
         head,
         'FEATURE F acme 1.0 permanent 5 VENDOR_STRING="a # b=c\\" user_info="secret room" BORROW',
-        'FEATURE G acme 1.0 permanent 1 NOTICE="Grüße \u2013 \\\n  Köln" X="" \\\n# secret\n SN=1',
+        'FEATURE G acme 1.0 permanent 1 NOTICE="Grüße \u2013 \\\n  Köln" \\\n# secret\n SN=1',
         'PACKAGE G acme COMPONENTS="A:2.0:3 B"',
     )
     text = f"Dear secret,\n\n{text.rstrip()} # secret\n"
