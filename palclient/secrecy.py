@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable
+from typing import Any
 
 KEY_VARIABLE = "PALCLIENT_ACCESS_KEY"
 LEAST_CHARACTERS = 16  # of an access key
@@ -30,6 +31,8 @@ _HEXADECIMAL = (
     r"(?<![\w-])(?<!SN=)(?<!SIGN=)(?<!ed25519:)(?<![0-9a-f]{64}:)(?<!\.\.\.)"
     r"[0-9a-fA-F]{32,48}(?![\w/-]|\\[^nr]|\.[\w.])"
 )
+# A random key that was taken for a host name, which is written in lower case.
+_LOWERED = r"(?<![\w/\\.-])(?=[a-z0-9]*[g-z])(?=(?:[a-z]*[0-9]+[a-z]){3})[a-z0-9]{24,}(?![\w/\\-])"
 _WORDS = (r"[A-Za-z0-9+/_-]{20,}=*", r"[A-Za-z0-9+_-]{20,}=*")
 _KNOWN_LIMIT = 1000
 
@@ -57,7 +60,7 @@ def hide_secrets(text: str, *, keeps_length: bool = False, guesses: bool = True)
     def mask(secret: str) -> str:
         return "*" * (len(secret) if keeps_length else 3)
 
-    text = re.sub(PRIVATE_KEY, lambda found: mask(found[0]), text)
+    text = re.sub(PRIVATE_KEY, lambda found: mask(found[0]), text, flags=re.IGNORECASE)
     for key in (os.environ.get(KEY_VARIABLE, "").strip(), *_known):
         if len(key) >= LEAST_CHARACTERS:
             # A key that is taken for a host name may come back in lower case.
@@ -67,7 +70,7 @@ def hide_secrets(text: str, *, keeps_length: bool = False, guesses: bool = True)
 
 
 def _hide_random_words(text: str, mask: Callable[[str], str]) -> str:
-    text = re.sub(_HEXADECIMAL, lambda found: mask(found[0]), text)
+    text = re.sub(f"{_HEXADECIMAL}|{_LOWERED}", lambda found: mask(found[0]), text)
     for word in _WORDS:
         text = re.sub(
             word, lambda found: mask(found[0]) if _is_random(found[0]) else found[0], text
@@ -81,6 +84,15 @@ def _is_random(word: str) -> bool:
         return False
     changes = re.findall("[a-z](?=[A-Z0-9])|[A-Z](?=[0-9])|[0-9](?=[A-Za-z])", word)
     return len(changes) >= 0.28 * len(word)
+
+
+def hide_in_values(value: Any) -> Any:
+    """Return a document of dicts and lists with `hide_secrets` applied to each text."""
+    if isinstance(value, dict):
+        return {name: hide_in_values(member) for name, member in value.items()}
+    if isinstance(value, list):
+        return [hide_in_values(member) for member in value]
+    return hide_secrets(value) if isinstance(value, str) else value
 
 
 def hide_in_exception(error: BaseException | None) -> None:

@@ -10,6 +10,7 @@ from io import StringIO
 
 from palclient.cli.output import print_error_json, print_json, print_message
 from palclient.flags import RepeatedFlags, explain_overridden
+from palclient.secrecy import hide_secrets
 
 _LONGEST_S = 3600
 UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
@@ -58,7 +59,9 @@ def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argpars
     except SystemExit as end:
         if end.code and "--json" in argv:
             message = messages.getvalue().rpartition("error: ")[2].strip()
-            print_json({"error": message, "code": None, "advice": "", "exit_code": end.code})
+            print_json(
+                {"error": hide_secrets(message), "code": None, "advice": "", "exit_code": end.code}
+            )
         raise
     finally:
         if messages.getvalue():

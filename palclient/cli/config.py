@@ -13,6 +13,7 @@ from palclient.config import Config, find_overridden, find_servername
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError
 from palclient.flexnet_settings import Outranking, find_outranking
+from palclient.secrecy import hide_in_values, hide_secrets
 from palclient.values import replace
 
 
@@ -69,7 +70,7 @@ def run(options: argparse.Namespace, *, environment: Environment | None = None) 
         found, app=options.app, ini_names=options.ini_name, environment=environment
     )
     if options.json:
-        print_json(_as_json(found, overridden, outranking))
+        print_json(hide_in_values(_as_json(found, overridden, outranking)))
         return ExitCode.OK
     _print_config(found)
     for warning in found.list_warnings():
@@ -86,15 +87,15 @@ def run(options: argparse.Namespace, *, environment: Environment | None = None) 
 
 
 def _print_config(found: Config) -> None:
-    print_result(f"SERVERNAME={found.servername}")
+    print_result(hide_secrets(f"SERVERNAME={found.servername}"))
     print_result(f"from {found.source}")
     for step in found.trail:
-        print_result(f"  {step}")
+        print_result(hide_secrets(f"  {step}"))
     if found.tls.wanted or found.tls.source:
         print_result(f"TLS={'yes' if found.tls.wanted else 'no'}")
         print_result(f"from {found.tls.source or found.tls.ca_source}")
     if found.tls.ca_file:
-        print_result(f"CAFILE={found.tls.ca_file}")
+        print_result(hide_secrets(f"CAFILE={found.tls.ca_file}"))
         print_result(f"from {found.tls.ca_source}")
     if found.proxy.source:
         print_result(f"PROXY={found.proxy.choice}")

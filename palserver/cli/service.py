@@ -104,7 +104,7 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
             f" this command with --user {installed.user}."
         )
     if not arguments.install:
-        print(unit, end="")
+        print(service_settings.hide_misplaced_keys(unit, settings), end="")
         return
     files = service_settings.check_start(old, settings)
     path = systemd.install(name, unit, lambda: _prepare_account(name, user, files, installed))

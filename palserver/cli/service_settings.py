@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from contextlib import suppress
 from pathlib import Path
 
 from palclient.errors import ConfigError, PalError
+from palclient.secrecy import hide_secrets
 from palserver.cli import run
 from palserver.install.program import Installed, find_etcd
 from palserver.site import machine
@@ -19,6 +21,16 @@ from palserver.state.admin_channel import send_command
 def warn(text: str) -> None:
     """Print a warning."""
     print(f"Warning: {text}", file=sys.stderr)
+
+
+def hide_misplaced_keys(text: str, settings: Settings) -> str:
+    """Return the description of a service without a key that stands in place of its file."""
+    for path in settings.paths():
+        name = str(path)
+        if not os.path.lexists(name) and (hidden := hide_secrets(name)) != name:
+            warn(f"{hidden} looks like a key. Name the file that has the key, not the key itself.")
+            text = text.replace(name, hidden)
+    return hide_secrets(text, guesses=False)
 
 
 def read_old(installed: Installed | None) -> Settings | None:

@@ -55,7 +55,8 @@ def execute(arguments: argparse.Namespace) -> None:
     elif arguments.install:
         _install(name, arguments, state_dir)
     else:
-        print(_command(name, service_settings.new_settings(arguments, None, state_dir)))
+        settings = service_settings.new_settings(arguments, None, state_dir)
+        print(service_settings.hide_misplaced_keys(_command(name, settings), settings))
 
 
 class _Hosted:

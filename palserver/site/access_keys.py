@@ -7,24 +7,38 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.formats.access_key import is_sendable
+from palclient.secrecy import LEAST_CHARACTERS, note_secret
 from palclient.text.decoding import decode, error_at, split_text
 from palclient.text.source import FileKind, read_source
 from palserver.model.alerts import Alert
 from palserver.site.settings import Settings
 from palserver.wire.guard import digest_key
 
-LEAST_CHARACTERS = 16
-
 _FILE = FileKind(content="access keys", limit_bytes=1 << 20, error=ConfigError, save_as="UTF-8")
 _ADVICE = "Write one key on each line. `openssl rand -hex 16` prints a good one."
+# These lines were hardly meant as keys. They stay valid, since a client may be using one.
+_STRAY = {
+    r"^(?:[\W_]+|(.{1,3})\1+.{0,2})$|[-=*~]{4}|^\[.*\]$|:$": "this looks like a ruler or a"
+    " heading, but it is a valid access key, and anybody can guess it. Put # before it.",
+    r"^(?:;|//|::|<!--)": "this looks like a comment, but the whole line is a valid access key."
+    " Only # begins a comment.",
+    r"[^,;|]{16}[,;|]|[,;|][^,;|]{16}": "this looks like a list, but the whole line is one access"
+    " key. Write each key on a line of its own, without a separator.",
+    r"^[A-Za-z_.-]+[:=][^=]{16}|^<.*>$|^\w+://": "this looks like a key with a name or with"
+    " brackets, but the whole line is the access key. Write only the key.",
+}
 
 
-def read_access_keys(path: Path | None) -> frozenset[bytes]:
-    """Return the digests of the keys; none without a file. Blocks. Raises ConfigError."""
+def read_access_keys(path: Path | None) -> tuple[frozenset[bytes], list[str]]:
+    """Return the digests of the keys, and warnings; none without a file.
+
+    Blocks. Raises ConfigError.
+    """
     if path is None:
-        return frozenset()
+        return frozenset(), []
     text = "".join(decode([read_source(path, _FILE)[0]], str(path)))
     keys = set()
+    warnings = []
     for number, line in enumerate(split_text(text), start=1):
         key = line.strip()
         if not key or key.startswith("#"):
@@ -38,10 +52,14 @@ def read_access_keys(path: Path | None) -> frozenset[bytes]:
         if re.fullmatch(r"""(?i)\w*ACCESS_KEY=.+|".+"|'.+'""", key):
             what = "an access key must stand alone, without quotes or the name of a setting"
             raise error_at(str(path), number, what, _ADVICE)
+        if doubt := next((why for form, why in _STRAY.items() if re.search(form, key)), ""):
+            warnings.append(f"{path}, line {number}: {doubt}")
+        else:
+            note_secret(key)
         keys.add(digest_key(key.encode()))
     if not keys:
         raise ConfigError(f"{path} has no access key.", path=str(path), advice=_ADVICE)
-    return frozenset(keys)
+    return frozenset(keys), warnings
 
 
 def key_alerts(settings: Settings) -> list[Alert]:

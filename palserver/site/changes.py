@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.rivals import find_signers
 from palclient.licenses.versions import version_key
+from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import as_word
 from palserver.licensing.lingering import is_lingering
 from palserver.licensing.sharing import feature_of
@@ -72,7 +73,9 @@ class Served:
         signers: dict[str, list[str]] = {}
         for feature, key in sorted(set(find_signers(files.license))):
             signers.setdefault(feature, []).append(key)
-        lines = split_lines(files.options.text) if files.options else ()
+        lines = (
+            split_lines(hide_secrets(files.options.text, guesses=False)) if files.options else ()
+        )
         return cls(
             pools={
                 name: [Seats(e.seats, e.version, e.from_s, e.until_s) for e in pool]

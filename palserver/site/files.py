@@ -209,6 +209,8 @@ def public_cause(error: PalError, settings: Settings) -> str:
 
 def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[Path] = ()) -> Files:
     wall_s = clock.wall_s()
+    # First, so that a key that also stands in another file is hidden in the messages about it.
+    access_keys, stray_lines = read_access_keys(settings.access_keys)
     sources, verdict = read_sources(settings, wall_s, only)
     licenses, options, read = sources.licenses, sources.options, verdict.license
     if not read.servers or not read.features:
@@ -229,8 +231,11 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         "options": _check_options(licenses, options),
         "flags": _check_flags(settings, sources),
     }
+    chosen = _choose(sources, verdict, wall_s, settings.notice_s)
+    # Not alerts, which clients without a key can read.
+    chosen["remarks"] += tuple(stray_lines)
     return Files(
-        **_choose(sources, verdict, wall_s, settings.notice_s),
+        **chosen,
         settings=settings,
         sources=sources,
         role=role,
@@ -239,7 +244,7 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         key_path=key_path,
         tls=tls,
         certificates=certificates,
-        access_keys=read_access_keys(settings.access_keys),
+        access_keys=access_keys,
         alerts=tuple(Alert(kind=kind, text=text) for kind in alerts for text in alerts[kind]),
         paths=(*named, *usual, *map(os.path.dirname, (*usual, *sources.left_out))),
     )

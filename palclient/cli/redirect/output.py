@@ -28,6 +28,7 @@ from palclient.formats.registry_names import is_value_path
 from palclient.redirect.discovery import host_or_folder, is_unc
 from palclient.redirect.results import FileOutcome, RedirectReport, Status, Why
 from palclient.redirect.run_history import PastRun
+from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import printable
 
 _THIS_MACHINE = "registry"  # in place of a machine's name
@@ -261,7 +262,7 @@ def _make_row(
         outcome.why.value if outcome.why else "",
         outcome.reason,
         outcome.line,
-        outcome.old,
+        outcome.old and hide_secrets(outcome.old),
         outcome.new,
         " ".join(f"line {warning.line}: {warning.message}" for warning in outcome.warnings),
         machine_of(outcome.path),

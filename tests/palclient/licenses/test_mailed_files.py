@@ -7,9 +7,18 @@ import zipfile
 
 import pytest
 
-from palclient import ConfigError, LicenseFileError, read_license_file
-from palclient.issuing import Feature, PublisherKey, Server, issue_license
+from palclient import (
+    ConfigError,
+    LicenseFileError,
+    LocalLicenseRefused,
+    install_license,
+    read_license_file,
+)
+from palclient.client.local_license import begin_use
+from palclient.issuing import Feature, PublisherKey, Server, issue_license, sign_template
 from palclient.licenses.file.signing import Signature, check_signature
+from palclient.licenses.file.wrong_formats import WORDS
+from palclient.user_messages import FILE_HINTS
 
 KEY = PublisherKey.generate()
 SERVER = Server(name="licenses.example.org", hostid="0A0027000001", port=27000, key="5e" * 32)
@@ -170,3 +179,42 @@ def test_of_two_requests_none_is_chosen():
 def test_the_format_of_a_request_is_named():
     with pytest.raises(ConfigError, match="RTF"):
         Server.from_request(FORMATS["RTF"](REQUEST).encode())
+
+
+FOR_ALL = sign_template(
+    f'FEATURE CAM acme 1.0 permanent uncounted HOSTID=ANY VENDOR_STRING="{OWNER}"', KEY, name=""
+)[0]
+
+
+def check_out(path):
+    return begin_use(str(path), "CAM", "1.0", (bytes.fromhex(KEY.public),))
+
+
+@pytest.mark.parametrize("mishap", MISHAPS)
+def test_a_mailed_license_is_installed_and_used(mishap, tmp_path):
+    text = FOR_ALL
+    install_license(MISHAPS[mishap](text), license_file=tmp_path / "a", publisher_keys=[KEY.public])
+    (tmp_path / "b").write_bytes(MISHAPS[mishap](text))
+    assert [check_out(tmp_path / name).licensee for name in "ab"] == [OWNER, OWNER]
+
+
+@pytest.mark.parametrize("name", ["RTF", "HTML", "quoted mail", "PDF"])
+def test_the_user_is_told_the_format(name, tmp_path):
+    (tmp_path / "a").write_text(FORMATS[name](FOR_ALL))
+    with pytest.raises(LocalLicenseRefused, match=name) as raised:
+        check_out(tmp_path / "a")
+    assert (raised.value.cause, name in raised.value.user_message) == ("unreadable", True)
+
+
+def test_each_format_has_words_for_the_user():
+    assert set(WORDS) <= set(FILE_HINTS)
+
+
+def test_a_hidden_txt_is_named(tmp_path):
+    (tmp_path / "a.lic.txt").write_text(FOR_ALL)
+    with pytest.raises(LocalLicenseRefused, match=r"a\.lic\.txt is not read") as raised:
+        check_out(tmp_path / "a.lic")
+    assert (raised.value.cause, ".txt" in raised.value.user_message) == ("missing", True)
+    for read in (read_license_file, Server.from_request):
+        with pytest.raises(ConfigError, match=r"There is .*a\.lic\.txt"):
+            read(tmp_path / "a.lic")

@@ -1,0 +1,116 @@
+"""No message shows a private key or an access key, wherever it was put."""
+
+import logging
+import traceback
+from pathlib import Path
+
+import pytest
+
+import palclient
+from palclient import cli, logs, read_license_file, secrecy
+from palclient.formats.access_key import parse_access_key
+from palclient.issuing import Feature, PublisherKey, Server
+from palclient.secrecy import hide_secrets
+from palserver import cli as server_cli
+
+BODY = "MC4CAQAwBQYDK2VwBCIEIAAAAAAAAAAAAAAAAthisisnotarealkeyAAAAAAAAAA"
+PEM = f"-----BEGIN PRIVATE KEY-----\n{BODY}\n-----END PRIVATE KEY-----\n"
+HEX, BASE64, PHRASE = "5d1e" * 8, "r8Wq2Zt5Yc1Vb7Nx4Mk9Lp3Hj6Gf0DsA", "the-design-office-key"
+# Each secret, and a part of it that must not appear.
+SECRETS = {"PEM": (PEM, "notarealkey"), "hex": (HEX, HEX[:12]), "Base64": (BASE64, "vb7nx4mk")}
+LICENSE = "SERVER 127.0.0.1 ANY 27000\nVENDOR acme\nFEATURE A acme 1.0 permanent 1 SIGN=1\n"
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(secrecy, "_known", ())
+    Path("a.lic").write_text(LICENSE)
+
+
+@pytest.fixture(params=SECRETS)
+def secret(request):
+    return SECRETS[request.param]
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        PublisherKey.load,
+        Server.from_request,
+        read_license_file,
+        lambda text: Feature("A", version=text),
+        lambda text: palclient.Client("27000@lic1", publisher_keys=[text]),
+        lambda text: palclient.Client("27000@lic1", publisher_keys=[text.encode()]),
+        lambda text: palclient.find_servername(servers=f"27000@lic1 {text}"),
+        lambda text: palclient.find_servername(ini=text),
+    ],
+)
+def test_no_traceback_has_a_key(call, secret):
+    with pytest.raises(palclient.ConfigError) as raised:
+        call(secret[0])
+    assert secret[1] not in "".join(traceback.format_exception(raised.value)).lower()
+
+
+@pytest.mark.parametrize(
+    "main, command",
+    [
+        (cli.main, "license sign a.lic b.lic --key={}"),
+        (cli.main, "license lint a.lic --json --publisher-key={}"),
+        (cli.main, "license lint in.lic --json"),
+        (cli.main, "license lint in.lic"),
+        (cli.main, "license lint a.lic --options in.lic"),
+        (cli.main, "config --json --servers={}"),
+        (cli.main, "config --servers={}"),
+        (cli.main, "redirect in.ini --to 27000@new --dry-run"),
+        (cli.main, "redirect in.ini --to 27000@new --dry-run --json"),
+        (server_cli.main, "check --state-dir . --license a.lic --server-key={}"),
+        (server_cli.main, "service --state-dir . --license a.lic --access-keys={}"),
+    ],
+)
+def test_no_command_prints_a_key(main, command, secret, capsys):
+    text, part = secret
+    Path("in.lic").write_text(f"{LICENSE}{text}\n")
+    Path("in.ini").write_text(f"[License]\nSERVERNAME=27000@old {text.strip()[:32]}\n{text}\n")
+    try:
+        main([word.format(text) for word in command.split()])
+    except SystemExit as end:
+        assert end.code == 2  # noqa: PT017 - only some of the commands end so
+    printed = "".join(capsys.readouterr())
+    assert printed
+    assert part not in printed.lower()
+
+
+def test_no_log_record_has_a_key(secret, caplog):
+    with caplog.at_level(logging.INFO, "palclient"):
+        logs.write("info", "asked for %r", secret[0])
+    assert "asked for '***" in caplog.text
+    assert secret[1] not in caplog.text.lower()
+
+
+def test_a_key_in_force_is_hidden_whatever_its_form(monkeypatch):
+    assert hide_secrets(PHRASE) == PHRASE
+    parse_access_key(PHRASE)
+    monkeypatch.setenv("PALCLIENT_ACCESS_KEY", "the-other-office-key")
+    assert hide_secrets(f"{PHRASE}, the-other-office-key") == "***, ***"
+
+
+def test_a_private_key_in_a_license_is_not_passed_on():
+    read = read_license_file((PEM + LICENSE).encode())
+    assert read.text == "\n\n\n" + LICENSE
+    assert [each.message for each in read.problems] == ["The file has a private key in it."]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"KEY={HEX * 2} SN={HEX} SIGN=ed25519:{HEX * 2}:{HEX * 4}",
+        f"/tmp/{HEX}/{HEX}.json",  # noqa: S108 - only a text
+        "C:\\Users\\AnnMiller\\AppData\\Local\\AcmeDesignSuite2027\\License.lic",
+        "/home/ann/Projects/MyProduct2027/build-x86_64/ProfessionalEdition2027",
+        "27000@license-server-01.eu-west-1.example.com 3f9c0a7b-e41d-48c2-aa90-b7e35d1f4c88",
+        "It lacks the line -----BEGIN PRIVATE KEY-----.",
+    ],
+)
+def test_names_paths_and_public_keys_stay(text):
+    assert hide_secrets(text) == text
