@@ -547,12 +547,35 @@ def test_importing_loads_little() -> None:
 # --------------------------------------------------------------------------------- the requirements
 
 
-def _pins() -> dict[str, str]:
+def _pins() -> list[tuple[str, str]]:
+    """Return names and versions. A package may have one version for some systems only."""
     text = (ROOT / "requirements" / "dev.txt").read_text(encoding="utf-8")
-    return {
-        canonicalize_name(name): version
+    return [
+        (canonicalize_name(name), version)
         for name, version in re.findall(r"^([\w.-]+)==(\S+)", text, flags=re.MULTILINE)
-    }
+    ]
+
+
+@pytest.mark.parametrize("extra", ["signing", "server"])
+@pytest.mark.parametrize(
+    "system, machine, has_wheel",
+    [
+        ("darwin", "x86_64", False),
+        ("win32", "x86", False),
+        ("darwin", "arm64", True),
+        ("win32", "AMD64", True),
+        ("linux", "x86_64", True),
+    ],
+)
+def test_cryptography_49_is_taken_only_where_it_has_a_wheel(extra, system, machine, has_wheel):
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    there = {"sys_platform": system, "platform_machine": machine}
+    allowed = [
+        need.specifier.contains("49.0.0")
+        for need in map(Requirement, project["optional-dependencies"][extra])
+        if need.name == "cryptography" and (need.marker is None or need.marker.evaluate(there))
+    ]
+    assert all(allowed) is has_wheel
 
 
 def test_the_lock_file_satisfies_the_requirements() -> None:
@@ -571,8 +594,10 @@ def test_the_lock_file_satisfies_the_requirements() -> None:
     wrong = [
         str(need)
         for need in map(Requirement, asked)
-        if canonicalize_name(need.name) not in pins
-        or not need.specifier.contains(pins[canonicalize_name(need.name)])
+        if not any(
+            name == canonicalize_name(need.name) and need.specifier.contains(version)
+            for name, version in pins
+        )
     ]
     _check_none(wrong, "Run `make lock`: not pinned, or outside their range")
 
