@@ -72,6 +72,7 @@ MENU = {
         "howto/ship-an-application",
         "howto/web-shop",
         "howto/trials-and-laptops",
+        "howto/after-the-sale",
         "howto/run-a-server",
         "howto/console",
         "howto/three-hosts",

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 from contextlib import closing
 
@@ -22,10 +23,7 @@ class Reader:
 
     def __init__(self, programs, folder, stack):
         self.folder, self._stack = folder, stack
-        reserved = stack.enter_context(closing(Port(HOST, 0)))
-        self.port = reserved.address[1]
-        if not CAN_RESERVE:
-            reserved.close()
+        self.port, self._shop_port = self._find_port(), self._find_port()
         self._programs = programs
         self._environment = {
             "PATH": f"{programs}{os.pathsep}{os.defpath}",
@@ -34,6 +32,13 @@ class Reader:
         self.said = {}
         self.commands_to_a_seat = 0
         self.server = self.unit = None
+
+    def _find_port(self):
+        reserved = self._stack.enter_context(closing(Port(HOST, 0)))
+        port = reserved.address[1]
+        if not CAN_RESERVE:
+            reserved.close()
+        return port
 
     def follow(self, page, after=lambda _: None):
         """Save the files and run the commands of a page; ``after`` is called with each command."""
@@ -56,6 +61,8 @@ class Reader:
         if "service --install" in command:
             self.unit = self.run(re.sub(r" --install| --user \w+", "", command))
             return self._start(re.search("ExecStart=(.*)", self.unit)[1])
+        if "shop.py serve" in command:
+            return self._start(self._here(command[:-1]), "shop.log", "running on")
         if command.endswith("&"):
             return self._start(self._here(command[:-1]))
         return self.run(f"{command} --port 27000" if "palserver init" in command else command)
@@ -67,13 +74,13 @@ class Reader:
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    def _start(self, command):
-        log = self.folder / "stderr"
+    def _start(self, command, log_name="stderr", ready="listens on"):
+        log = self.folder / log_name
         with log.open("w") as file:
             server = subprocess.Popen(["sh", "-c", f"exec {command}"], stderr=file, **self._how)
         self.server = self._stack.enter_context(server)
         self._stack.callback(server.kill)
-        wait_until(lambda: "listens on" in log.read_text() or server.poll(), "the start")
+        wait_until(lambda: ready in log.read_text() or server.poll(), "the start")
         assert server.poll() is None, log.read_text()
         return ""
 
@@ -87,7 +94,9 @@ class Reader:
         return output.strip()
 
     def _here(self, text):
-        text = re.sub("lic1|localhost", HOST, text).replace("27000", str(self.port))
+        ports = {"27000": str(self.port), "8000": str(self._shop_port)}
+        text = re.sub(r"\b(27000|8000)\b", lambda port: ports[port[0]], text)
+        text = re.sub("lic1|localhost", HOST, text)
         return text.replace("/opt/palserver", str(self._programs)).replace("/etc/", "etc/")
 
 
@@ -96,6 +105,14 @@ def answer(request, vendor="acme"):
     key, servers = PublisherKey.generate(), [Server.from_request(request)]
     sold = [Feature("SKETCH", seats=5)]
     return key.public, issue_license(key, vendor=vendor, servers=servers, features=sold)
+
+
+def sell_from_a_web_shop(reader):
+    """Follow that page, after the one on shipping; return the key that was sold."""
+    for name in ("shop.py", "activation.py"):
+        shutil.copy(ROOT / "examples" / name, reader.folder)
+    reader.follow("web-shop.md")
+    return reader.output_of("shop.py sell")
 
 
 def run_a_license_server(reader):
