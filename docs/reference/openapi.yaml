@@ -857,6 +857,9 @@ components:
               count: {$ref: "#/components/schemas/Count"}
         version: {type: string}
         vendor: {type: string}
+        orders:
+          description: With rival orders, the lines that share `total`, as a text for people.
+          type: string
         overdraft:
           description: The seats of `total` that OVERDRAFT adds.
           $ref: "#/components/schemas/Count"

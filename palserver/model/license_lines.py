@@ -146,10 +146,13 @@ def has_rivals(lines: Iterable[LicensedLine]) -> bool:
     return any(line.rival for line in lines)
 
 
-def describe_line(line: LicensedLine) -> str:
-    """The seats and terms of one line: ``2 of version 2.0 until 2030-12-31``."""
-    end = "" if line.until_s == NEVER else f" until {last_day(line.until_s)}"
-    return f"{line.seats}{' overdraft' * line.is_overdraft} of version {line.version}{end}"
+def describe_orders(lines: Iterable[LicensedLine]) -> str:
+    """Name each line: ``5 of version 1.0 and 2 of version 2.0 until 2030-12-31``."""
+    return " and ".join(
+        f"{line.seats}{' overdraft' * line.is_overdraft} of version {line.version}"
+        + ("" if line.until_s == NEVER else f" until {last_day(line.until_s)}")
+        for line in lines
+    )
 
 
 def describe_seats(lines: Sequence[LicensedLine], wall_s: float) -> str:
@@ -162,8 +165,8 @@ def describe_seats(lines: Sequence[LicensedLine], wall_s: float) -> str:
     rest = ", ".join(f"{seats} {why}" for why, seats in others.items() if seats)
     text = f"{valid} seat{'s' * (valid != 1)}" + (f" ({rest})" if rest else "")
     if has_rivals(lines):
-        parts = [describe_line(line) for line in lines if line.is_valid_at(wall_s)]
-        return f"{text} at a time, out of {' and '.join(parts)}"
+        orders = describe_orders(line for line in lines if line.is_valid_at(wall_s))
+        return f"{text} at a time, out of {orders}"
     return text
 
 
@@ -193,6 +196,7 @@ def summary(
     return {
         "total": total,
         **({"overdraft": overdraft} if overdraft else {}),
+        **({"orders": describe_orders(valid)} if has_rivals(valid) else {}),
         "version": max((line.version for line in valid or lines), key=version_key),
         "vendor": (valid or lines)[0].vendor,
         "expires": last_day(until_s),

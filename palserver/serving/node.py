@@ -119,7 +119,7 @@ class Node:
     def _follow_day(self) -> None:
         """Go over to the license lines that count now, such as a renewal in another file."""
         files = self.files.at(clock.wall_s())
-        if files.license is self.files.license or files.license.text == self.files.license.text:
+        if files.has_lines_of(self.files):
             self.files = files
         else:
             log.info("Other license lines count from now on.")

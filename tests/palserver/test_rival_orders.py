@@ -215,3 +215,12 @@ def test_clients_get_only_what_they_check():
     seen = read_signed_license(sent, [PUBLISHER.public])
     assert seen == read_signed_license(text, [PUBLISHER.public])
     assert (set(seen.seats), seen.tampered) == (set("FGAB"), set())
+
+
+def test_clients_get_the_package_of_a_renewal_when_the_add_on_before_it_ends(site):
+    site.buy("a", 'PACKAGE S 1.0 COMPONENTS="F OLD"', "INCREMENT S 1.0 1-mar-2030 1")
+    site.buy("b", 'PACKAGE S 1.0 COMPONENTS="F NEW"', "INCREMENT S 1.0 1-jan-2031 10").start()
+    for first in ("OLD", "NEW"):
+        text = site.node.guard.signer.license_text
+        assert read_license_file(text.encode()).packages[0].components[1].name == first
+        site.wait(DAY_S)

@@ -5,8 +5,10 @@ without cause, and a server that cannot grant says so.
 """
 
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from itertools import product
+from math import inf
 from random import Random
 
 import pytest
@@ -63,9 +65,13 @@ class Year:
         seats = [(self.rng.choice(VERSIONS), self.rng.randint(1, 3)) for _ in range(3)]
         return Order(tuple(seats), (self.site.true_s // DAY_S + days) * DAY_S)
 
+    def write_order(self, order):
+        """Write its lines into one file."""
+        self.site.write_license(*order.lines())
+
     def restore_files(self):
         """Write the files as they should be."""
-        self.site.write_license(*self.order.lines())
+        self.write_order(self.order)
         self.site.options.write_text(f"MAX {self.most} F USER ALL_USERS\n")
 
     def reread(self, **flags):
@@ -76,6 +82,18 @@ class Year:
             return False
         return True
 
+    def seats_above(self, version):
+        """Count the seats that can run a higher version at a time."""
+        return sum(seats for own, seats in self.order.seats if own > version)
+
+    def valid_lines(self):
+        """Return version and seats of the lines that count, while the license lasts."""
+        return self.order.seats
+
+    def end_of_grant(self):
+        """Return when the line of the last grant ends."""
+        return self.order.until_s
+
     def is_licensed(self):
         """Whether the license lasts, by the server's clock."""
         return self.site.wall_s() < self.order.until_s
@@ -85,10 +103,9 @@ class Year:
         held = [*self.held.values(), asked]
         if sum(each.count for each in held if each.user == asked.user) > self.most:
             return False
-        lower = [0, *(version for version, _ in self.order.seats if version < asked.version)]
+        lower = [0, *(version for version, _ in self.valid_lines() if version < asked.version)]
         return self.is_licensed() and all(
-            sum(each.count for each in held if each.version > above)
-            <= sum(seats for version, seats in self.order.seats if version > above)
+            sum(each.count for each in held if each.version > above) <= self.seats_above(above)
             for above in lower
         )
 
@@ -96,14 +113,15 @@ class Year:
         """It is granted if and only if it fits."""
         site, rng, name = self.site, self.rng, f"id{self.rng.getrandbits(64)}"
         user, version, count = rng.choice(USERS), rng.choice(VERSIONS), rng.choice((1, 1, 1, 2))
-        left_s = min(for_s, self.order.until_s - site.wall_s())
-        asked = Held(user, version, count, for_s and site.true_s + left_s, self.order.until_s)
-        fits = self.fits(asked) and any(version <= each for each, _ in self.order.seats)
+        asked = Held(user, version, count, 0.0, 0.0)
+        fits = self.fits(asked) and any(version <= each for each, _ in self.valid_lines())
         answer = site.take(name, user, f"{version}.0", count, for_s=for_s)
         assert (answer == 201) == fits, (asked, site.body, self.order, self.held)
         self.seen[answer] += 1
         if fits:
-            self.held[name] = asked
+            until_s = self.end_of_grant()
+            lent_until_s = for_s and site.true_s + min(for_s, until_s - site.wall_s())
+            self.held[name] = Held(user, version, count, lent_until_s, until_s)
         else:
             assert repr(user) in site.body["detail"]
 
@@ -140,7 +158,7 @@ class Year:
         if kind == "typo":
             site.options.write_text("MAX two F USER ann\n")
         elif kind == "old" and self.held and self.is_licensed():
-            site.write_license(*Order(self.order.seats, site.true_s - 300 * DAY_S).lines())
+            self.write_order(Order(self.order.seats, site.true_s - 300 * DAY_S))
         else:
             site.license.write_text(site.license.read_text()[: 0 if kind == "empty" else 30])
         assert not self.reread()
@@ -191,10 +209,79 @@ class Year:
         self.check()
 
 
-@pytest.mark.parametrize("seed", range(4))
-def test_an_ordinary_year(tmp_path, seed):
+class YearOfRivals(Year):
+    """The license is a folder. Beside the add-on, two FEATURE lines are rival orders.
+
+    The files of earlier orders stay in the folder once they have ended.
+    """
+
+    def __init__(self, site, rng):
+        site.settings = replace(site.settings, license=site.license.parent)
+        super().__init__(site, rng)
+
+    def write_order(self, order):
+        """The first line is an INCREMENT, and each other one a FEATURE in a file of its own."""
+        add_on, *rivals = order.lines()
+        self.site.write_license(add_on)
+        for number, line in enumerate(rivals):
+            text = f"FEATURE F {self.site.vendor} {line} SIGN=FEA7{number:08X}\n"
+            self.site.license.with_name(f"order-{number}.lic").write_text(text)
+
+    def renew_license(self):
+        """An order that has ended long ago is kept under another name."""
+        if self.order.until_s < self.site.true_s:
+            ended = replace(self.order, until_s=self.order.until_s - 600 * DAY_S).lines()[1]
+            text = f"FEATURE F {self.site.vendor} {ended} SIGN=0123ABCD\n"
+            self.site.license.with_name("ended.lic").write_text(text)
+        super().renew_license()
+
+    def seats_above(self, version):
+        """The rivals together carry no more than the larger one."""
+        add_on, *rivals = [seats * (own > version) for own, seats in self.order.seats]
+        return add_on + min(sum(rivals), max(seats for _, seats in self.order.seats[1:]))
+
+
+class YearOfUpgrades(YearOfRivals):
+    """Permanent seats of version 1, and an upgrade for some months in a second file."""
+
+    def write_order(self, order):
+        """An order that is not the present one is a slip: then both lines have ended."""
+        ended, upgrade = order.lines()
+        base = f"1.0 permanent {order.seats[0][1]} BORROW=480" if order is self.order else ended
+        head = f"SERVER 127.0.0.1 ANY 27000\nVENDOR {self.site.vendor}\n"
+        for name, line in (("license.dat", base), ("upgrade.lic", upgrade)):
+            text = f"{head}FEATURE F {self.site.vendor} {line} SIGN=0123ABCD\n"
+            self.site.license.with_name(name).write_text(text)
+
+    def new_order(self, days):
+        """The upgrade may be for more or fewer seats than the permanent order."""
+        seats = (1, self.rng.randint(2, 5)), (self.rng.choice((2, 3)), self.rng.randint(1, 6))
+        return Order(seats, (self.site.true_s // DAY_S + days // 3) * DAY_S)
+
+    def valid_lines(self):
+        """After the end of the upgrade, the permanent order is left."""
+        return self.order.seats if super().is_licensed() else self.order.seats[:1]
+
+    def seats_above(self, version):
+        """The orders together carry no more than the larger one."""
+        total = sum(seats for own, seats in self.valid_lines() if own > version)
+        return min(total, max(seats for _, seats in self.valid_lines()))
+
+    def end_of_grant(self):
+        """The answer says which line it is of."""
+        return inf if self.site.body["license_expires"] == "permanent" else self.order.until_s
+
+    def is_licensed(self):
+        """The permanent order never ends."""
+        return True
+
+
+@pytest.mark.parametrize(
+    "kind, seed", [*product([Year], range(4)), *product([YearOfRivals, YearOfUpgrades], range(2))]
+)
+def test_an_ordinary_year(tmp_path, kind, seed):
     with Site(tmp_path, ttl_s=TTL_S) as site:
-        year, began_s = Year(site, Random(seed)), site.true_s
+        year, began_s = kind(site, Random(seed)), site.true_s
         for _ in range(350):
             year.step()
         assert year.seen[201] > 20
