@@ -40,7 +40,7 @@ def add_state_dir(parser: argparse.ArgumentParser) -> None:
     """Add ``--state-dir``."""
     try:
         default = str(default_state_dir()).replace("%", "%%")
-    except ConfigError:  # the account of a service may have no home
+    except (ConfigError, OSError):  # the account of a service may have no home, or a closed one
         default = "none"
     meaning = f"the server's folder for seats, history and log (default {default})"
     parser.add_argument("--state-dir", metavar="DIR", type=path, help=meaning)

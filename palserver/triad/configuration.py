@@ -166,14 +166,20 @@ def new_client(settings: Settings, files: Files) -> Etcd:
     plain = filter(_is_plain, urls)
     if not all(is_loopback(urlsplit(url).hostname or "") for url in plain):
         log.warning("etcd is used without TLS. Whoever reaches it can read and free the seats.")
-    vendor = min(line.vendor for line in (files.sources.main or files.license).features)
     return Etcd(
         sorted(urls, key=lambda url: urlsplit(url).hostname != host_of(files.server).lower()),
-        (settings.etcd_prefix or f"/palserver/{vendor}").rstrip("/") + "/",
+        settings.etcd_prefix.rstrip("/") + "/" if settings.etcd_prefix else None,
         timeout_s=min(TIMEOUT_LIMIT_S, lease_s(files.license)),
         tls=files.etcd_tls,
         user=_read_login(settings.etcd_login) if settings.etcd_login else None,
     )
+
+
+def list_vendors(files: Files) -> list[str]:
+    """Return the vendors of all license files, first the one after which a new triad is called."""
+    first = min(line.vendor for line in (files.sources.main or files.license_of_0_3).features)
+    others = {line.vendor for each in files.sources.licenses for line in each.features}
+    return [first, *sorted(others - {first})]
 
 
 def find_certificates(license_file: LicenseFile) -> Path:

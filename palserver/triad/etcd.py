@@ -7,6 +7,7 @@ it may be executed several times, even after the call has ended: guard each writ
 from __future__ import annotations
 
 import asyncio
+import copy
 import ssl
 from base64 import b64decode, b64encode
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
@@ -15,7 +16,16 @@ from typing import NamedTuple
 
 from palserver.triad.gateway import Ask, EtcdError, Gateway, Json
 
-__all__ = ["OUT_OF_RANGE", "Entry", "Etcd", "EtcdError", "Json", "raft_term_of", "revision_of"]
+__all__ = [
+    "OUT_OF_RANGE",
+    "PERMISSION_DENIED",
+    "Entry",
+    "Etcd",
+    "EtcdError",
+    "Json",
+    "raft_term_of",
+    "revision_of",
+]
 
 PAGE_KEYS = (1_000, 2_000, 4_000)
 """The sizes of pages; the last one repeats. For each page, etcd walks all remaining keys."""
@@ -27,9 +37,10 @@ NESTED_OPERATIONS = 64
 """etcd allows 128 operations in a transaction. A nested one gets what its parent leaves of them."""
 
 # Status codes of gRPC.
+PERMISSION_DENIED = 7
 OUT_OF_RANGE = 11
 _UNAUTHENTICATED = 16
-_FINAL = frozenset({3, 5, 7, 9, OUT_OF_RANGE})
+_FINAL = frozenset({3, 5, PERMISSION_DENIED, 9, OUT_OF_RANGE})
 
 
 class Entry(NamedTuple):
@@ -46,6 +57,7 @@ class Etcd:
     """The keys below ``prefix`` in one cluster. ``user`` is a name and a password.
 
     Attributes:
+        prefix: None until it is known; no key can be used before.
         url: The member that answered last.
         timeout_s: How long a call tries.
     """
@@ -53,7 +65,7 @@ class Etcd:
     def __init__(
         self,
         urls: Sequence[str],
-        prefix: str,
+        prefix: str | None,
         *,
         timeout_s: float,
         tls: ssl.SSLContext | None = None,
@@ -63,7 +75,7 @@ class Etcd:
         self.url = self.urls[0]
         self.timeout_s = timeout_s
         self.gateway = Gateway(tls)
-        self._prefix = prefix.encode()
+        self.prefix = prefix
         self._user = user
         self._last_took_s = 0.0
         self._tokens: dict[str, str] = {}
@@ -75,7 +87,19 @@ class Etcd:
             login.cancel()
         await self.gateway.close()
 
+    def below(self, prefix: str) -> Etcd:
+        """Return a client for other keys, which shares the connections of this one."""
+        other = copy.copy(self)
+        other.prefix = prefix
+        return other
+
     # --- parts of requests and answers ------------------------------------------------------------
+
+    @property
+    def _prefix(self) -> bytes:
+        if self.prefix is None:
+            raise EtcdError("the keys of this triad have not been found yet")
+        return self.prefix.encode()
 
     def keys(self, key: str) -> Json:
         """Select one key, or all keys of a folder: a name that is empty or ends with a slash."""

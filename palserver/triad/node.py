@@ -12,7 +12,9 @@ from palserver import clock
 from palserver.licensing.served_lines import licensed_lines
 from palserver.model import timing
 from palserver.model.digests import digest_configuration, with_access_keys
+from palserver.model.requests import ClientCall
 from palserver.model.seats import SeatRecord
+from palserver.serving.master import Pending
 from palserver.serving.node import Node
 from palserver.site.files import Files
 from palserver.site.settings import Settings
@@ -21,6 +23,7 @@ from palserver.triad import configuration
 from palserver.triad.gateway import end_task
 from palserver.triad.growth import grow, open_copy
 from palserver.triad.history_copies import HistoryCopies
+from palserver.triad.prefix import Prefix
 from palserver.triad.store import EtcdStore
 
 LAST_COPY_S = 1.0
@@ -34,13 +37,17 @@ def open_store(settings: Settings, files: Files) -> EtcdStore:
     etcd = configuration.new_client(settings, files)
     grow(settings.state_dir)
     ttl_s = configuration.with_ttl(settings, files.license).ttl or 0.0
-    return EtcdStore(
+    store = EtcdStore(
         etcd,
         open_copy(settings.state_dir),
         configuration.presence_of(files),
         lease_s=configuration.lease_s(files.license),
         dead_s=timing.held_s(max(ttl_s, timing.DEAD_S)),
     )
+    if not settings.etcd_prefix:
+        vendors = configuration.list_vendors(files)
+        store.prefix = Prefix(etcd, settings.state_dir, vendors, store.own.servers)
+    return store
 
 
 class TriadNode(Node):
@@ -92,6 +99,12 @@ class TriadNode(Node):
             log.warning(
                 "With a --ttl below %g, clients can lose their seats in a failover.", safe_s
             )
+
+    def call(self, call: ClientCall) -> Pending:
+        """See `Node`. A program that searches for the master may have refused this one."""
+        if call.park_s:
+            self.store.note_search(call)
+        return super().call(call)
 
     def held(self) -> Iterable[SeatRecord]:
         """See `Node`. A standby knows them from etcd."""

@@ -14,6 +14,7 @@ from dataclasses import replace
 from palclient.errors import ConfigError
 from palserver import clock
 from palserver.model.alerts import Alert
+from palserver.model.requests import ClientCall
 from palserver.model.roles import Role
 from palserver.model.seats import Record, SeatRecord
 from palserver.model.timing import NEVER
@@ -27,9 +28,11 @@ from palserver.triad.health import Health
 from palserver.triad.local_copy import LocalCopy
 from palserver.triad.lookout import Lookout
 from palserver.triad.member_config import new_leader_s
+from palserver.triad.prefix import Prefix
 from palserver.triad.replica import Replica
 from palserver.triad.roster import Presence, Roster
 from palserver.triad.session import LIVE, Session
+from palserver.triad.snapshots import RefusedMaster
 from palserver.triad.watches import Watch
 
 ROUND_LIMIT_S = 0.75
@@ -43,6 +46,7 @@ class EtcdStore:
 
     Attributes:
         own: The server sets it, ``lease_s`` and ``lookout`` when its files change.
+        prefix: Finds the triad's keys, unless ``etcd`` has been given their prefix.
         on_read: Called whenever `roster` is new.
         names: The ``port@host`` of each server that a license has named since the start.
     """
@@ -55,9 +59,11 @@ class EtcdStore:
         self.own, self.lease_s = own, lease_s
         self.etcd, self.session = etcd, Session(etcd)
         self.lookout, self.clocks = Lookout(), Clocks(etcd, self.session)
+        self.prefix: Prefix | None = None
         self.names: dict[str, str] = {}
         self._copy, self._health = copy, Health(etcd)
         self._replica = Replica(etcd, copy, dead_s)
+        self._refused = RefusedMaster(copy.head)
         self._wake = asyncio.Event()
         self._table_watch = Watch(lambda: self._replica.follow(self._note_progress))
         self._roster_watch = Watch(self._watch_roster)
@@ -120,6 +126,11 @@ class EtcdStore:
         """Count the seats of a feature that this server has seen taken in etcd."""
         return self._replica.stored.table.in_use(feature) if self._replica.stored else 0
 
+    def note_search(self, call: ClientCall) -> None:
+        """Note a request that may wait for a master."""
+        if self.view().master:
+            self._refused.note(call, self.roster.head, is_master=self.is_master())
+
     def view(self) -> View:
         """See `Store`."""
         if self._view.quorum and clock.elapsed_s() >= self._election.valid_until:
@@ -178,6 +189,8 @@ class EtcdStore:
     async def _round(self) -> None:
         session = self.session
         self._health_watch.ensure()
+        if self.prefix:
+            await self._follow_prefix(self.prefix)
         if self._joined_as != (self.own.server, self.lease_s):
             self._election.end_term()
             self._joined_as = self.own.server, self.lease_s
@@ -191,6 +204,15 @@ class EtcdStore:
         await self._election.act()
         if not self._health.is_full:
             await self.clocks.tell(self.own.server)
+
+    async def _follow_prefix(self, prefix: Prefix) -> None:
+        await prefix.note(self.roster)
+        found = await prefix.find(self.own, self._replica.head.meta.cluster)
+        if found != self.etcd.prefix:
+            await self.session.leave()
+            await self._roster_watch.stop()
+            await self._table_watch.stop()
+            self.etcd.prefix = found
 
     async def _read(self) -> None:
         """Read the roster, and extend or end the term."""
@@ -274,6 +296,7 @@ class EtcdStore:
         etcd = [*self._health.warnings(), *repair_alerts(roster, head.meta, wall_s)]
         triad = list(roster.differences())
         triad += growth_alerts(roster, self.names, self.lookout, wall_s)
+        triad += self._refused.warnings()
         if self.session.has_twin:
             triad.append("Another process runs with the same SERVER line. Stop one of them.")
         texts = {"etcd": etcd, "triad": triad, "store": filter(None, [self._copy.problem])}

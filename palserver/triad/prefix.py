@@ -1,0 +1,137 @@
+"""Find the folder in etcd that has a triad's keys, unless ``--etcd-prefix`` names it.
+
+A new triad calls its folder after the vendor. A later order can change that name, and a server
+that took the new one at its next start would never meet the other two. So each server remembers
+the folder in its state folder, and a server without that memory looks for its triad in etcd.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from palserver import clock
+from palserver.state.json_file import write_json
+from palserver.triad.etcd import PERMISSION_DENIED, Etcd, EtcdError
+from palserver.triad.head import MARK, META
+from palserver.triad.replica import head_of
+from palserver.triad.roster import Presence, Roster
+from palserver.triad.session import SERVERS
+
+ROOT = "/palserver/"
+MEMORY = "prefix.json"
+VERSION = 1
+FOLDERS_LIMIT = 100
+LOOK_S = 5.0
+
+log = logging.getLogger("palserver")
+
+
+class Evidence(NamedTuple):
+    """What shows that a folder is this triad's. The greatest tuple wins."""
+
+    peers: int = 0
+    has_own_table: bool = False
+    has_table: bool = False
+    term: int = 0
+
+
+class Prefix:
+    """Sets the prefix of ``etcd``, at once if it is remembered. Coroutines raise EtcdError.
+
+    Args:
+        etcd: A client without a prefix.
+        folder: The state folder.
+        vendors: Those of the license; a new triad is called after the first.
+        servers: The SERVER lines, as in `Presence`.
+    """
+
+    def __init__(
+        self, etcd: Etcd, folder: Path, vendors: Collection[str], servers: Collection[str]
+    ) -> None:
+        self._etcd, self._path = etcd, folder / MEMORY
+        self._by_vendor = [f"{ROOT}{vendor}/" for vendor in vendors]
+        self._look_at = clock.elapsed_s() + LOOK_S
+        self._has_met = False
+        self._stored: object = None
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            self._stored = stored = json.loads(self._path.read_bytes())
+            # A state folder may have been copied to the machines of another triad.
+            if str(stored["prefix"]).startswith(ROOT) and {*stored["servers"]} & {*servers}:
+                etcd.prefix = stored["prefix"]
+
+    async def find(self, own: Presence, cluster: str) -> str:
+        """Return the prefix for the next round. ``cluster`` is that of the local copy.
+
+        A server that has met nobody looks again: its triad may have started later, elsewhere.
+        """
+        prefix = self._etcd.prefix
+        if prefix is not None and (self._has_met or clock.elapsed_s() < self._look_at):
+            return prefix
+        folders = dict.fromkeys([*self._by_vendor, *await self._list_folders()])
+        found = {each: await self._weigh(each, own, cluster) for each in folders}
+        self._look_at = clock.elapsed_s() + LOOK_S
+        best = max(found, key=found.__getitem__)
+        # Two lone servers that went to each other's folder would never meet.
+        if prefix is not None and found[best].peers < 2:
+            return prefix
+        if best != self._by_vendor[0]:
+            log.info("This triad has its keys in etcd below %s.", best)
+        return best
+
+    async def note(self, roster: Roster) -> None:
+        """Remember the prefix once another server of this triad has been seen there."""
+        if not roster.peers or roster.is_intruder:
+            return
+        self._has_met = True
+        members = {"version": VERSION, "prefix": self._etcd.prefix, "servers": roster.own.servers}
+        if members != self._stored:
+            self._stored = members
+            with suppress(OSError):  # the next start then looks in etcd
+                await asyncio.to_thread(write_json, self._path, members)
+
+    async def _list_folders(self) -> list[str]:
+        """Ask for one key of each folder, since a folder may have many thousands."""
+        root, folders = self._etcd.below(ROOT), list[str]()
+        request = root.keys("") | {"limit": 1, "keys_only": True}
+        try:
+            while len(folders) < FOLDERS_LIMIT:
+                if not (keys := root.entries(await root.call("kv/range", request))):
+                    break
+                name = next(iter(keys)).partition("/")[0]
+                folders.append(f"{ROOT}{name}/")
+                request["key"] = root.keys(f"{name}/")["range_end"]
+        except EtcdError as error:
+            if error.code != PERMISSION_DENIED:  # a user of etcd may see only its own folder
+                raise
+        return folders
+
+    async def _weigh(self, folder: str, own: Presence, cluster: str) -> Evidence:
+        etcd = self._etcd.below(folder)
+        try:
+            entries = etcd.entries(await etcd.read(*map(etcd.keys, (SERVERS, MARK, META))))
+            head = head_of(entries)
+            present = [
+                Presence.decode(e.value) for k, e in entries.items() if k.startswith(SERVERS)
+            ]
+        except EtcdError as error:
+            if error.code != PERMISSION_DENIED:
+                raise
+            return Evidence(peers=-1)
+        except (ValueError, TypeError, KeyError):  # the keys of another program or a later version
+            return Evidence()
+        others = {each.server: each for each in present if each.server != own.server}
+        peers = len(Roster(own=own, others=others).peers)
+        has_table = not {*head.meta.servers}.isdisjoint(own.servers)
+        has_own_table = has_table and head.meta.cluster == cluster
+        if not (has_own_table or folder in self._by_vendor):
+            # The triad of another vendor may have run on these machines, and without ports on its
+            # SERVER lines it may still. Only servers that run on this triad's ports prove more.
+            has_ports = not all(each.startswith("0@") for each in own.servers)
+            return Evidence(peers=peers * has_ports)
+        return Evidence(peers, has_own_table, has_table, head.mark.term * has_table)

@@ -1,0 +1,213 @@
+"""``check`` and ``service --install`` beside a server that works. systemctl is a stand-in."""
+
+import os
+import socket
+import subprocess
+import sys
+from datetime import UTC, datetime
+from unittest.mock import Mock
+
+import pytest
+import trustme
+
+import palserver.cli
+from palclient import PalError
+from palserver.cli import main
+from palserver.install import systemd
+from palserver.install.program import split_windows_command
+from tests.privileges import NOBODY, open_folder
+from tests.servers import HOST, PalServer
+from tests.systems import needs_linux
+
+pytestmark = [pytest.mark.real, needs_linux("systemd, and setresuid")]
+needs_root = pytest.mark.skipif(os.name != "posix" or os.geteuid() != 0, reason="needs root")
+
+
+@pytest.fixture
+def server():
+    """In a folder that every account can read."""
+    with open_folder() as folder, PalServer(folder) as made:
+        folder.chmod(0o755)
+        made.license.chmod(0o644)
+        yield made
+
+
+@pytest.fixture
+def command(capsys):
+    def execute(*words):
+        capsys.readouterr()
+        return main(list(map(str, words))), "".join(capsys.readouterr())
+
+    return execute
+
+
+@pytest.fixture
+def systemctl(tmp_path, monkeypatch):
+    monkeypatch.setattr(systemd, "UNITS", tmp_path)
+    monkeypatch.setattr(systemd, "_systemctl", stand_in := Mock())
+    monkeypatch.setattr("sys.executable", "/bin/sh")
+    monkeypatch.setattr("palserver.install.systemd.own_command", lambda: ["/opt/palserver"])
+    return stand_in
+
+
+def unit():
+    return (systemd.UNITS / "palserver.service").read_text()
+
+
+def write(server, name, text, mode=0o644):
+    (path := server.license.with_name(name)).write_text(text)
+    path.chmod(mode)
+    return path
+
+
+def certificate(server, **terms):
+    issued = trustme.CA().issue_cert(HOST, **terms)
+    return write(server, "tls.pem", issued.private_key_and_cert_chain_pem.bytes().decode())
+
+
+def test_check_uses_the_settings_of_the_running_server(server, command):
+    server.start("--tls-cert", certificate(server))
+    check, state = ["check", "--license", server.license.parent], ["--state-dir", server.state]
+    assert command(*check, *state)[0] == command("check", *state)[0] == 0
+    certificate(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
+    for words in check, ["check"], ["reread"]:
+        code, said = command(*words, *state)
+        assert (code, "certificate expired on 2020-01-0" in said) == (2, True)
+
+    certificate(server)
+    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\nttl = 50\n")
+    code, said = command("check", "--config", ini, *state)
+    assert (code, "Waits for a restart: ttl, from the default to 50." in said) == (0, True)
+    assert "Waits for a restart: tls-cert, from" in said
+    assert "restart" not in command("reread", *state)[1]
+    with socket.create_server((HOST, 0)) as taken:
+        code, said = command("check", "--listen", f"{HOST}:{taken.getsockname()[1]}", *state)
+    assert (code, "already in use" in said) == (2, True)
+
+
+@needs_root
+def test_check_uses_the_rights_of_the_running_server(server, command, tmp_path):
+    """A file that is not in its place yet is still judged."""
+    state = ["--state-dir", server.state]
+    server.start(ahead_s=0)
+    assert command("check", *state)[0] == 0  # imports what nobody may not read
+    server.execute(f"os.setresuid({NOBODY}, {NOBODY}, 0)")
+    rules = write(server, server.options.name, "EXCLUDE F USER bob\n", 0o600)
+    for words in ["check", "--license", server.license.parent], ["reread"]:
+        code, said = command(*words, *state)
+        assert (code, f"{rules}: cannot be read" in said) == (2, True)
+    rules.unlink()
+    (new := tmp_path / "new.lic").write_text(server.license.read_text().replace(" 3 ", " 4 "))
+    code, said = command("check", "--license", new, *state)
+    assert (code, "to 4 seats" in said, "could not use this" in said) == (0, True, True)
+
+
+@pytest.mark.usefixtures("systemctl")
+def test_an_installation_names_the_settings_that_go(server, command):
+    keys = write(server, '50% "$HOME".txt', "0123456789abcdef\n")
+    order = write(server, "2.lic", server.license.read_text().replace("FEATURE F", "FEATURE G"))
+    install = ["service", "--install", "--license", server.license]
+    flags = ["--license", order, "--access-keys", keys, "--user=nobody", "--ttl", 50]
+    assert "go:" not in command(*install, *flags)[1] + command(*install, *flags, "--ttl", 60)[1]
+    before = unit()
+    assert "go:" in command("service", "--license", server.license)[1]
+    assert unit() == before
+    code, said = command(*install, "--tls-cert", certificate(server))
+    gone = f"--license {order}", f"--access-keys {keys}", "--ttl 60", "--state-dir /var/lib/pal"
+    assert code == 0
+    assert all(each in said for each in (*gone, "not as nobody")), said
+
+
+@pytest.mark.usefixtures("systemctl")
+def test_a_service_with_a_settings_file_loses_nothing(server, command):
+    """Not the account and the state folder of a unit with flags, nor a later edit."""
+    keys = write(server, "keys.txt", "0123456789abcdef\n")
+    flags = ["--access-keys", keys, "--user=nobody", "--state-dir", server.state]
+    assert command("service", "--install", "--license", server.license, *flags)[0] == 0
+    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\naccess-keys = keys.txt\n")
+    code, said = command("service", "--install", "--config", ini)
+    assert (code, "Warning" in said) == (0, False)
+    assert (
+        f"User=nobody\nExecStart=/opt/palserver run --config {ini} --state-dir {server.state}\n"
+        in unit()
+    )
+
+
+@needs_root
+@pytest.mark.parametrize("slip", ["key", "settings", "state", "host", "port"])
+def test_a_working_service_is_not_touched_for_one_that_cannot_start(
+    server, systemctl, command, slip, monkeypatch
+):
+    install = ["service", "--install", "--license", server.license, "--user=nobody"]
+    install += ["--state-dir", server.state]
+    assert command(*install)[0] == 0
+    before, _ = unit(), systemctl.reset_mock()
+    (closed := server.license.with_name("private")).mkdir(mode=0o700)
+    (ini := closed / "palserver.ini").write_text("[palserver]\n")
+    monkeypatch.setattr("palserver.site.machine.own_addresses", lambda h: [h] * (h == HOST))
+    with socket.create_server((HOST, 0)) as taken:
+        flags, cause = {
+            "key": (["--tls-cert", certificate(server).rename(closed / "tls.pem")], "cannot read"),
+            "settings": (["--config", ini], "cannot read"),
+            "state": (["--state-dir", closed / "state"], "cannot write"),
+            "host": (["--listen", "mistyped"], "not a name"),
+            "port": (["--listen", f"{HOST}:{taken.getsockname()[1]}"], "already in use"),
+        }[slip]
+        if slip == "port":
+            monkeypatch.setattr(
+                "palserver.cli.service_settings.send_command", lambda *_: {"port": server.port}
+            )
+        code, said = command(*install, *flags)
+    assert (code > 0, cause in said, unit()) == (True, True, before)
+    assert {each.args[0] for each in systemctl.call_args_list} <= {"daemon-reload"}
+
+
+@needs_root
+@pytest.mark.usefixtures("systemctl")
+def test_a_drop_in_may_give_the_service_more_rights(server, command, tmp_path):
+    install = ["service", "--install", "--license", server.license, "--user=nobody"]
+    install += ["--tls-cert", certificate(server).replace(tmp_path / "tls.pem")]
+    assert command(*install)[0] == 1
+    (drop_ins := tmp_path / "palserver.service.d").mkdir()
+    (drop_ins / "tls.conf").write_text("[Service]\nSupplementaryGroups=ssl-cert\n")
+    assert command(*install)[0] == 0
+
+
+def test_the_earlier_unit_comes_back_if_the_new_one_does_not_start(server, systemctl, command):
+    def fail_with_new_unit(verb, *_):
+        if verb == "restart" and "--ttl" in unit():
+            raise PalError("It has failed.")
+
+    systemctl.side_effect = fail_with_new_unit
+    install = ["service", "--install", "--license", server.license]
+    assert command(*install)[0] == 0
+    before = unit()
+    code, said = command(*install, "--ttl", 50)
+    assert (code, "is back, and runs" in said, unit()) == (1, True, before)
+    assert [each.args[0] for each in systemctl.call_args_list[-2:]] == ["daemon-reload", "restart"]
+
+
+def test_the_command_of_a_windows_service_is_read_back():
+    words = ["--license", "C:\\Program Files\\a\\", "--alias", "", 'a"b', "\\\\host\\c", 'd\\" e']
+    assert split_windows_command(subprocess.list2cmdline(words)) == words
+
+
+def test_windows_names_what_goes_and_puts_the_earlier_service_back(server, monkeypatch, capsys):
+    """Its service manager is a stand-in."""
+    services, account = Mock(), "NT AUTHORITY\\LocalService"
+    flags = f"--license {server.license} --state-dir {server.state} --ttl 50"
+    old = services.read_command.return_value = f"palserver.exe service --hosted --name=a {flags}"
+    services.read_account.return_value, services.start.side_effect = account, [False, True]
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "palclient.platforms.windows", Mock(services=services))
+        patch.setattr(sys, "platform", "win32")
+        from palserver.cli import windows_service
+    del sys.modules[windows_service.__name__], palserver.cli.windows_service
+    monkeypatch.setattr(windows_service, "restrict", Mock())
+    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
+    with pytest.raises(PalError, match="earlier service is back"):
+        windows_service.execute(palserver.cli._parse(["service", "--install", f"--config={ini}"]))
+    assert "go: --ttl 50." in capsys.readouterr().err
+    new, back = services.configure.call_args_list
+    assert new.args[1].endswith(f"--config {ini} --state-dir {server.state}")
+    assert (new.kwargs["account"], back.args[1], back.kwargs["account"]) == (account, old, account)
