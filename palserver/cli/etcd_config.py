@@ -103,6 +103,7 @@ async def _join(
     from palserver.triad.configuration import read_tls
     from palserver.triad.etcd import Etcd
     from palserver.triad.membership import make_room
+    from palserver.triad.versions import ask_peers
 
     # Without this check a member that is merely stopped would remove itself.
     try:
@@ -114,8 +115,10 @@ async def _join(
     except OSError as error:
         advice = "Run this command as root, or as the account of etcd."
         raise ConfigError(f"Cannot read {data_dir}: {error.strerror}.", advice=advice) from error
-    urls = [each.url() for each in members if each != own]
-    etcd = Etcd(urls, "", timeout_s=TIMEOUT_S, tls=read_tls(*certificates))
+    others, tls = [each for each in members if each != own], read_tls(*certificates)
+    for name, running in sorted((await ask_peers(others, tls)).items()):
+        _say(f"{name} runs etcd {running.member}. The new member needs the same minor version.")
+    etcd = Etcd([each.url() for each in others], "", timeout_s=TIMEOUT_S, tls=tls)
     try:
         await make_room(etcd, own, members, _say)
     finally:

@@ -126,10 +126,16 @@ async def end_task(task: asyncio.Task[Any]) -> None:
         await asyncio.wait([task], timeout=CANCEL_AGAIN_S)
 
 
+def tls_extensions(url: httpx.URL) -> dict[str, str]:
+    """Tell httpx the name to find in the certificate, which never has a host's final dot."""
+    return {"sni_hostname": url.raw_host.decode("ascii").removesuffix(".")}
+
+
 def _request(ask: Ask, *, read_s: float | None) -> httpx.Request:
-    timeouts = {"timeout": httpx.Timeout(ask.timeout_s, read=read_s).as_dict()}
-    url = f"{ask.url}/v3/{ask.path}"
-    return httpx.Request("POST", url, headers=ask.headers, json=ask.body, extensions=timeouts)
+    url = httpx.URL(f"{ask.url}/v3/{ask.path}")
+    timeouts = httpx.Timeout(ask.timeout_s, read=read_s).as_dict()
+    extensions = {"timeout": timeouts, **tls_extensions(url)}
+    return httpx.Request("POST", url, headers=ask.headers, json=ask.body, extensions=extensions)
 
 
 def _result(content: bytes | str, status: int) -> Json:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
 from palserver import clock
+from palserver.triad import versions
 from palserver.triad.etcd import Etcd, EtcdError, Json, revision_of
+from palserver.triad.gateway import Ask
 
 SLOW_S = 0.5
 SLOW_SHOWN_S = 10.0
@@ -18,10 +19,6 @@ CHECK_S = 10.0
 CLEAN_S = 60.0
 PROBE_S = 2.0
 DEFRAGMENT_LIMIT_S = 120.0
-
-CORRUPTING = ("3.5.0", "3.5.1", "3.5.2")
-SOUND = (3, 5, 18)
-UPGRADE = "Upgrade it, one member at a time, to the latest release of 3.5 or 3.6."
 
 FULL = (
     "etcd is out of space (NOSPACE), so no seat is granted or returned. Run etcdctl compact,"
@@ -41,6 +38,7 @@ class Health:
     def __init__(self, etcd: Etcd) -> None:
         self._etcd = etcd
         self._statuses: dict[str, Json | EtcdError] = {}
+        self._versions: dict[str, str] = {}
         self._check_at = self._clean_at = self._slow_until = -math.inf
         self._was_slow = False
         self.is_full = False
@@ -70,23 +68,30 @@ class Health:
                 yield f"The etcd member {url} does not answer: {status}."
 
     def warnings(self) -> Iterator[str]:
-        """Name the `problems`, and a version of etcd that must be replaced."""
+        """Name the `problems`, and versions of etcd that must be replaced."""
         yield from self.problems()
-        for version in self._versions():
-            if version in CORRUPTING:
-                yield f"etcd {version} can corrupt its data when it crashes. {UPGRADE}"
+        yield from versions.warnings(self._versions)
 
     def advice(self) -> Iterator[str]:
         """Name a version of etcd that works, but should be replaced."""
-        for version in self._versions():
-            numbers = tuple(map(int, re.findall(r"\d+", version)[:3]))
-            if numbers and numbers < SOUND and version not in CORRUPTING:
-                why = "can lose events" if numbers >= (3, 5) else "gets no more corrections"
-                yield f"etcd {version} works, but {why}. {UPGRADE}"
+        return versions.advice(self._versions.values())
 
-    def _versions(self) -> list[str]:
-        answers = [each for each in self._statuses.values() if isinstance(each, dict)]
-        return sorted({str(each.get("version", "")) for each in answers})
+    async def _note_versions(self) -> None:
+        """A member that is down keeps its last version: that may be why it is down."""
+        for url, status in self._statuses.items():
+            if isinstance(status, dict):
+                said = status.get("version")
+            else:
+                said = await self._ask_version(url) if "no leader" in str(status) else ""
+            if version := versions.version_in(said):
+                self._versions[url] = version
+
+    async def _ask_version(self, url: str) -> object:
+        """Ask without the header with which `Etcd` makes a member without a leader refuse."""
+        with suppress(EtcdError):
+            ask = Ask(url, "maintenance/status", {}, {}, self._etcd.timeout_s)
+            return (await self._etcd.gateway.post(ask)).get("version")
+        return ""
 
     async def check(self, *, may_clean: bool) -> None:
         """Ask each member for its state, if that is due or something is wrong."""
@@ -96,6 +101,7 @@ class Health:
         self._check_at = now + CHECK_S
         asked = [etcd.ask(url, "maintenance/status", {}, etcd.timeout_s) for url in etcd.urls]
         self._statuses = dict(zip(etcd.urls, await asyncio.gather(*asked), strict=True))
+        await self._note_versions()
         alarms = [each.get("errors") for each in self._statuses.values() if isinstance(each, dict)]
         if self.is_full or "NOSPACE" in str(alarms):
             await self._probe()

@@ -19,10 +19,10 @@ from palclient.platforms.files import make_private_directory, open_private
 from palclient.platforms.processes import start_dependent
 from palserver import clock
 from palserver.install.program import find_etcd
-from palserver.model.alerts import Alert
+from palserver.model.alerts import Alert, some_of
 from palserver.site.files import Files
 from palserver.site.settings import Settings
-from palserver.triad import configuration
+from palserver.triad import configuration, versions
 from palserver.triad.etcd import Etcd, EtcdError, Json
 from palserver.triad.gateway import end_task
 from palserver.triad.member_config import configuration_of, election_ms, listen_address
@@ -53,6 +53,10 @@ _is_withheld = re.compile(
 # How etcd ends if its data is older than what the cluster knows of the member.
 _find_outdated = re.compile(r"tocommit\(\d+\) is out of range|permanently removed").search
 _find_fatal = re.compile(r'"level":"(?:fatal|panic)"|^panic:').search
+# How etcd refuses a peer whose address is not one that the peer's certificate stands for.
+_find_refused = re.compile(
+    r'"remote-addr":"\[?([\w.:%]+?)\]?:\d+".*(?:match any of DNSNames|certificate is valid for)'
+).findall
 
 _OUTDATED = (
     "Its data is outdated. If another machine has its place, and it is to take that back, delete"
@@ -117,20 +121,23 @@ class OwnMember:
 
     async def _run_once(self) -> str:
         """Run the member to its end, and return that end in words."""
+        await self._check_version()
         command = self._configure(joins=await self._take_place())
         process, offset = self._start(command)
         log.info("Started %s as process %d. Its log: %s", self._program, process.pid, self._log)
-        settles_at = clock.elapsed_s() + SETTLED_S
+        look_at, looked_to = clock.elapsed_s() + SETTLED_S, offset
         proof = asyncio.create_task(self._prove())
         try:
             while process.poll() is None and not self._is_stray:
                 await asyncio.sleep(POLL_S)
-                if clock.elapsed_s() > settles_at:
-                    self._alerts.clear()
+                if clock.elapsed_s() > look_at:
+                    look_at = clock.elapsed_s() + SETTLED_S
+                    self._alerts[:] = _refusal_alerts(self._own.host, self._read_log(looked_to))
                     with suppress(OSError):
-                        if self._log.stat().st_size > LOG_LIMIT_BYTES:
+                        looked_to = self._log.stat().st_size
+                        if looked_to > LOG_LIMIT_BYTES:
                             await asyncio.to_thread(self._rotate_log)
-                            offset = 0
+                            offset = looked_to = 0
         finally:
             await end_task(proof)
         await self._stop()
@@ -140,6 +147,14 @@ class OwnMember:
         self._is_outdated = bool(_find_outdated(said))
         cause = _OUTDATED if self._is_outdated else _find_cause(said)
         return f"has ended with status {process.returncode}. {cause}"
+
+    async def _check_version(self) -> None:
+        """Raise PalError for a program that the others would refuse, or that would crash them."""
+        if tls := self._files.etcd_tls:
+            others = [each for each in self._members if each != self._own]
+            if running := await versions.ask_peers(others, tls):
+                own = await asyncio.to_thread(versions.program_version, self._program)
+                versions.check_fit(own, running)
 
     async def _prove(self) -> None:
         """Find out whether a founder belongs to the others' cluster. etcd itself tries for ever."""
@@ -255,6 +270,18 @@ async def _list_members(etcd: Etcd, url: str) -> list[Json]:
 def _is_founder(member: Json) -> bool:
     """Return whether a member is one of the first three, and has not run yet."""
     return bool(member.get("name") and not member.get("clientURLs"))
+
+
+def _refusal_alerts(host: str, said: str) -> list[Alert]:
+    """Name the addresses from which the member has refused other members, by its log."""
+    if not (addresses := sorted(set(_find_refused(said)))):
+        return []
+    text = (
+        f"The etcd member of {host} refuses a member that connects from {some_of(addresses)}: that"
+        " is not the address of its SERVER host. Let the host's name resolve to that address too,"
+        " or give that machine a route to the others with the SERVER host's address as its source."
+    )
+    return [Alert(kind="etcd", text=text)]
 
 
 def _find_cause(said: str) -> str:

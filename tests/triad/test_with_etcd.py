@@ -219,3 +219,20 @@ def test_a_service_gets_the_program_that_its_installer_has_found(triad):
     """systemd has another PATH."""
     unit = palserver("service", *triad.primary.command[4:], env={"PATH": PATH}).stdout
     assert f" --with-etcd --etcd-program {ETCD} --etcd-port {triad.etcd_port}\n" in unit
+
+
+def test_a_program_that_skips_a_minor_version_is_not_started(triad, tmp_path):
+    """It would crash the other two. The right program is found without a restart."""
+    triad.start()
+    third, program = triad.nodes[2], tmp_path / "etcd"
+    third.stop()
+    program.write_text(f'#!/bin/sh\n[ "$1" = --version ] && exec echo 3.99.1\nexec {ETCD} "$@"\n')
+    program.chmod(0o755)
+    third.command += ["--etcd-program", program]
+    started = members(third)
+    third.restart()
+    wait_until(lambda: "its program is etcd 3.99.1, they run 3." in third.warnings(), "the cause")
+    assert members(third) == started
+    assert triad.take().status == 201
+    program.write_text(f'#!/bin/sh\nexec {ETCD} "$@"\n')
+    wait_until_whole(triad)

@@ -1,0 +1,138 @@
+"""Which versions of etcd can run together, and which one comes next.
+
+etcd is upgraded by one minor version at a time (https://etcd.io/docs/v3.6/upgrades/upgrading-etcd/).
+It does not check that itself: beside a member of 3.6, those of 3.4 crash at each start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+import subprocess
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import httpx
+
+from palclient.errors import PalError
+from palserver.triad.gateway import tls_extensions
+from palserver.triad.member_config import Member
+
+CORRUPTING = ("3.5.0", "3.5.1", "3.5.2")
+SOUND = (3, 5, 18)
+
+ASK_S = 2.0
+PROGRAM_S = 30.0
+
+_find_version = re.compile(r"\d{1,4}\.\d{1,4}\.\d{1,4}").search
+
+
+class Running(NamedTuple):
+    """The version of a member, and the one that its cluster has agreed on; empty if unknown."""
+
+    member: str
+    cluster: str
+
+
+def version_in(text: object) -> str:
+    """Return the first version of three numbers in a text; empty if it has none."""
+    found = _find_version(str(text))
+    return found[0] if found else ""
+
+
+def warnings(versions: Mapping[str, str]) -> Iterator[str]:
+    """Name a version that must be replaced, and a mismatch. ``versions`` are by member."""
+    for version in sorted({*versions.values()}.intersection(CORRUPTING)):
+        yield f"etcd {version} can corrupt its data when it crashes. {_upgrade(version)}"
+    if len(minors := sorted(set(map(_minor, versions.values())))) > 1:
+        following = _following(minors[0])
+        what = "run different versions" if minors[-1] == following else "cannot run together"
+        yield (
+            f"The etcd members {what}: {_listed(versions)}. Bring all to the latest release of"
+            f" {_text(following)} before any goes further: etcd cannot skip a minor version."
+        )
+
+
+def advice(versions: Collection[str]) -> Iterator[str]:
+    """Name a version that works, but should be replaced."""
+    for version in sorted({*versions}.difference(CORRUPTING)):
+        if _numbers(version) < SOUND:
+            why = "can lose events" if _minor(version) == SOUND[:2] else "gets no more corrections"
+            yield f"etcd {version} works, but {why}. {_upgrade(version)}"
+
+
+def check_fit(own: str, others: Mapping[str, Running]) -> None:
+    """Raise PalError if a member of version ``own`` could not run beside the others."""
+    if not own or not others:
+        return
+    minors = [_minor(own), *(_minor(each.member) for each in others.values())]
+    agreed = max(_minor(each.cluster) for each in others.values())
+    if _minor(own) < agreed:
+        why, wanted = f"their cluster takes no member older than {_text(agreed)}", agreed
+    elif any(max(minors[0], each) > _following(min(minors[0], each)) for each in minors):
+        why, wanted = "etcd cannot skip a minor version", _following(min(minors))
+    else:
+        return
+    running = _listed({host: each.member for host, each in others.items()})
+    raise PalError(
+        f"its program is etcd {own}, they run {running}, and {why}.",
+        advice=f"Install the latest release of etcd {_text(wanted)} on this machine.",
+    )
+
+
+def program_version(program: Path) -> str:
+    """Return the version of an etcd program; empty if it does not tell. Blocks."""
+    with suppress(OSError, subprocess.SubprocessError):
+        command = [str(program), "--version"]
+        done = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROGRAM_S, check=False
+        )
+        return version_in(done.stdout.partition(b"\n")[0])
+    return ""
+
+
+async def ask_peers(members: Iterable[Member], tls: ssl.SSLContext) -> dict[str, Running]:
+    """Return the versions of those members that answer, by name.
+
+    The port for peers answers from the start, the one for clients only after a first quorum.
+    """
+    found: dict[str, Running] = {}
+
+    async def ask(member: Member) -> None:
+        url = httpx.URL(f"{member.url(for_peers=True)}/version")
+        with suppress(httpx.HTTPError, OSError, ValueError, LookupError, TypeError):
+            async with httpx.AsyncClient(verify=tls, trust_env=False, timeout=ASK_S) as http:
+                answer = (await http.get(url, extensions=tls_extensions(url))).json()
+            if version := version_in(answer["etcdserver"]):
+                found[member.name] = Running(version, version_in(answer["etcdcluster"]))
+
+    await asyncio.gather(*map(ask, members))
+    return found
+
+
+def _upgrade(version: str) -> str:
+    wanted = min(SOUND[:2], _following(_minor(version)))
+    return f"Upgrade it, one member at a time, to the latest release of {_text(wanted)}."
+
+
+def _listed(versions: Mapping[str, str]) -> str:
+    return ", ".join(f"{version} at {member}" for member, version in sorted(versions.items()))
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    return tuple(map(int, version.split("."))) if version else ()
+
+
+def _minor(version: str) -> tuple[int, ...]:
+    return _numbers(version)[:2]
+
+
+def _following(minor: tuple[int, ...]) -> tuple[int, ...]:
+    return minor[0], minor[1] + 1
+
+
+def _text(minor: tuple[int, ...]) -> str:
+    return ".".join(map(str, minor))
