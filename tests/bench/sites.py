@@ -34,7 +34,7 @@ OWN_SESSION = ["setsid"] if shutil.which("setsid") else []
 class Site:
     """The keys and certificate of some servers. X has many seats, ONE has one."""
 
-    def __init__(self, folder, *, has_tls):
+    def __init__(self, folder, *, has_tls, key_type=trustme.KeyType.ECDSA):
         self.publisher, self._key = new_key(), new_key()
         key_file, pem = folder / "server.pem", folder / "tls.pem"
         plain = forms.Encoding.PEM, forms.PrivateFormat.PKCS8, forms.NoEncryption()
@@ -42,9 +42,12 @@ class Site:
         key_file.chmod(0o600)
         self.flags, self.trust, self.fields = ["--server-key", key_file], None, b""
         if has_tls:
-            authority, self.trust = trustme.CA(), ssl.create_default_context()
+            authority, self.trust = trustme.CA(key_type=key_type), ssl.create_default_context()
             authority.configure_trust(self.trust)
-            authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(pem)
+            self.ca_file = folder / "ca.pem"
+            authority.cert_pem.write_to_path(self.ca_file)
+            issued = authority.issue_cert(HOST, key_type=key_type)
+            issued.private_key_and_cert_chain_pem.write_to_path(pem)
             self.flags += ["--tls-cert", pem]
 
     def write_license(self, servers, vendor):
