@@ -2,6 +2,8 @@
 
 import json
 import shutil
+import socket
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -9,7 +11,7 @@ import pytest
 import palclient
 from palclient.client import borrowing
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
-from tests.compat.releases import DESKTOP_RELEASES, STORED, home
+from tests.compat.releases import DESKTOP_RELEASES, STORED, home, released
 from tests.servers import DAY_S
 
 
@@ -64,3 +66,22 @@ def test_a_request_gets_its_license(commit):
     features = [Feature("F", seats=1)]
     text = issue_license(PublisherKey.generate(), vendor="v", features=features, servers=servers)
     assert f"SERVER lic1 {asked['hostid']} 27001 KEY={asked['key']}" in text
+
+
+@pytest.mark.parametrize("commit", DESKTOP_RELEASES)
+def test_a_released_program_uses_what_is_issued_and_installed_today(
+    commit, local_license, tmp_path
+):
+    """Only the line with a ``trial_id`` is refused, and it costs none of the others."""
+    last_day = datetime.now(UTC).date() + timedelta(days=5)
+    for name, hostid, terms in (
+        ("SOLD", f"HOSTNAME={socket.gethostname()}", {}),
+        ("TRIAL", None, {"trial_days": 30}),
+        ("MORE", None, {"trial_days": 30, "trial_id": "2"}),
+    ):
+        sold = [Feature(name, expires=last_day, **terms)]
+        text = issue_license(local_license.key, vendor="v", features=sold, hostid=hostid)
+        palclient.install_license(text, **local_license.arguments)
+    arguments = (local_license.path, local_license.key.public, "SOLD", "TRIAL", "MORE")
+    said = released(commit).run("local_licenses", *arguments, cwd=tmp_path, **home(tmp_path))
+    assert said.split() == [str(last_day), str(last_day), "not-local"]

@@ -207,7 +207,9 @@ def _format_license(options: argparse.Namespace) -> str:
     for feature in options.features:
         name, _, seats = feature.partition("=")
         lines.append(f"{kind} {name} {options.vendor} {version} {expires} {seats}")
-        lines[-1] += "".join(f" {each}" for each in _list_keywords(options))
+        # Without seats, the error would take the first keyword for a wrong count.
+        if seats:
+            lines[-1] += "".join(f" {each}" for each in _list_keywords(options))
     for line in lines:
         if len(line.rstrip().splitlines()) > 1:
             raise ConfigError(
