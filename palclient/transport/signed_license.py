@@ -59,8 +59,11 @@ def _list_entitlements(read: LicenseFile, signed: Collection[int]) -> Iterator[E
     yield from found
     known = {each.name for each in found}
     enabled = {each.package.line for each in found if each.package}
-    for package in read.packages:
-        if package.line in signed and package.line not in enabled:
-            lines = tuple(line for line in read.features if line.name == package.name)
+    signed_lines = [line for line in read.features if line.line in signed]
+    # Without copies, of which a foreign server could send thousands.
+    packages = {each.sign: each for each in reversed(read.packages) if each.line in signed}
+    for package in packages.values():
+        if package.line not in enabled:
+            lines = tuple(line for line in signed_lines if line.name == package.name)
             alone = replace(read, features=lines, packages=(package,))
             yield from (each for each in entitlements(alone) if each.name not in known)

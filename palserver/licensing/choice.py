@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from itertools import chain, islice
 
 from palclient.licenses.versions import version_key
@@ -44,7 +44,7 @@ def shortfall_s(line: LicensedLine, request: Checkout, wall_s: float) -> float:
     return max(0.0, request.for_s - min(line.borrow_s, line.until_s - wall_s))
 
 
-@dataclass
+@fast_dataclass
 class _Plan:
     """What has been decided so far for one checkout.
 
@@ -57,7 +57,7 @@ class _Plan:
 
     spare: dict[str, int]
     left: set[int]
-    filled: set[int] = field(default_factory=set)
+    filled: set[int]
 
 
 @fast_dataclass

@@ -3,6 +3,7 @@
 import httpx
 import pytest
 
+from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key, write_key
 from tests.children import wait_until
 from tests.compat.releases import RELEASES, TODAY, released
@@ -82,6 +83,19 @@ def test_a_server_of_0_3_0_keeps_a_new_one_from_its_license(tmp_path):
         install(TODAY, old.start())
         done = attempt(old, "run", "--license", old.license, "--state-dir", tmp_path / "second")
     assert "already serves this license" in done.stderr
+
+
+def test_a_server_of_0_3_0_serves_a_new_order_beside_an_ended_supersede_line(tmp_path):
+    with Single(tmp_path, released("3c9e8fe3"), "--license", tmp_path) as old:
+        key, head = PublisherKey(PUBLISHER), "\n".join(old.license.read_text().splitlines()[:2])
+        ended = f"FEATURE F {old.vendor} 1.0 1-jan-2020 2 ISSUED=1-jan-2019 SUPERSEDE"
+        old.license.write_text(signed(PUBLISHER, head, ended))
+        servers = [Server(name=old.host, hostid="ANY", port=old.port)]
+        order = issue_license(
+            key, vendor=old.vendor, servers=servers, features=[Feature("F", seats=5)]
+        )
+        (tmp_path / "order.lic").write_text(order)
+        assert old.start().take(count=5).status == 201
 
 
 def test_old_and_new_servers_of_a_triad_report_no_differing_files(tmp_path):

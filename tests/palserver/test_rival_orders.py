@@ -198,6 +198,15 @@ def test_a_plain_renewal_is_served_alone(site):
     assert len(site.node.files.lines["F"]) == 1
 
 
+def test_an_unsigned_line_spoils_the_components_of_a_later_package():
+    head = "SERVER lic1 ANY 27000\nVENDOR acme"
+    packages = [f'PACKAGE S acme 1.0 COMPONENTS="{name}"' for name in "AB"]
+    text = signed(PUBLISHER, head, *packages, "FEATURE S acme 1.0 permanent 1")
+    text += 'INCREMENT S acme 1.0 permanent 9\nPACKAGE S acme 1.0 COMPONENTS="C"\n'
+    seen = read_signed_license(text, [PUBLISHER.public])
+    assert set(seen.seats) == seen.tampered == {"S", "A", "B"}
+
+
 def test_clients_get_only_what_they_check():
     head = f"# secret\nSERVER lic1 ANY 27000 KEY={OWN.public.hex()}\n"
     head += 'VENDOR acme "/secret/bin" OPTIONS=/secret/acme.opt'

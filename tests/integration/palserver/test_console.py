@@ -36,6 +36,18 @@ def test_the_overview_has_what_status_and_usage_have(server):
     assert server.ask("GET", "/").problem == "bad-request", "programs get no page"
 
 
+def test_the_overview_shows_rival_orders_line_by_line(server):
+    server.write_license(F="permanent 10")
+    upgrade = f"FEATURE F {server.vendor} 2.0 31-dec-2098 2 SIGN=0123ABCD\n"
+    server.license.with_name("upgrade.lic").write_text(upgrade)
+    server.start("--license", server.license.parent)
+    page = Visitor(server).read()
+    assert "0 of 10 in use" in page
+    assert "F 2.0 2 (of 10 that the orders share) 2098-12-31" in page
+    assert "upgrade.lic" not in Visitor(server).get().body
+    assert server.pool()["orders"] == "10 of version 1.0 and 2 of version 2.0 until 2098-12-31"
+
+
 def test_only_the_administrator_sees_more_than_the_usage_report(server, admin):
     server.write_license(F="permanent 3 DUP_GROUP=U")
     server.start("--trusted-proxy", "127.0.0.1")
