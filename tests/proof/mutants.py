@@ -28,7 +28,7 @@ AREAS = {
     "seats": (
         0.65,
         ["palserver/licensing/[!u]*.py", "palserver/model/license_lines.py"],
-        ["tests/palserver/licensing"],
+        ["tests/palserver/licensing", "tests/palserver/test_lockouts.py"],
     ),
     "lines": (
         0.2,

@@ -127,3 +127,11 @@ def test_a_waiting_checkout_that_is_denied_keeps_no_seat_from_others():
     assert master.take("2", "bob", count=2, queue=True) == "too-many-asked"
     master.reread("FEATURE A acme 1.0 permanent 2")
     assert master.take("3", "eve") == 201
+
+
+def test_a_held_seat_gets_the_terms_of_a_line_that_covers_it():
+    """The new license gives the number of the seat to a line of an older version."""
+    master = Master("INCREMENT A acme 2 31-dec-2031 1")
+    master.take("1", version="2")
+    master.reread("INCREMENT A acme 1 1-jan-2031 1\nINCREMENT A acme 2 31-dec-2031 1")
+    assert (master.take("1", version="2"), master.body["license_expires"]) == (200, "2031-12-31")

@@ -182,3 +182,57 @@ def test_a_seat_that_an_earlier_release_shared_by_display_stays_with_its_host():
     assert [master.take("2", "ann@x"), master.take("3", "bob@y")] == [201, "seats-taken"]
     master.give("1")
     assert (master.renew("2"), master.in_use()) == (["2"], {"A": 1})
+
+
+@pytest.mark.parametrize("options", ["", "RESERVE 1 A USER eve"])
+def test_a_newcomer_does_not_jump_the_queue_for_a_version_while_older_seats_are_free(options):
+    master = Master(lines(OLD, OLD, NEW, NEW if options else ""), options)
+    assert [master.take(name, version="4", queue=True) for name in "12"] == [201, 202]
+    master.give("1")
+    assert master.take("3", "cy", version="4") in {"seats-taken", "reserved"}
+    assert master.take("2", version="4", queue=True) == 201
+
+
+def test_a_group_that_has_used_its_reservation_takes_no_seat_of_another():
+    rules = "GROUP g ann bob\nRESERVE 1 A GROUP g\nRESERVE 1 A USER eve"
+    master = Master("FEATURE A acme 1 permanent 2", rules)
+    assert [master.take(who, who) for who in ("ann", "bob", "eve")] == [201, "reserved", 201]
+
+
+@pytest.mark.parametrize("options, behind", [("", "seats-taken"), ("MAX 1 S USER ann", 201)])
+def test_who_waits_for_a_component_blocks_others_unless_the_suite_has_a_max(options, behind):
+    master = Master(SUITE + "2", options)
+    assert [master.take("1"), master.take("2", "bob"), master.take("3", queue=True)] == [
+        201,
+        201,
+        202,
+    ]
+    master.give("2")
+    assert master.take("4", "cy") == behind
+
+
+def test_a_holder_makes_way_to_a_line_that_lasts_longer_than_its_own():
+    master = Master(lines(OLD, NEW.replace("permanent", "1-jan-2031")))
+    assert [master.take(name, version="3") for name in "12"] == [201, 201]
+    master.give("1")
+    assert master.take("3", "cy", version="4") == 201
+
+
+def test_a_component_keeps_the_seat_of_its_suite():
+    """The seat of the suite would otherwise stay taken for a seat that needs none."""
+    master = Master(lines(SUITE + "1", "INCREMENT A acme 0.5 permanent 1"))
+    assert [master.take(name, name) for name in "12"] == [201, 201]
+    master.give("1")
+    assert master.take("3", "cy", version="1") == "seats-taken"
+
+
+def test_a_loan_takes_the_line_that_lends_longest_if_none_lasts_long_enough():
+    master = Master(
+        lines(
+            "INCREMENT A acme 3 31-dec-2029 1 BORROW",
+            "INCREMENT A acme 3 2-jan-2030 1 BORROW=720",
+            OLD + " BORROW=96",
+        )
+    )
+    master.take("1", for_s=25 * DAY_S)
+    assert master.body["borrowed_until"].startswith("2030-01-05")

@@ -63,3 +63,14 @@ def test_without_a_cutoff_leases_outlive_their_license():
     master.take("1")
     master.wait(5 * DAY_S)
     assert master.renew("1") == ["1"]
+
+
+def test_checkouts_that_share_a_seat_free_it_once_when_their_license_has_ended():
+    """Otherwise the server would count too few seats in use, and renew more than are licensed."""
+    ending = "INCREMENT A acme 1 1-jan-2030 3 DUP_GROUP=U"
+    master = Master(ending, ttl_s=9 * DAY_S, grace_s=DAY_S)
+    for name in ("ann1", "ann2", "ann3", "bob", "cy"):
+        assert master.take(name, name[:3]) == 201
+    master.reread("INCREMENT A acme 1 permanent 1")
+    master.wait(2 * DAY_S)
+    assert master.renew("ann2", "ann3", "ann1", "bob", "cy") == ["cy"]

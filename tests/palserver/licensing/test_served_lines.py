@@ -45,6 +45,7 @@ def test_a_line_with_a_restriction_is_served_only_by_the_fake(more, word):
         ("\nUPGRADE A acme 1.0 2.0 permanent 1", "", "UPGRADE of A"),
         ("\nPACKAGE A acme 2.0 COMPONENTS=B", "", "components are not served"),
         ("", "EXCLUDE A PROJECT x", "PROJECT is not"),
+        ("", "EXCLUDE Z USER x", "no feature"),
         ("", "EXCLUDE A:SIGN=12 USER x", "SIGN= is not"),
         ("\nINCREMENT A acme 2 permanent 1", "EXCLUDE A:VERSION=1 USER x", "VERSION= is not"),
         ("", "MAX 1 A USER ALL_USERS\nMAX 2 A USER x", "above line 1"),
