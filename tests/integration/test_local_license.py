@@ -205,3 +205,10 @@ def test_the_same_call_goes_from_a_trial_to_a_pool_with_a_second_order(local_lic
             with pytest.raises(PalError, match=r"(?s)trial has ended.*3 of 3") as caught:
                 checkout("CAM", **arguments)
         assert isinstance(caught.value, palclient.SeatsTaken)
+
+
+@pytest.mark.parametrize("order", [(None, LATER), (LATER, None)])
+def test_a_permanent_line_beats_a_dated_one_in_either_order(local_license, order):
+    texts = [local_license.write("CAM", expires=expires).read_text() for expires in order]
+    local_license.path.write_text("\n".join(texts))
+    assert use(local_license) is None

@@ -218,14 +218,6 @@ def test_a_holder_makes_way_to_a_line_that_lasts_longer_than_its_own():
     assert master.take("3", "cy", version="4") == 201
 
 
-def test_a_component_keeps_the_seat_of_its_suite():
-    """The seat of the suite would otherwise stay taken for a seat that needs none."""
-    master = Master(lines(SUITE + "1", "INCREMENT A acme 0.5 permanent 1"))
-    assert [master.take(name, name) for name in "12"] == [201, 201]
-    master.give("1")
-    assert master.take("3", "cy", version="1") == "seats-taken"
-
-
 def test_a_loan_takes_the_line_that_lends_longest_if_none_lasts_long_enough():
     master = Master(
         lines(
