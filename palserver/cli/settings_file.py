@@ -41,7 +41,6 @@ class _Entry(NamedTuple):
     line: int
     key: str
     text: str
-    continues: bool = False
 
 
 def keys_of(parser: argparse.ArgumentParser) -> dict[str, argparse.Action]:
@@ -55,19 +54,20 @@ def read(path: Path, parser: argparse.ArgumentParser) -> dict[str, Any]:
     """Return the values as the parser would store them. Blocks. Raises ConfigError."""
     actions, lines = keys_of(parser), dict[str, int]()
     values: dict[str, Any] = {}
-    for line, key, text, continues in _entries(path, actions):
+    for line, key, text in _entries(path, actions):
         action = actions[key]
-        if key in lines and not _is_list(action):
-            what = f"{key} takes one value, and line {lines[key]} has it"
-            raise error_at(str(path), line, what, _FORM if continues else "Remove one of the two.")
-        lines[key] = line
         try:
             value = _convert(action, text, path.parent)
         except (ValueError, argparse.ArgumentTypeError) as error:
             cause = f"cannot be {text!r}" if isinstance(error, ValueError) else error
             advice = "Correct the value, or put a # before the line."
             raise error_at(str(path), line, f"{key} {cause}", advice) from None
-        values[action.dest] = values.get(action.dest, []) + value if _is_list(action) else value
+        if _is_list(action):
+            value = [*values.get(action.dest, ()), *value]
+        elif values.get(action.dest, value) != value:
+            what = f"{key} takes one value, and line {lines[key]} has another"
+            raise error_at(str(path), line, what, "Remove one of the two.")
+        values[action.dest], lines[key] = value, line
     if values.get("with_etcd") and values.get("etcd"):
         line = max(lines["with-etcd"], lines["etcd"])
         raise error_at(str(path), line, "with-etcd and etcd exclude each other", "Remove one.")
@@ -97,8 +97,8 @@ def _entries(path: Path, actions: Mapping[str, argparse.Action]) -> Iterator[_En
                 yield _Entry(number, key, text)
         elif found:
             raise error_at(name, number, f"there is no setting {found[1]}", _suggest(key, actions))
-        elif last and whole[0].isspace():
-            yield _Entry(number, last, _unquote(line), continues=True)
+        elif last and _is_list(actions[last]) and whole[0].isspace():
+            yield _Entry(number, last, _unquote(line))
         else:
             raise error_at(name, number, "this is neither KEY = VALUE nor a comment", _FORM)
     if not has_section:

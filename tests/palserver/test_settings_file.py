@@ -37,6 +37,7 @@ def test_the_file_means_what_the_flags_do(ini, encoding):
         "TTL: 90  # seconds",
         "state_dir = state",
         "with-etcd",
+        "with-etcd = yes",
         "allow-plain = No",
         "warn-days = 0",
         "alias =",

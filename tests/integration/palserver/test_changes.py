@@ -1,6 +1,8 @@
 """``check`` and ``service --install`` beside a server that works. systemctl is a stand-in."""
 
 import os
+import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -15,9 +17,11 @@ from palclient import PalError
 from palserver.cli import main
 from palserver.install import systemd
 from palserver.install.program import split_windows_command
+from tests.children import LIMIT_S
 from tests.privileges import NOBODY, open_folder
 from tests.servers import HOST, PalServer
 from tests.systems import needs_linux
+from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.real, needs_linux("systemd, and setresuid")]
 needs_root = pytest.mark.skipif(os.name != "posix" or os.geteuid() != 0, reason="needs root")
@@ -185,6 +189,52 @@ def test_the_earlier_unit_comes_back_if_the_new_one_does_not_start(server, syste
     code, said = command(*install, "--ttl", 50)
     assert (code, "is back, and runs" in said, unit()) == (1, True, before)
     assert [each.args[0] for each in systemctl.call_args_list[-2:]] == ["daemon-reload", "restart"]
+
+
+def type_upkeep(words, server, **replaced):
+    """Run the commands of the guide that have these words, with the server's folders."""
+    page = blocks(ROOT / "docs/howto/upkeep.md")
+    text = next(each.text for each in page if each.kind == "sh" and words in each.text)
+    folder = server.license.parent
+    replaced |= {"/etc/palserver": folder, "/var/lib/palserver": server.state}
+    replaced |= {"/var/backups": folder / "backups"}
+    for old, new in replaced.items():
+        text = text.replace(old, str(new))
+    text = re.sub(r"(chown|-o|-u) palserver", r"\1 nobody", text)
+    check = f"{sys.executable} -m palserver check --state-dir {server.state}"
+    shell = ["sh", "-ec", text.replace("palserver check", check)]
+    done = subprocess.run(shell, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@needs_root
+def test_the_guide_turns_on_tls_and_loses_no_setting(server):
+    write(server, "keys.txt", "0123456789abcdef\n")
+    ini = write(server, "palserver.ini", "[palserver]\naccess-keys = keys.txt\n")
+    key = {"Authorization": "Bearer 0123456789abcdef"}
+    held = server.start("--config", ini).take(headers=key).body["id"]
+    shutil.copy(certificate(server), ini.with_name("tls.key"))
+    said = type_upkeep("tls-cert", server, systemctl="echo")
+    assert ("Waits for a restart: tls-cert" in said, "restart palserver" in said) == (True, True)
+    server.kill()
+    assert "(TLS," in server.start("--config", ini).log
+    assert (server.renews(held), server.take().status) == (True, 401)
+
+
+@needs_root
+@pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs sqlite3")
+def test_the_backup_of_the_guide_has_the_seats(server):
+    """Its folder does not exist yet, and the account has no shell."""
+    assert server.start().take(for_s=3600).status == 201
+    for path in (server.state, *server.state.iterdir()):
+        os.chown(path, NOBODY, -1)
+    type_upkeep("sqlite3", server)
+    server.kill()
+    for path in server.state.glob("seats.*"):
+        path.unlink()
+    shutil.copy(server.license.with_name("backups") / "palserver/seats.db", server.state)
+    assert server.start().pool()["in_use"] == 1
 
 
 def test_the_command_of_a_windows_service_is_read_back():
