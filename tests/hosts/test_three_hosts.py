@@ -78,7 +78,7 @@ class Host:
     def launch(self, line):
         """Start etcd or palserver, in place of the one that runs."""
         name = line.split()[0]
-        line = re.sub(r"service --install .* --user \w+", "run --license .", line)
+        line = re.sub(r"service --install .*", "run --config palserver.ini", line)
         if name in self.programs:
             self.programs[name].stop()
         command = self.machine.command("sh", "-c", f"exec {line.removesuffix(' &')}")
@@ -91,7 +91,7 @@ class Host:
         for path in certificates.glob("*.pem"):
             shutil.copy(path, self.folder)
         for line in commands.text.replace("\\\n", "").splitlines():
-            if "etcd-config" in line:
+            if "etcd-config" in line or line.startswith("echo"):
                 self.run(line.replace(" > ", " --data-dir data > "))
             else:
                 self.launch(line)
@@ -125,7 +125,7 @@ def issue(hosts, names):
 @pytest.fixture
 def start():
     """Words of the commands that start a machine."""
-    return "--with-etcd"
+    return "with-etcd"
 
 
 @pytest.fixture
@@ -188,7 +188,7 @@ def test_the_loss_of_any_machine_loses_no_seat(hosts):
                 wait_until_served(program, "lic1", lic2="standby", lic3="standby")
 
 
-@pytest.mark.parametrize("start, joins", [("--with-etcd",) * 2, ("etcd-config", "--join")])
+@pytest.mark.parametrize("start, joins", [("with-etcd",) * 2, ("etcd-config", "--join")])
 def test_a_dead_machine_is_replaced(hosts, joins):
     """A program that knows only the old names keeps its seat, also if another machine is lost."""
     join = block(joins)
