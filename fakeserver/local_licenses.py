@@ -3,14 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from palclient.client import borrowing
+from palclient.client.choosing import Refresh
+from palclient.client.session import Session
+from palclient.core.checkout import WaitLimits
+from palclient.core.lease_table import BorrowedLease
+from palclient.errors import PalError
 from palclient.issuing import Feature, PublisherKey, issue_on
 from palclient.licenses.computer import computer_id
+from palclient.licenses.file.signing import SigningKey
+from palclient.platforms.clock import monotonic
+from palclient.runtime import process_exit
+from palclient.runtime.threads import run
 
 OTHER_MACHINE = "0200DEADBEEF"
+# How long `move_clock` waits for a server that is down.
+HANDOVER_TIMEOUT_S = 3.0
 
 
 class LocalLicenses:
@@ -18,35 +30,71 @@ class LocalLicenses:
 
     Attributes:
         path: What to pass as ``license_file``. It does not exist until a license is written.
+        trial_path: What to pass as ``trial_file``; see `write_trial`.
         key: The publisher's key. ``publisher_keys`` has its public half.
     """
 
-    def __init__(self, folder: Path, patch: Callable[[object, str, object], None]) -> None:
-        self.path, self.key = folder / "license.lic", PublisherKey.generate()
+    def __init__(
+        self,
+        folder: Path,
+        patch: Callable[[object, str, object], None],
+        publisher: SigningKey | None = None,
+    ) -> None:
+        self.path, self.trial_path = folder / "license.lic", folder / "trial.lic"
+        self.key = PublisherKey.generate() if publisher is None else PublisherKey(publisher)
         self.publisher_keys = [self.key.public]
         self._ahead_s, true_clock = 0.0, borrowing.read_clock
         patch(borrowing, "read_clock", lambda: true_clock() + self._ahead_s)
 
     @property
     def arguments(self) -> dict[str, Any]:
-        """``license_file`` and ``publisher_keys``, for ``checkout(feature, **arguments)``."""
-        return {"license_file": self.path, "publisher_keys": self.publisher_keys}
+        """For ``checkout(feature, **arguments)``; with ``trial_file`` once that is written."""
+        shipped = {"trial_file": self.trial_path} if self.trial_path.exists() else {}
+        return {"license_file": self.path, "publisher_keys": self.publisher_keys, **shipped}
 
     def write(self, feature: str, *, other_machine: bool = False, **terms: Any) -> Path:
         """Write a license for this computer or another; ``terms`` are those of ``Feature``."""
         hostid = OTHER_MACHINE if other_machine else computer_id()
-        return self._issue(Feature(feature, **terms), hostid)
+        return self._issue(Feature(feature, **terms), hostid, self.path)
 
-    def write_trial(self, feature: str, *, days: int = 30, **terms: Any) -> Path:
-        """Write a trial that ends ``days`` after its first use."""
-        return self._issue(Feature(feature, trial_days=days, **terms), None)
+    def write_trial(
+        self, feature: str, *, days: int = 30, shipped: bool = False, **terms: Any
+    ) -> Path:
+        """Write a trial that ends ``days`` after its first use; if ``shipped``, to `trial_path`."""
+        path = self.trial_path if shipped else self.path
+        return self._issue(Feature(feature, trial_days=days, **terms), None, path)
 
     def move_clock(self, *, days: float) -> None:
-        """Let later checkouts in this process see a later time, or with a minus an earlier one."""
-        self._ahead_s += days * 86_400
+        """Let this process see a later date, or with a minus an earlier one.
 
-    def _issue(self, feature: Feature, hostid: str | None) -> Path:
+        A running lease whose local license or loan is then over has ended when this returns. If it
+        had a local license, it has moved to its next source; that may block for a request.
+        """
+        self._ahead_s += days * 86_400
+        sessions = [each for each in process_exit.list_seat_owners() if isinstance(each, Session)]
+        uses = [(each, use) for each in sessions for use in tuple(each.leases.borrowed.values())]
+        for session, use in uses:
+            if not session.is_foreign and use.record.is_valid(monotonic()):
+                _let_pass(session, use, days * 86_400)
+
+    def _issue(self, feature: Feature, hostid: str | None, path: Path) -> Path:
         # Without a day of issue, since a test may move the clock to before today.
         text = issue_on(None, self.key, vendor="test", features=[feature], hostid=hostid)
-        self.path.write_text(text, encoding="utf-8")
-        return self.path
+        path.write_text(text, encoding="utf-8")
+        return path
+
+
+def _let_pass(session: Session, use: BorrowedLease, seconds: float) -> None:
+    """Bring the end of a lease nearer, which counts its time on a clock that no date changes."""
+    record = use.record
+    if record.grant.is_local and record.reacquire and not record.is_valid(monotonic() + seconds):
+        # In real time the lease would have looked for a seat just before its end.
+        with suppress(PalError):
+            choice = Refresh(record, WaitLimits(timeout_s=HANDOVER_TIMEOUT_S), None)
+            run(choice.flow(), choice.target.transport)
+    with session.leases.lock:
+        if session.leases.borrowed.get(record.id) is use:
+            record.valid_until -= seconds
+            record.claim_at -= seconds
+    session.leases.update_states(monotonic())
+    session.leases.wake()

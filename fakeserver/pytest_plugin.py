@@ -141,12 +141,22 @@ def triad_ini(triad: FakeTriad, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def local_license(
-    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch, _own_state: None
+    request: pytest.FixtureRequest,
+    tmp_path_factory: pytest.TempPathFactory,
+    monkeypatch: pytest.MonkeyPatch,
+    _own_state: None,
 ) -> LocalLicenses:
-    """A publisher of local licenses and trials. No trial of this test has begun."""
+    """A publisher of local licenses and trials. No trial of this test has begun.
+
+    If the test also has a signed ``triad``, this is the publisher that has licensed it.
+    """
     from fakeserver.local_licenses import LocalLicenses
 
-    return LocalLicenses(tmp_path_factory.mktemp("local"), monkeypatch.setattr)
+    is_signed = "triad" in request.fixturenames and settings_of(request.node).get("signed")
+    used = request.getfixturevalue("triad") if is_signed else None
+    launcher = getattr(used, "_launcher", None)
+    publisher = None if launcher is None else launcher.credentials.publisher
+    return LocalLicenses(tmp_path_factory.mktemp("local"), monkeypatch.setattr, publisher)
 
 
 def pytest_configure(config: pytest.Config) -> None:

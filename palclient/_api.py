@@ -28,6 +28,7 @@ def checkout(
     ttl: float | None = None,
     access_key: str | None = None,
     license_file: "str | os.PathLike[str] | None" = None,
+    trial_file: "str | os.PathLike[str] | None" = None,
 ) -> "palclient.Lease":
     """Check out ``count`` seats of ``feature``, and renew them until the lease is returned.
 
@@ -59,6 +60,8 @@ def checkout(
             ``LICENSE_ACCESS_KEY`` in the INI file.
         license_file: A signed local license or trial, which is tried before the servers. It needs
             ``publisher_keys``.
+        trial_file: A signed trial, which is used last: if no server is set, none answers, or none
+            licenses the feature and version. It needs ``publisher_keys``.
 
     Returns:
         A ``Lease``, a context manager that returns the seats.
@@ -80,6 +83,7 @@ def checkout(
         publisher_keys=publisher_keys,
         access_key=access_key,
         license_file=license_file,
+        trial_file=trial_file,
     )
     return client.checkout(
         feature,
@@ -112,6 +116,7 @@ def seat(
     ttl: float | None = None,
     access_key: str | None = None,
     license_file: "str | os.PathLike[str] | None" = None,
+    trial_file: "str | os.PathLike[str] | None" = None,
 ) -> "palclient.Lease":
     """Use the one seat of ``feature`` that all parts of this process share.
 
@@ -140,6 +145,7 @@ def seat(
         publisher_keys=publisher_keys,
         access_key=access_key,
         license_file=license_file,
+        trial_file=trial_file,
         offline=offline,
         ttl=ttl,
     )
@@ -163,6 +169,7 @@ def acheckout(
     ttl: float | None = None,
     access_key: str | None = None,
     license_file: "str | os.PathLike[str] | None" = None,
+    trial_file: "str | os.PathLike[str] | None" = None,
 ) -> "palclient.Acquiring":
     """Check out seats in a program on asyncio.
 
@@ -186,6 +193,7 @@ def acheckout(
         publisher_keys=publisher_keys,
         access_key=access_key,
         license_file=license_file,
+        trial_file=trial_file,
     )
     return client.checkout(
         feature,

@@ -464,13 +464,16 @@ def _from_directories(
         skipped.advice = f"{skipped.advice}\n{_format_trail(trail)}"
         skipped.reason = "no-server"
         raise skipped
+    # A notebook has no directory of the application, and its user expects the working directory.
+    beside = next(filter(os.path.isfile, names), None)
+    hint = f'\nThe working directory is not searched: pass ini="{beside}" to use its file.'
     raise ConfigError(
         "SERVERNAME is not set.",
         reason="no-server",
         advice=(
             f"{_format_trail(trail)}\nCreate a file {names[-1]} in one of these directories, with"
             " the lines\n    [License]\n    SERVERNAME=27000@lic1,27000@lic2,27000@lic3\nor set the"
-            f" variable {SERVERNAME_VARIABLE} to such a value."
+            f" variable {SERVERNAME_VARIABLE} to such a value.{hint if beside else ''}"
         ),
     )
 

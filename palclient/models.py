@@ -91,6 +91,7 @@ class Grant(Value):
     seats are borrowed. ``license_expires`` (``2030-12-31``; empty for none) and ``vendor_string``
     are those of their license line. ``idle_s`` is how long the user may be idle; 0 for no limit.
     ``is_local``: the seats are from a license file on this computer, not from a server.
+    ``is_trial``: that license is a trial.
     """
 
     id: str
@@ -112,6 +113,7 @@ class Grant(Value):
     vendor_string: str = ""
     idle_s: float = 0.0
     is_local: bool = False
+    is_trial: bool = False
 
 
 class BorrowedSeat(Value):

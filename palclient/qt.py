@@ -18,7 +18,6 @@ from palclient.dialog.loop import run_dialog
 from palclient.dialog.qt_view import QtView
 from palclient.errors import ConfigError
 from palclient.models import LeaseState
-from palclient.platforms.clock import monotonic
 from palclient.runtime.threads import run
 
 
@@ -106,7 +105,7 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
         if isinstance(self._watched, BaseLease):
             return {self._watched.id: self._watched.state}
         session = self._watcher.session
-        return {} if session is None else session.leases.states(monotonic())
+        return {} if session is None else session.states()
 
     def _report(self) -> None:
         """Emit what has changed since the last call."""

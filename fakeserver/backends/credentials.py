@@ -22,6 +22,8 @@ from palserver.model.roles import Role
 if TYPE_CHECKING:
     import trustme
 
+    from palclient.licenses.file.signing import SigningKey
+
 VARIABLE = "FAKESERVER_SECRET"
 LEAST_CHARACTERS = 16
 
@@ -32,17 +34,22 @@ class TriadCredentials:
 
     Attributes:
         nodes: in role order.
-        publisher_keys: the public key of the test publisher; none without signatures.
+        publisher: the key of the test publisher; None without signatures.
         ca_file: the certificate of the test authority; None without TLS.
         authority: the test authority; None without TLS.
         license_until: returns the signed license for an expiry date; None without signatures.
     """
 
     nodes: tuple[Credentials, ...]
-    publisher_keys: tuple[str, ...] = ()
+    publisher: SigningKey | None = None
     ca_file: Path | None = None
     authority: trustme.CA | None = None
     license_until: Callable[[str], str] | None = None
+
+    @property
+    def publisher_keys(self) -> tuple[str, ...]:
+        """The public key of the test publisher; none without signatures."""
+        return () if self.publisher is None else (self.publisher.public.hex(),)
 
     def issue(self, settings: Settings, behavior: Behavior) -> None:
         """Write the license or certificate that a fault needs. A node cannot sign them itself."""
@@ -69,10 +76,9 @@ def new_credentials(
     """Create the secret of a triad, and keys and certificates if requested."""
     secret = secrets.token_hex(16)
     keys: tuple[str, ...] = ("", "", "")
-    license_until = None
-    publisher_keys: tuple[str, ...] = ()
+    license_until = publisher = None
     if is_signed:
-        keys, license_until, publisher_keys = _signing_keys(features, license_files)
+        keys, license_until, publisher = _signing_keys(features, license_files)
     license_text = license_until("permanent") if license_until else ""
     certificates: tuple[str, ...] = ("", "", "")
     authority = ca_file = None
@@ -91,7 +97,7 @@ def new_credentials(
             )
             for key, certificate in zip(keys, certificates, strict=True)
         ),
-        publisher_keys=publisher_keys,
+        publisher=publisher,
         ca_file=ca_file,
         authority=authority,
         license_until=license_until,
@@ -187,8 +193,8 @@ def _read_or_create(path: Path) -> str:
 
 def _signing_keys(
     features: Mapping[str, int], license_files: Collection[str]
-) -> tuple[tuple[str, ...], Callable[[str], str], tuple[str, ...]]:
-    """Return the private keys of the nodes, ``license_until``, and the publisher's public key."""
+) -> tuple[tuple[str, ...], Callable[[str], str], SigningKey]:
+    """Return the private keys of the nodes, ``license_until``, and the publisher's key."""
     from fakeserver.model.license_files import format_license
     from palclient.licenses.file.reader import read_license_file
     from palclient.licenses.file.signing import new_key
@@ -211,7 +217,7 @@ def _signing_keys(
         more = sorted(terms) if expiry == "permanent" else ()
         return format_license(lines, features, publisher, "999.0", expiry, more=more)
 
-    return private, license_until, (publisher.public.hex(),)
+    return private, license_until, publisher
 
 
 def _new_authority() -> trustme.CA:

@@ -84,6 +84,12 @@ def add_to(commands: Any) -> None:
         help="a signed local license, which is tried before the servers; needs --publisher-key",
     )
     parser.add_argument(
+        "--trial-file",
+        metavar="FILE",
+        help="a signed trial, which is used if no server licenses the feature; needs"
+        " --publisher-key",
+    )
+    parser.add_argument(
         "--offline",
         choices=("auto", "prefer", "never"),
         default="auto",
@@ -128,6 +134,7 @@ def run(options: argparse.Namespace) -> int:
             reacquire="never" if must_stop else "auto",
             publisher_keys=options.publisher_key,
             license_file=options.license_file,
+            trial_file=options.trial_file,
         ) as client,
     ):
         # The lease is held until the client is closed.

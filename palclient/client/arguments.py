@@ -195,15 +195,17 @@ def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
     return tuple(bytes.fromhex(key) for key in keys)
 
 
-def check_license_file(path: str | os.PathLike[str] | None, keys: Collection[object]) -> str | None:
+def check_license_file(
+    path: str | os.PathLike[str] | None, keys: Collection[object], name: str = "license_file"
+) -> str | None:
     """Return the absolute path. Raises ConfigError if there is no key to check the file with."""
     if path is None:
         return None
     if not isinstance(path, str | os.PathLike):
-        raise ConfigError(f"license_file must be a path, got {quoted(path)}.")
+        raise ConfigError(f"{name} must be a path, got {quoted(path)}.")
     if not keys:
         raise ConfigError(
-            "license_file needs publisher_keys: without them anybody could write a license.",
+            f"{name} needs publisher_keys: without them anybody could write a license.",
             advice="Pass the public key with which you sign your licenses.",
         )
     # Not Path.expanduser, which raises for a user without a home.

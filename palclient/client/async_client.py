@@ -235,6 +235,11 @@ class AsyncLease(BaseLease):
             event = yield Step(wake_at=min(until, self._record.valid_until))
             now = event.now
 
+    async def refresh(self, *, timeout: float | None = None, wait: float | None = 0.0) -> None:
+        """Choose the source of the lease again. See `Lease.refresh`."""
+        session, flow = self._begin_refresh(timeout, wait)
+        await run(flow, session.transport, session.runs)
+
     async def borrow(self, *, for_s: float, timeout: float = DEFAULT_TIMEOUT_S) -> BorrowedSeat:
         """Make the seats borrowed ones for ``for_s`` seconds. See `Lease.borrow`."""
         session = self._session

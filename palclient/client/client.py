@@ -67,6 +67,8 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         access_key: The key for servers that demand one. Without it the configuration decides.
         license_file: A signed local license, which each checkout tries before the servers. It needs
             ``publisher_keys``.
+        trial_file: A signed trial, which is used if no server is set, none answers, or none
+            licenses the feature and version. It needs ``publisher_keys``.
     """
 
     def _adapter_for(

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
+from copy import copy
 from functools import partial
+from pathlib import Path
 from typing import Any, Generic, Self, TypeVar
 
 from palclient.client.arguments import (
@@ -17,10 +19,11 @@ from palclient.client.arguments import (
     check_listener,
     check_reacquire,
     check_timeout,
-    describe_process,
     make_closed_error,
 )
+from palclient.client.choosing import Checkout, Keeper
 from palclient.client.current_key import CurrentKey
+from palclient.client.origin import Sources
 from palclient.client.session import Session
 from palclient.client.shared_session import SharedSession
 from palclient.config import Config, TlsSettings, find_servername
@@ -28,7 +31,7 @@ from palclient.core.flow import Flow
 from palclient.core.lease_record import LeaseRecord
 from palclient.core.retry import RetryPolicy
 from palclient.core.signatures import Verifier
-from palclient.errors import ConfigError, LocalLicenseRefused
+from palclient.errors import ConfigError
 from palclient.events import Listener
 from palclient.formats.access_key import AccessKey, parse_access_key
 from palclient.formats.proxy import Proxy
@@ -37,6 +40,7 @@ from palclient.formats.servername import parse_servername
 from palclient.models import BorrowedSeat, Counters, Holder, ServerName
 from palclient.platforms import REFUSAL_S
 from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
+from palclient.runtime.process_exit import Mutex
 from palclient.transport import AnyTransport, Transport
 from palclient.transport.keyed import KeyedTransport
 from palclient.transport.tls import Trust
@@ -57,7 +61,7 @@ class SessionMaker:
     def __init__(
         self,
         *,
-        find_config: Callable[[], Config],
+        search: Mapping[str, Any],
         tls: bool | str | os.PathLike[str] | ssl.SSLContext | None,
         adapt: Callable[[Trust | None], AnyTransport] | None,
         publisher_keys: tuple[bytes, ...],
@@ -66,32 +70,65 @@ class SessionMaker:
         new_dispatcher: Callable[[], AnyDispatcher],
         keeps_orphans: bool,
     ) -> None:
-        self._find_config, self._tls, self._adapt = find_config, tls, adapt
+        self.search, self.tls, self._adapt = search, tls, adapt
         self._retry, self._listener, self._new_dispatcher = retry, listener, new_dispatcher
         self._keeps_orphans = keeps_orphans
         self.publisher_keys = publisher_keys
         # Set before the first use, to take the access key from a file that others have read.
         self.followed_key: CurrentKey | None = None
+        self._mutex = Mutex()
 
     def new_session(self) -> Session:
         """Read the configuration, and return a session for it. Raises ConfigError."""
-        config, adapt = self._find_config(), self._adapt
-        trust = _make_trust(self._tls, config.tls)
+        return self._make_session(find_servername(**self.search), self.search, None)
+
+    def find_session(self, search: Mapping[str, Any], beside: Session) -> Session:
+        """Read the configuration; return the session for it in the family of ``beside``.
+
+        Raises ConfigError and ClientClosed.
+        """
+        config = find_servername(**search)
+        with self._mutex.lock:
+            if beside.is_closed:
+                raise make_closed_error()
+            route = self._describe_route(config)
+            known = next((each for each in beside.family if each.route == route), None)
+            return known or self._make_session(config, search, beside)
+
+    def for_search(self, search: Mapping[str, Any]) -> SessionMaker:
+        """Return a maker that takes servers, TLS and access key from the result of this search."""
+        other = copy(self)
+        other.search, other.tls, other.followed_key = search, None, None
+        return other
+
+    def _describe_route(self, config: Config) -> object:
+        tls = config.tls.argument if self.tls is None else self.tls
+        trusted = Path(tls).absolute() if isinstance(tls, str | os.PathLike) else tls
+        return config.servername, trusted, config.proxy.choice, config.access_key
+
+    def _make_session(
+        self, config: Config, search: Mapping[str, Any], beside: Session | None
+    ) -> Session:
+        adapt = self._adapt
+        trust = _make_trust(self.tls, config.tls)
         if adapt is not None:
-            config = replace(config, ignored=(*config.ignored, *_list_unused(self._tls, config)))
+            config = replace(config, ignored=(*config.ignored, *_list_unused(self.tls, config)))
         config.report_ignored()
         sender = _make_transport(trust, config.proxy.choice) if adapt is None else adapt(trust)
         if config.access_key is not None or config.path is not None or self.followed_key:
-            key = self.followed_key or CurrentKey(config, self._find_config)
+            key = self.followed_key or CurrentKey(config, partial(find_servername, **search))
             sender = KeyedTransport(sender, key.read)
-        return Session(
+        session = Session(
             config,
             self._retry,
             self._listener,
             _wrap_signed(sender, _make_verifier(self.publisher_keys)),
             self._new_dispatcher,
             keeps_orphans=self._keeps_orphans,
+            beside=beside,
         )
+        session.route = self._describe_route(config)
+        return session
 
     def new_local_session(self) -> Session:
         """Return a session for local licenses, which needs no configuration."""
@@ -123,6 +160,7 @@ class BaseClient(Generic[Injected]):
         proxy: str | Proxy | None = None,
         access_key: str | AccessKey | None = None,
         license_file: str | os.PathLike[str] | None = None,
+        trial_file: str | os.PathLike[str] | None = None,
     ) -> None:
         self._defaults = Defaults(
             timeout_s=check_timeout(timeout),
@@ -142,7 +180,8 @@ class BaseClient(Generic[Injected]):
             raise ConfigError(f'orphans must be "return" or "keep", got {orphans!r}.')
 
         keys = check_keys(publisher_keys)
-        self._license_file = check_license_file(license_file, keys)
+        license_file = check_license_file(license_file, keys)
+        trial_file = check_license_file(trial_file, keys, "trial_file")
         access_key = parse_access_key(access_key)
 
         search: dict[str, Any] = {
@@ -150,9 +189,11 @@ class BaseClient(Generic[Injected]):
             "ini": ini,
             "app": app,
             "ini_names": ini_names,
+            "proxy": proxy,
+            "access_key": access_key,
         }
         self._maker = maker = SessionMaker(
-            find_config=partial(find_servername, **search, proxy=proxy, access_key=access_key),
+            search=search,
             tls=tls,
             adapt=adapt,
             publisher_keys=keys,
@@ -161,7 +202,14 @@ class BaseClient(Generic[Injected]):
             new_dispatcher=self._new_dispatcher,
             keeps_orphans=orphans == "keep",
         )
-        self._shared = SharedSession(maker.new_session)
+        self._shared = SharedSession(maker.new_session, partial(maker.find_session, search))
+        self._sources = Sources(
+            license_file=license_file,
+            trial_file=trial_file,
+            keys=keys,
+            search=search,
+            find_session=maker.find_session,
+        )
 
     _new_dispatcher: Callable[[], AnyDispatcher] = EventDispatcher
 
@@ -184,7 +232,7 @@ class BaseClient(Generic[Injected]):
 
     def _open_locally(self) -> Session:
         """Return the session; with a license file, also if there is no configuration."""
-        has_file = self._license_file is not None
+        has_file = self._sources.has_files
         return self._shared.open(self._maker.new_local_session if has_file else None)
 
     def with_options(
@@ -204,10 +252,16 @@ class BaseClient(Generic[Injected]):
         """
         other = object.__new__(type(self))
         other._shared, other._maker = self._shared, self._maker
-        other._license_file = self._license_file
+        other._sources = self._sources
         other._defaults = self._defaults.changed(
             timeout=timeout, retry=retry, holder=holder, reacquire=reacquire, on_event=on_event
         )
+        return other
+
+    def _with_search(self, search: Mapping[str, Any]) -> Self:
+        """Return a client with this session, whose leases read the configuration by ``search``."""
+        other, maker = self.with_options(), self._maker.for_search(search)
+        other._sources = replace(self._sources, search=search, find_session=maker.find_session)  # noqa: SLF001
         return other
 
     @property
@@ -221,36 +275,13 @@ class BaseClient(Generic[Injected]):
         listener: Listener | None,
         **arguments: Any,
     ) -> tuple[Session, Flow[NewLease]]:
-        """Return the flow of a checkout: from the license file if it fits, else from a server."""
-        if self._license_file is None:
-            return self._ask_servers(kind, listener, arguments)
-        from palclient.client.local_license import LocalUse, add_refusal, begin_use, refusing_flow
-
-        request = check_arguments(self._defaults, describe_process(), **arguments).request
-        keys = self._maker.publisher_keys
-        try:
-            found = begin_use(self._license_file, request.feature, request.version, keys)
-        except LocalLicenseRefused as error:
-            refusal = error
-        else:
-            session = self._open_locally()
-            use = LocalUse(found, request)
-            return session, session.local_flow(use, listener, partial(kind, session))
-        with add_refusal(refusal):
-            session, flow = self._ask_servers(kind, listener, arguments)
-        return session, refusing_flow(flow, refusal)
-
-    def _ask_servers(
-        self,
-        kind: Callable[[Session, LeaseRecord], NewLease],
-        listener: Listener | None,
-        arguments: dict[str, Any],
-    ) -> tuple[Session, Flow[NewLease]]:
-        session, defaults = self._shared.open(), self._defaults
+        """Return the flow of a checkout, and the session on whose transport it runs."""
+        session, defaults = self._open_locally(), self._defaults
         checked = check_arguments(defaults, session.holder, **arguments)
-        return session, session.checkout_flow(
-            checked, defaults.retry, listener, partial(kind, session)
+        keeper = Keeper(
+            self._sources, session, defaults.retry, checked.offline, checked.limits.timeout_s
         )
+        return session, Checkout(keeper, checked, kind).flow(listener)
 
     def _borrowed_seats(self) -> tuple[BorrowedSeat, ...]:
         """Return the seats that this user has borrowed; no configuration is read."""

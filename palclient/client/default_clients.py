@@ -10,7 +10,14 @@ from typing import Any, TypeVar
 from palclient.client.arguments import check_keys, check_license_file
 from palclient.client.client_base import BaseClient
 from palclient.client.current_key import CurrentKey
-from palclient.config import VARIABLES, Config, check_search, find_servername, saved_files
+from palclient.config import (
+    VARIABLES,
+    Config,
+    TypedServers,
+    check_search,
+    find_servername,
+    saved_files,
+)
 from palclient.errors import ConfigError
 from palclient.formats.access_key import ACCESS_KEY_VARIABLE, AccessKey, parse_access_key
 from palclient.models import ServerName
@@ -34,13 +41,14 @@ def get_default(kind: Callable[..., Kind], **arguments: Any) -> Kind:
 def find_default(
     kind: Callable[..., Kind],
     *,
-    servers: str | ServerName | None = None,
+    servers: str | ServerName | TypedServers | None = None,
     ini: str | os.PathLike[str] | None = None,
     app: str | None = None,
     ini_names: Collection[str] | None = None,
     publisher_keys: Collection[str] = (),
     access_key: str | AccessKey | None = None,
     license_file: str | os.PathLike[str] | None = None,
+    trial_file: str | os.PathLike[str] | None = None,
 ) -> tuple[Kind, object]:
     """Return the client of this class that the process shares for this configuration.
 
@@ -58,8 +66,12 @@ def find_default(
         publisher_keys = [each.hex() for each in check_keys(publisher_keys)]
     keys = tuple(publisher_keys)
     license_file = check_license_file(license_file, keys)
+    trial_file = check_license_file(trial_file, keys, "trial_file")
+    files = (license_file, trial_file)
     search: dict[str, Any] = {"servers": servers, "ini": ini, "app": app, "ini_names": ini_names}
-    new_client = partial(kind, publisher_keys=keys, license_file=license_file)
+    new_client = partial(
+        kind, publisher_keys=keys, license_file=license_file, trial_file=trial_file
+    )
     with _default_mutex.lock:
         read_in, config = _default_configs.get(key, ("", None))
         known = config
@@ -67,10 +79,10 @@ def find_default(
             try:
                 config = find_servername(**search, access_key=access_key)
             except ConfigError as error:
-                if license_file is None:
+                if not any(files):
                     raise
                 # This client raises the error again when it needs a server.
-                unset = (kind, key, str(error), keys, license_file)
+                unset = (kind, key, str(error), keys, files)
                 return _share(unset, partial(new_client, **search, access_key=access_key)), unset
             _default_configs[key] = folder, config
         tls, proxy = config.tls.argument, config.proxy.choice
@@ -87,12 +99,28 @@ def find_default(
 
         # A key that was given must not change with the file of another caller.
         given = (access_key, os.environ.get(ACCESS_KEY_VARIABLE))
-        name = (kind, str(servername), tls, keys, proxy, given, license_file)
-        client = _share((name, found_key), new_default)
+        name = (kind, str(servername), tls, keys, proxy, given, files)
+        shared = _share((name, found_key), new_default)
+        again = {**search, "access_key": access_key}
+        client = _share(
+            (name, found_key, key, ini and folder), partial(_new_view, shared, again, folder)
+        )
     # Not under the lock: it runs the application's log handlers.
     if config is not known:
         config.report_ignored()
     return client, name
+
+
+def _new_view(shared: Kind, search: dict[str, Any], folder: str) -> Kind:
+    """Return the client for one caller's arguments, with the session of the shared client.
+
+    The shared client knows only the result of a search, which ``refresh()`` must repeat.
+    """
+    if isinstance(search["servers"], TypedServers) and not search["servers"].is_alone:
+        search["servers"] = None  # the dialog saves them once they have served
+    if isinstance(search["ini"], str | os.PathLike):
+        search["ini"] = os.path.join(folder, search["ini"])  # noqa: PTH118
+    return shared._with_search(search)  # noqa: SLF001 - the same package
 
 
 def _share(name: object, new_client: Callable[[], Kind]) -> Kind:

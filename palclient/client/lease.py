@@ -34,6 +34,16 @@ class Lease(BaseLease):
                     self._session.changed.wait(min(max(0.001, left_s), LONG_SLICE_S, MAX_WAIT_S))
         return not self.valid
 
+    def refresh(self, *, timeout: float | None = None, wait: float | None = 0.0) -> None:
+        """Read the license files and the configuration again, and move to the first source.
+
+        For a valid or a lost lease. Blocks as ``checkout`` does, by default for the ``timeout`` of
+        the checkout. Raises what ``checkout`` raises, and then the present license stays in force;
+        LeaseLost if the lease was returned.
+        """
+        session, flow = self._begin_refresh(timeout, wait)
+        run(flow, session.transport, session.runs)
+
     def borrow(self, *, for_s: float, timeout: float = DEFAULT_TIMEOUT_S) -> BorrowedSeat:
         """Make the seats borrowed ones for ``for_s`` seconds; if they are, extend the loan.
 

@@ -4,18 +4,28 @@ from __future__ import annotations
 
 import sys
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import date, datetime
 from math import inf
 
-from palclient.client.arguments import CheckoutArguments, check_borrow_time, check_timeout, new_id
+from palclient.client.arguments import (
+    CheckoutArguments,
+    check_borrow_time,
+    check_timeout,
+    make_closed_error,
+    new_id,
+)
+from palclient.client.choosing import Keeper, Refresh
 from palclient.client.session import Session
+from palclient.config import TypedServers
 from palclient.core.checkout import WaitLimits
 from palclient.core.flow import Flow
 from palclient.core.lease_record import RENEWABLE
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, explain_end
-from palclient.errors import ConfigError, LeaseForked, LeaseLost
+from palclient.core.source_choice import Answer, read_answer
+from palclient.errors import CheckoutDenied, ConfigError, LeaseForked, LeaseLost
 from palclient.models import BorrowedSeat, Endpoint, Grant, LeaseState
 from palclient.platforms.clock import monotonic
 from palclient.values import replace
@@ -24,11 +34,17 @@ from palclient.values import replace
 class BaseLease:
     """Checked-out seats. No public method of this class sends a request or waits for a server."""
 
-    __slots__ = ("__weakref__", "_record", "_session")
+    __slots__ = ("__weakref__", "_first_session", "_record")
 
     def __init__(self, session: Session, record: LeaseRecord) -> None:
-        self._session = session
+        self._first_session = session
         self._record = record
+
+    @property
+    def _session(self) -> Session:
+        """The session that has the lease now: it follows a changed configuration."""
+        keeper: Keeper | None = self._record.keeper
+        return self._first_session if keeper is None else keeper.session
 
     @property
     def id(self) -> str:
@@ -60,18 +76,18 @@ class BaseLease:
         """Whether the seats are held now; never True after the time that a master confirmed."""
         if self._session.is_foreign:
             return False
-        record = self._record
-        if record.is_valid(monotonic()):
+        record, now = self._record, monotonic()
+        if record.is_valid(now):
             return True
-        if record.phase in RENEWABLE and not record.grant.borrowed_until:
-            # It has just run out, as while a laptop slept. A borrowed seat must leave no gap.
-            self._session.find_loans([record])
-        return record.is_valid(monotonic())
+        if record.phase in RENEWABLE:
+            # It has just run out, as while a laptop slept. The next source must leave no gap.
+            self._session.find_sources([record])
+        return record.is_valid(now)
 
     @property
     def state(self) -> LeaseState:
         """HELD, SUSPECT (valid but unconfirmed), LOST, RETURNED, or FOREIGN in a forked child."""
-        _ = self.valid  # it may move to a borrowed seat
+        _ = self.valid  # it may move to another source
         return self._read_state()
 
     def _read_state(self) -> LeaseState:
@@ -95,8 +111,13 @@ class BaseLease:
 
     @property
     def is_local(self) -> bool:
-        """Whether the seats are from ``license_file``, so that no server knows of them."""
+        """Whether the seats are from a local license or trial, so that no server knows of them."""
         return self._record.grant.is_local
+
+    @property
+    def is_trial(self) -> bool:
+        """Whether the local license is a trial; `license_expires` is then its last day."""
+        return self._record.grant.is_trial
 
     @property
     def borrowed_until(self) -> datetime | None:
@@ -146,9 +167,14 @@ class BaseLease:
         )
 
     def _find_cause(self) -> str:
-        if self._record.denial:
-            return self._record.denial
-        return "license-ended" if self.is_local else "loan-ended" if self.is_borrowed else ""
+        record = self._record
+        if not self.is_local:
+            return record.denial or ("loan-ended" if self.is_borrowed else "")
+        # A user whose site has the feature, or may have it, is not told to buy it.
+        answer = read_answer(record.error)
+        if isinstance(record.error, CheckoutDenied) and answer in {Answer.FULL, Answer.DENIED}:
+            return record.error.reason
+        return "" if self.is_trial and answer is Answer.SILENT else "license-ended"
 
     def touch(self) -> None:
         """Note that the user is active. From any thread; cheap enough for each key press.
@@ -162,6 +188,47 @@ class BaseLease:
         is_news = is_first or record.phase is Phase.LOST
         if is_news and record.grant.idle_s and not self._session.is_foreign:
             self._session.leases.wake()
+
+    @contextmanager
+    def busy(self) -> Iterator[None]:
+        """Count the work in a ``with`` block as activity. From any thread; blocks may nest.
+
+        The block begins and ends with a `touch`, and the lease is not idle in between.
+        """
+        record, session = self._record, self._session
+        self.touch()
+        with session.changing:
+            record.busy += 1
+        try:
+            yield
+        finally:
+            record.touched_at = monotonic()
+            with session.changing:
+                record.busy -= 1
+            if record.grant.idle_s and not session.is_foreign:
+                self._session.leases.wake()
+
+    def _begin_refresh(
+        self, timeout: float | None, wait: float | None, typed: TypedServers | None = None
+    ) -> tuple[Session, Flow[None]]:
+        """Return the flow of ``refresh``, and the session on whose transport it runs.
+
+        With ``typed``, only these servers are asked, which need not be saved yet.
+        """
+        record = self._record
+        if self._session.is_closed and not self._session.is_foreign:
+            raise make_closed_error()
+        if self._session.is_foreign or record.phase is Phase.RETURNED:
+            self.ensure_held()
+        limits = WaitLimits(
+            timeout_s=record.keeper.timeout_s if timeout is None else check_timeout(timeout),
+            wait_s=inf if wait is None else check_timeout(wait),
+        )
+        if record.touched_at < inf:
+            # Otherwise the seats of an idle user would be given back as soon as they are granted.
+            self.touch()
+        choice = Refresh(record, limits, typed)
+        return choice.target, choice.flow()
 
     def _borrow_flow(self, for_s: float, timeout: float) -> Flow[BorrowedSeat]:
         for_s, limits = check_borrow_time(for_s), WaitLimits(timeout_s=check_timeout(timeout))

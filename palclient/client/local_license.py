@@ -1,14 +1,14 @@
 """Check out from a local license: a signed file that needs no server.
 
-Loaded only by programs that pass ``license_file``.
+Loaded only by programs that pass ``license_file`` or ``trial_file``.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, time
 from math import inf
@@ -16,10 +16,9 @@ from typing import Literal
 
 from palclient.client import borrowing
 from palclient.client.use_record import UseRecord
-from palclient.core.flow import Flow, Result
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
-from palclient.errors import ConfigError, LocalLicenseRefused, PalError
+from palclient.errors import ConfigError, LocalLicenseRefused
 from palclient.licenses.computer import computer_id, is_this_computer
 from palclient.licenses.file.feature_lines import FeatureLine, parse_date
 from palclient.licenses.file.model import LicenseFile
@@ -115,7 +114,7 @@ class LocalUse:
     seat_id = ""
 
     def __init__(self, found: LocalLicense, request: CheckoutRequest) -> None:
-        self._found = found
+        self.found = found
         now, at, line = monotonic(), borrowing.read_clock(), found.line
         left_s = found.ends_at - at
         grant = Grant(
@@ -135,6 +134,7 @@ class LocalUse:
             license_expires=str(found.last_day or ""),
             vendor_string=line.attribute("VENDOR_STRING") or "",
             is_local=True,
+            is_trial=found.is_trial,
         )
         self.record = LeaseRecord(grant, request, sent_at=now)
         # Both times come from this computer, so no margin is needed.
@@ -143,26 +143,10 @@ class LocalUse:
     def end(self) -> None:
         """Note until when the license was used."""
         with suppress(ConfigError):
-            self._found.note_use()
+            self.found.note_use()
 
     def forget(self) -> None:
         """Do nothing: no other program waits for a local license."""
-
-
-@contextmanager
-def add_refusal(refusal: LocalLicenseRefused) -> Iterator[None]:
-    """Let an error of the servers also say why the license file was of no use."""
-    try:
-        yield
-    except PalError as error:
-        error.local_license, error.args = refusal, (f"{refusal.message}\n{error.message}",)
-        raise
-
-
-def refusing_flow(flow: Flow[Result], refusal: LocalLicenseRefused) -> Flow[Result]:
-    """Run a flow within `add_refusal`."""
-    with add_refusal(refusal):
-        return (yield from flow)
 
 
 def begin_use(

@@ -41,7 +41,7 @@ from palclient.errors import (
 )
 from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned
 from palclient.folders import has_borrowed_files
-from palclient.models import BorrowedSeat, Counters, FeatureUsage, TriadStatus
+from palclient.models import BorrowedSeat, Counters, FeatureUsage, LeaseState, TriadStatus
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_lock, start_thread
 from palclient.runtime import process_exit
@@ -60,7 +60,12 @@ NewLease = TypeVar("NewLease")
 
 
 class Session:
-    """The leases, connections and threads of one client in one process."""
+    """The leases, connections and threads of one client in one process, for one configuration.
+
+    A lease follows a changed configuration, while the client's other leases stay with their
+    servers. The client then has several sessions, its ``family``: each is made ``beside`` another,
+    with which it shares listeners, counts and locks, and they close together.
+    """
 
     def __init__(
         self,
@@ -71,31 +76,44 @@ class Session:
         new_dispatcher: Callable[[], AnyDispatcher] = EventDispatcher,
         *,
         keeps_orphans: bool = False,
+        beside: Session | None = None,
     ) -> None:
         self.config = config
         # Set if ``config`` is only a placeholder, in a session for local licenses.
         self.config_error: ConfigError | None = None
+        # Equal for sessions that reach the same servers in the same way.
+        self.route: object = None
         self.transport = transport
         self.verifier: Verifier | None = getattr(transport, "verifier", None)
         self.pid = os.getpid()
         self.holder = describe_process()
-        self._listeners = Listeners(on_event, new_dispatcher)
-        self._tally = Tally()
+        self.family: list[Session] = beside.family if beside else []
+        self.outlets: tuple[Listeners, Tally] = (
+            beside.outlets if beside else (Listeners(on_event, new_dispatcher), Tally())
+        )
+        self._listeners, self._tally = self.outlets
         self.is_closed = False
         # True once closing has finished: an interrupted checkout must then return its own seats.
-        self._has_ended = False
+        self.has_ended = False
+        # True once closing has reported the return of every lease.
+        self.has_reported = False
         # The running flows of callers; ``close_flow`` stops them.
         self.runs: set[Stoppable] = set()
-        self.changing = new_lock()
-        self.changed = threading.Condition(self.changing)
+        self.changing: threading.RLock = beside.changing if beside else new_lock()
+        self.changed: threading.Condition = (
+            beside.changed if beside else threading.Condition(self.changing)
+        )
         # Called at every event; they must not block.
-        self.watchers: set[Callable[[], None]] = set()
+        self.watchers: set[Callable[[], None]] = beside.watchers if beside else set()
         self._names = NameLog()
         topology = new_topology(config.servername)
         self.knowledge = Knowledge(
             topology, new_lock(), self._report, self._on_new_cluster, self._names.check
         )
-        self.leases = LeaseTable(new_lock(), _random, self._report, self._wake, self.find_loans)
+        lock = beside.leases.lock if beside else new_lock()
+        self.leases: LeaseTable = LeaseTable(
+            lock, _random, self._report, self._wake, self.find_sources
+        )
         self.moving = new_lock()
         self.context = RequestContext(knowledge=self.knowledge, policy=policy, random=_random)
         self._returns = Returns(self.leases, self.context, self._report, self._keep_returning)
@@ -106,6 +124,7 @@ class Session:
         logs.register()
         logs.show_if_asked()
         process_exit.register(self)
+        self.family.append(self)
 
     @property
     def is_foreign(self) -> bool:
@@ -117,11 +136,20 @@ class Session:
         """The current counts."""
         return Counters(
             checkouts=self._tally.checkouts,
-            renewals=self.leases.renewals,
+            renewals=sum(each.leases.renewals for each in self.family),
             failovers=self._tally.failovers,
             spent_s=self._tally.spent_s,
             events_dropped=self._listeners.dropped,
         )
+
+    def states(self) -> dict[str, LeaseState]:
+        """Return the state of each lease of the client by its id."""
+        tables = [each.leases.states(monotonic()) for each in self.family]
+        return {lease_id: state for table in tables for lease_id, state in table.items()}
+
+    def has_loans(self) -> bool:
+        """Return whether the user has borrowed seats; without a configuration none is checked."""
+        return self.config_error is None and has_borrowed_files()
 
     def context_for(self, policy: RetryPolicy) -> RequestContext:
         """Return the request context for the flows of a caller.
@@ -150,48 +178,22 @@ class Session:
 
     def checkout_flow(
         self,
-        arguments: CheckoutArguments,
-        policy: RetryPolicy,
+        lease_id: str,
+        progress: flows.CheckoutProgress,
         on_event: Listener | None,
-        new_lease: Callable[[LeaseRecord], NewLease],
+        choice: Flow[NewLease],
     ) -> Flow[NewLease]:
-        """Check out seats and renew them; if interrupted at any point, return them."""
-        request, progress = arguments.request, flows.CheckoutProgress()
-        limits, may_borrow = arguments.limits, arguments.offline != "never"
+        """Run the choice of a new lease's source; if it ends early at any point, return seats."""
         last_sent = self.transport.last_sent
-        use_borrowed = partial(self._fall_back, arguments, progress, new_lease)
         try:
-            self._register(request.id, self._listeners.bind(on_event))
-            if arguments.offline == "prefer" and (lease := use_borrowed([])):
-                self._check_loans_later(request.feature, policy)
-                return lease
-            has_loans = may_borrow and has_borrowed_files()
-            ask = partial(self._ask, request, policy, progress)
-            ask_first = partial(self._ask_with_loans, ask, request, policy) if has_loans else ask
-            result = None
-            if has_loans and limits.wait_s > 0:
-                # Nobody waits in the queue while a seat of their own is unused.
-                with suppress(SeatsTaken):
-                    result = yield from ask_first(replace(limits, wait_s=0.0))
-                if result is None and (lease := use_borrowed([])):
-                    return lease
-            result = result or (yield from (ask if limits.wait_s > 0 else ask_first)(limits))
-            lease = self.start_lease(
-                request, result, new_lease, reacquire=arguments.reacquire, may_borrow=may_borrow
-            )
-            if has_loans:
-                self._check_loans_later(request.feature, policy)
+            self._register(lease_id, self._listeners.bind(on_event))
+            lease = yield from choice
         except BaseException as error:
             # An interrupted checkout assumes a grant, but there is none if nothing was sent.
             progress.may_be_taken &= self.transport.last_sent is not last_sent
-            if may_borrow and isinstance(error, TriadUnavailable | SeatsTaken):
-                reasons: list[str] = []
-                if lease := use_borrowed(reasons):
-                    return lease
-                error.advice = "\n".join([*reasons, error.advice])
-            self._abandon(request.id, progress)
-            if self._has_ended and progress.may_be_taken and not isinstance(error, GeneratorExit):
-                yield from self._tally.time_flow(self._returns.send(request.id))
+            self._abandon(lease_id, progress)
+            if self.has_ended and progress.may_be_taken and not isinstance(error, GeneratorExit):
+                yield from self._tally.time_flow(self._returns.send(lease_id))
                 self.transport.close()
             if self.is_closed and isinstance(error, PalError):
                 # The master refused the checkout because ``close_flow`` had returned its id.
@@ -199,21 +201,25 @@ class Session:
             raise
         return lease
 
-    def _ask_with_loans(
+    def ask_flow(
         self,
-        ask: Callable[[flows.WaitLimits], Flow[flows.CheckoutResult]],
         request: CheckoutRequest,
         policy: RetryPolicy,
+        progress: flows.CheckoutProgress,
         limits: flows.WaitLimits,
+        *,
+        has_loans: bool = False,
     ) -> Flow[flows.CheckoutResult]:
         """Ask for seats; if they are taken, learn which loans must not stand in for them."""
         try:
-            return (yield from ask(limits))
+            return (yield from self._ask(request, policy, progress, limits))
         except SeatsTaken:
-            yield from self._end_removed_loans(request.feature, policy)
+            if has_loans:
+                yield from self._end_removed_loans(request.feature, policy)
             raise
 
-    def _check_loans_later(self, feature: str, policy: RetryPolicy) -> None:
+    def check_loans_later(self, feature: str, policy: RetryPolicy) -> None:
+        """Have the renewal thread ask whether the user's loans of a feature still stand."""
         with suppress(PalError):
             self.renewal_thread.submit(self._end_removed_loans(feature, policy))
 
@@ -234,19 +240,9 @@ class Session:
         flow = flows.checkout(request, context, limits, progress, now=now, on_waiting=self._report)
         return self._tally.time_flow(self._explain_errors(flow))
 
-    def _fall_back(
-        self,
-        arguments: CheckoutArguments,
-        progress: flows.CheckoutProgress,
-        new_lease: Callable[[LeaseRecord], NewLease],
-        reasons: list[str],
-    ) -> NewLease | None:
-        """End a checkout with a borrowed seat, and return any that a master has granted."""
-        request = arguments.request
-        lease = self._use_borrowed(request, new_lease, reasons, reacquire=arguments.reacquire)
-        if lease is not None and progress.may_be_taken:
-            self._returns.give_up(request.id)
-        return lease
+    def give_up(self, checkout_id: str) -> None:
+        """Have the renewal thread return what a master may hold under an id that no lease uses."""
+        self._returns.give_up(checkout_id)
 
     def _register(self, lease_id: str, on_event: Listener | None) -> None:
         """Register a new checkout and its listener. Raises ClientClosed."""
@@ -286,7 +282,7 @@ class Session:
         self._report(Acquired(lease_id=request.id, grant=record.grant, lease_ref=ref(lease)))
         return lease
 
-    def _use_borrowed(
+    def start_borrowed(
         self,
         request: CheckoutRequest,
         new_lease: Callable[[LeaseRecord], NewLease],
@@ -295,8 +291,6 @@ class Session:
         reacquire: bool = False,
     ) -> NewLease | None:
         """Check out a borrowed seat, if one fits; append to ``reasons`` why others do not."""
-        if not has_borrowed_files():
-            return None
         # If the process is out of file descriptors, behave as if no seat were borrowed.
         with suppress(ImportError, OSError):
             from palclient.client.borrowing import use_seat
@@ -306,22 +300,13 @@ class Session:
                 return lease
         return None
 
-    def local_flow(
-        self,
-        use: BorrowedLease,
-        on_event: Listener | None,
-        new_lease: Callable[[LeaseRecord], NewLease],
-    ) -> Flow[NewLease]:
+    def start_local(
+        self, use: BorrowedLease, new_lease: Callable[[LeaseRecord], NewLease]
+    ) -> NewLease:
         """Check out from a local license, which takes no request. Raises ClientClosed."""
-        yield from ()
-        lease_id = use.record.id
-        try:
-            self._register(lease_id, self._listeners.bind(on_event))
-            lease = new_lease(use.record)
-            self.leases.add_borrowed(lease_id, use)
-        finally:
-            self._returns.requested.discard(lease_id)
-        if not self._announce_unserved(lease_id, lease):
+        lease = new_lease(use.record)
+        self.leases.add_borrowed(use.record.id, use)
+        if not self._announce_unserved(use.record.id, lease):
             raise make_closed_error()
         return lease
 
@@ -340,15 +325,20 @@ class Session:
         self._report(Acquired(lease_id=lease_id, grant=use.record.grant, lease_ref=ref(lease)))
         return True
 
-    def find_loans(self, records: Sequence[LeaseRecord]) -> None:
-        """Let leases that are about to be lost go on with borrowed seats. Reads their files."""
-        if (
-            willing := [record for record in records if record.may_borrow]
-        ) and has_borrowed_files():
-            with suppress(ImportError, OSError):
-                from palclient.client.borrowing import go_on_borrowed
+    def find_sources(self, records: Sequence[LeaseRecord]) -> None:
+        """Let leases that are about to be lost go on with another source. Reads files."""
+        has_loans = self.has_loans()
+        for record in records:
+            if record.keeper is not None:
+                record.keeper.go_on(record, has_loans=has_loans)
 
-                go_on_borrowed(self, willing)
+    def watch_moved(self, lease_id: str, events: Sequence[Event] = ()) -> None:
+        """Keep a lease that has moved to another source or to this session, and report that."""
+        self._keep_returning()
+        self._wake()
+        self.report_move(lease_id, list(events))
+        if self.is_closed and self.leases.records.get(lease_id):
+            self.return_later(lease_id)
 
     def report_move(self, lease_id: str, events: list[Event]) -> None:
         """Report that a lease has moved to a borrowed seat."""
@@ -361,10 +351,10 @@ class Session:
 
     def drop(self, lease_id: str) -> None:
         """Return a lease that was garbage-collected. Takes no lock."""
-        borrowed = self.leases.borrowed.pop(lease_id, None)
-        if borrowed is None:
+        borrowed = self.leases.borrowed.get(lease_id)
+        if borrowed is None or borrowed.record.grant.is_local:
             self.leases.drop(lease_id)
-        else:
+        elif self.leases.borrowed.pop(lease_id, None):
             borrowed.forget()
 
     def _end_borrowed(self, lease_id: str) -> None:
@@ -374,6 +364,8 @@ class Session:
     def _end_use(self, borrowed: BorrowedLease | None) -> None:
         if borrowed is not None:
             borrowed.end()
+            if borrowed.record.is_asked:
+                self._returns.give_up(borrowed.record.grant.id)
             self._report(Returned(lease_id=borrowed.record.id, confirmed=True))
 
     def _end_lease(self, lease_id: str) -> str:
@@ -381,6 +373,13 @@ class Session:
         # In one step: a lease can move between the servers' seats and borrowed ones.
         with self.leases.lock:
             record, borrowed = self.leases.remove(lease_id), self.leases.remove_borrowed(lease_id)
+            moved_to = [
+                each
+                for each in self.family
+                if lease_id in each.leases.records or lease_id in each.leases.borrowed
+            ]
+        for other in moved_to:
+            other.return_later(lease_id)
         self._end_use(borrowed)
         # Wake the callers of ``wait_lost``.
         self._wake_waiters()
@@ -504,26 +503,37 @@ class Session:
         for run in tuple(self.runs):
             run.stop(make_closed_error())
         try:
+            closing = []
+            for other in [each for each in self.family if not each.is_closed]:
+                # Each has a transport of its own, so its returns need a thread of their own.
+                yield from other.close_flow(0.0, is_followed=True)
+                closing += [other] if other.close_later() else []
             while self.runs and now < began + min(STOP_S, timeout_s):
                 # The seats of the stopped flows are returned together with the others.
                 now = yield from flows.sleep(now, now + STOP_POLL_S)
             yield from self._returns.send_all(began + timeout_s)
+            while any(not each.has_ended for each in closing) and now < began + timeout_s:
+                now = yield from flows.sleep(now, now + STOP_POLL_S)
         finally:
-            self._has_ended = not (is_followed and self._returns.are_pending)
-            if self._has_ended:
+            self.has_reported = True
+            self.has_ended = not (is_followed and self._returns.are_pending)
+            if self.has_ended:
                 process_exit.unregister(self)
             # Stop the dispatcher after the returns: it must still accept their events.
-            self._listeners.stop()
+            if all(each.has_reported for each in self.family):
+                self._listeners.stop()
             self.transport.close()
 
-    def close_later(self) -> None:
-        """Return what ``close_flow`` had no time for, on a thread. Does not block."""
+    def close_later(self) -> bool:
+        """Return what ``close_flow`` had no time for, on a thread; False if none is started."""
         if self._returns.are_pending:
             # If the system has no thread left, the exit of the process returns the seats.
             with suppress(RuntimeError):
                 start_thread(
                     partial(process_exit.close_each, [self], CHECKIN_S), "palclient-closing"
                 )
+                return True
+        return False
 
     def forget(self) -> None:
         """In a forked child: release what belongs to the parent."""

@@ -51,6 +51,7 @@ def share_lease(
     publisher_keys: Collection[str],
     access_key: str | AccessKey | None,
     license_file: str | os.PathLike[str] | None,
+    trial_file: str | os.PathLike[str] | None,
     **arguments: Any,
 ) -> SharedLease:
     """Return a new user's view of the shared seat; see ``palclient.seat``."""
@@ -63,6 +64,7 @@ def share_lease(
         publisher_keys=publisher_keys,
         access_key=access_key,
         license_file=license_file,
+        trial_file=trial_file,
     )
     key = (name, feature, arguments["version"], arguments["count"])
     timeout, wait = arguments.pop("timeout"), arguments.pop("wait")
@@ -190,7 +192,7 @@ class SharedLease(Lease):
         ended = LeaseRecord(record.grant, record.request(), sent_at=record.confirmed_at)
         ended.id = record.id
         ended.step(LeaseEvent.RETURNED)
-        self._record = ended
+        self._first_session, self._record = self._session, ended
         self._shared.leave(self._user)
 
     def _drop(self) -> None:

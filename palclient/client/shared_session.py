@@ -13,11 +13,19 @@ from palclient.runtime import process_exit
 
 
 class SharedSession:
-    """Calls ``new_session`` on first use, and again in a forked child."""
+    """Calls ``new_session`` on first use, and again in a forked child.
 
-    __slots__ = ("_mutex", "_new_session", "_session", "_waiting", "is_closed")
+    ``configure`` is given a session without a configuration, and returns one with it.
+    """
 
-    def __init__(self, new_session: Callable[[], Session]) -> None:
+    __slots__ = ("_configure", "_mutex", "_new_session", "_session", "_waiting", "is_closed")
+
+    def __init__(
+        self,
+        new_session: Callable[[], Session],
+        configure: Callable[[Session], Session] | None = None,
+    ) -> None:
+        self._configure = configure
         self._new_session = new_session
         self._mutex = process_exit.Mutex()
         self._session: Session | None = None
@@ -32,7 +40,10 @@ class SharedSession:
         with self._mutex.lock:
             if self.is_closed:
                 raise make_closed_error()
-            if self._session is None or self._session.is_foreign:
+            if self._session is not None and not self._session.is_foreign:
+                if self._session.config_error and self._configure is not None:
+                    self._session = self._try_again(self._session, self._configure)
+            else:
                 try:
                     self._session = self._new_session()
                 except ConfigError as error:
@@ -44,6 +55,15 @@ class SharedSession:
             if self._session.config_error and unconfigured is None:
                 raise copy(self._session.config_error)
             return self._session
+
+    @staticmethod
+    def _try_again(session: Session, configure: Callable[[Session], Session]) -> Session:
+        """Return a session with a configuration, if the user has made one by now."""
+        try:
+            return configure(session)
+        except ConfigError as error:
+            session.config_error = copy(error)
+            return session
 
     def when_open(self, call: Callable[[Session], None]) -> None:
         """Pass the session to ``call``: now, or on the thread that opens it. Does not block."""

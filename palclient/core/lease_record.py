@@ -3,19 +3,35 @@
 from __future__ import annotations
 
 from math import inf
+from typing import Any, Protocol
 
 from palclient.core.lease_states import TRANSITIONS, LeaseEvent, Phase
 from palclient.core.lease_timing import valid_until
 from palclient.core.protocol import CheckoutRequest
+from palclient.errors import PalError
 from palclient.models import Grant, LeaseState
 
 RENEWABLE = (Phase.HELD, Phase.SUSPECT)
 
 
+class LeaseKeeper(Protocol):
+    """Finds a lease another source. Both methods read files, and are called without a lock."""
+
+    def go_on(self, record: LeaseRecord, *, has_loans: bool) -> None:
+        """Move a lease that is not valid to a source that needs no request, if there is one."""
+
+    def prepare_claim(self, record: LeaseRecord) -> bool:
+        """Return whether to claim seats now for a lease with a local license.
+
+        If not, the claim has been put off, or the lease has gone to another table.
+        """
+
+
 class LeaseRecord:
     """The state of one lease; a client may hold ten thousand.
 
-    Changed by ``LeaseTable`` alone, under its lock; but anybody may set ``touched_at``.
+    Changed by ``LeaseTable`` alone, under its lock; but its holder sets ``touched_at`` and
+    ``busy``.
 
     Attributes:
         id: What the application knows the lease by. Servers know it by ``grant.id``, which is the
@@ -28,21 +44,32 @@ class LeaseRecord:
         reacquire: Claim the seats also after they were lost.
         may_borrow: Go on with a borrowed seat rather than be lost.
         is_converting: A loan that is asked for may have taken the seats over.
+        busy: How many computations count as activity just now.
+        error: Why the servers last gave this lease no seat; None since they have given one.
+        is_asked: A server may hold seats, or a place in its queue, under ``grant.id``, although the
+            lease has no seats from it.
+        queues: Claims join the queue of a full pool.
+        keeper: The `LeaseKeeper`; None for a lease that has no other source than its servers.
     """
 
     __slots__ = (
+        "busy",
         "claim_at",
         "confirmed_at",
         "count",
         "denial",
         "due_at",
+        "error",
         "grant",
         "holder",
         "id",
+        "is_asked",
         "is_converting",
+        "keeper",
         "lost_reason",
         "may_borrow",
         "phase",
+        "queues",
         "reacquire",
         "requested_ttl_s",
         "returned_id",
@@ -69,6 +96,10 @@ class LeaseRecord:
         self.count, self.requested_ttl_s = request.count, request.ttl_s
         self.reacquire, self.may_borrow, self.is_converting = reacquire, may_borrow, False
         self.touched_at, self.tried_at = inf, 0.0
+        self.busy = 0
+        self.is_asked = self.queues = False
+        self.error: PalError | None = None
+        self.keeper: Any = None
         self.phase = Phase.HELD
         self.lost_reason = self.denial = ""
         self.claim_at = 0.0
@@ -97,13 +128,14 @@ class LeaseRecord:
             holder=self.holder,
             nonce=grant.nonce,
             ttl_s=self.requested_ttl_s,
-            reclaim=grant,
+            reclaim=None if grant.is_local else grant,
         )
 
     @property
     def idle_at(self) -> float:
         """When the user will have been idle for longer than the master allows."""
-        return self.touched_at + self.grant.idle_s if self.grant.idle_s else inf
+        idle_s = self.grant.idle_s
+        return self.touched_at + idle_s if idle_s and not self.busy else inf
 
     def is_valid(self, now: float) -> bool:
         """Return whether the seat is held, computed from the clock: no thread has to notice."""

@@ -28,7 +28,7 @@ class LeaseEvent(Enum):
     OVERDUE = "overdue"  # a renewal was due T ago and is not confirmed
     UNKNOWN = "unknown"  # a current master does not know it (-41)
     EXPIRED = "expired"  # the local deadline passed
-    GRANTED = "granted"  # a claim was granted
+    GRANTED = "granted"  # a claim was granted, or another source has taken over
     REFUSED = "refused"  # a claim was refused, or not answered within T
     CLUSTER_REPLACED = "cluster replaced"  # another cluster answers at the triad's addresses
     IDLE = "idle"  # its user was idle for too long, so the seats are given back
@@ -42,6 +42,7 @@ TRANSITIONS: dict[tuple[Phase, LeaseEvent], Phase] = {
     (P.HELD, E.OVERDUE): P.SUSPECT,
     (P.HELD, E.UNKNOWN): P.CLAIMING,
     (P.HELD, E.EXPIRED): P.LOST,
+    (P.HELD, E.GRANTED): P.HELD,
     (P.HELD, E.CLUSTER_REPLACED): P.LOST,
     (P.HELD, E.IDLE): P.LOST,
     (P.HELD, E.BORROWED): P.HELD,
@@ -50,6 +51,7 @@ TRANSITIONS: dict[tuple[Phase, LeaseEvent], Phase] = {
     (P.SUSPECT, E.OVERDUE): P.SUSPECT,
     (P.SUSPECT, E.UNKNOWN): P.CLAIMING,
     (P.SUSPECT, E.EXPIRED): P.LOST,
+    (P.SUSPECT, E.GRANTED): P.HELD,
     (P.SUSPECT, E.CLUSTER_REPLACED): P.LOST,
     (P.SUSPECT, E.IDLE): P.LOST,
     (P.SUSPECT, E.BORROWED): P.HELD,

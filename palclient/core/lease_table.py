@@ -25,6 +25,8 @@ from palclient.core.protocol import (
 )
 from palclient.core.retry import JITTER, RandomSource
 from palclient.core.server_selection import Served
+from palclient.core.source_choice import Answer, read_answer
+from palclient.errors import PalError
 from palclient.events import Event, Lost, Reacquired, Recovered, Returned, Suspect
 from palclient.models import IDLE_REASON, Grant, LeaseState
 from palclient.values import replace
@@ -37,6 +39,10 @@ MAX_PENDING_RETURNS = 10_000
 CLAIM_PAUSE_S = 5.0
 # How long a claim waits for the return of the lease's former seats, which may be the last ones.
 AFTER_RETURN_S = 2.0
+# How long before the end of a local license a seat is claimed, so that no invalid moment is left.
+HANDOVER_S = 10.0
+# How often a lease looks for a seat that has the trial only because its servers gave none.
+TRIAL_PAUSE_S = 60.0
 
 # What most grants of a client have in common.
 COMMON_MEMBERS = ("version", "ttl_s", "renew_s", "granted_at", "node", "cluster", "waited_s")
@@ -47,7 +53,7 @@ ENDED = frozenset({"lease-unknown", "id-returned", REMOVED})
 
 
 class BorrowedLease(Protocol):
-    """A lease that uses a borrowed seat: no server renews it."""
+    """A lease that uses a borrowed seat or a local license: no server renews it."""
 
     record: LeaseRecord
     # The id under which the servers have lent the seat.
@@ -70,8 +76,8 @@ class LeaseTable:
         random: Spreads renewals and claims in time.
         emit: Called with each event; must not block.
         wake: Resumes the flows of ``renewal.py``; must not block.
-        find_loans: Called without the lock, with leases that are about to be lost. It calls
-            `move_to_loan` for those that have a borrowed seat.
+        find_sources: Called without the lock, with leases that are about to be lost. It moves
+            those that have another source at hand.
     """
 
     def __init__(
@@ -80,13 +86,13 @@ class LeaseTable:
         random: RandomSource,
         emit: Callable[[Event], None],
         wake: Callable[[], None],
-        find_loans: Callable[[Sequence[LeaseRecord]], None] = lambda _: None,
+        find_sources: Callable[[Sequence[LeaseRecord]], None] = lambda _: None,
     ) -> None:
         self.lock = lock
         self.random = random
         self.emit = emit
         self.wake = wake
-        self.find_loans = find_loans
+        self.find_sources = find_sources
         self.records: dict[str, LeaseRecord] = {}
         # By ``grant.id``, the keys of the few records in which the two differ.
         self._keys: dict[str, str] = {}
@@ -126,12 +132,17 @@ class LeaseTable:
         """Start renewing a lease that was just granted."""
         with self.lock:
             record.take(self._intern(record.grant), sent_at=record.confirmed_at)
-            self._schedule(record)
-            self.ttl_s = min(self.ttl_s or inf, record.ttl_s) if self.records else record.ttl_s
-            self.records[record.id] = record
+            self._insert(record)
             is_first = record.due_at < self.renews_at or record.suspect_at < self.changes_at
         if is_first:
             self.wake()
+
+    def _insert(self, record: LeaseRecord) -> None:
+        self._schedule(record)
+        self.ttl_s = min(self.ttl_s or inf, record.ttl_s) if self.records else record.ttl_s
+        self.records[record.id] = record
+        if record.grant.id != record.id:
+            self._keys[record.grant.id] = record.id
 
     def remove(self, lease_id: str) -> LeaseRecord | None:
         """Stop renewing a lease that its holder returns; None if it is not in the table."""
@@ -161,18 +172,23 @@ class LeaseTable:
         with self.lock:
             if self._pop(record.id) is None and record.id not in self.borrowed:
                 return None
-            before = record.phase
-            record.grant, record.valid_until, record.lost_reason = grant, until, ""
-            record.step(LeaseEvent.BORROWED)
-            self.borrowed[record.id] = lease
+            before, was_local = record.phase, record.grant.is_local
+            if record.is_asked:
+                self.give_up(record.grant.id, now=max(record.tried_at, record.confirmed_at))
+            record.grant, record.valid_until, record.error = grant, until, None
+            self._revive(record, LeaseEvent.BORROWED)
+            former, self.borrowed[record.id] = self.borrowed.get(record.id), lease
+        if was_local and former is not None:
+            former.end()
         self.wake()
-        if before not in RENEWABLE:
+        if was_local or before not in RENEWABLE:
             return [Reacquired(lease_id=record.id, grant=grant, same_seat=False)]
         return [Recovered(lease_id=record.id)] if before is Phase.SUSPECT else []
 
     def add_borrowed(self, lease_id: str, lease: BorrowedLease) -> None:
-        """Watch a lease that uses a borrowed seat."""
+        """Watch a lease that uses a borrowed seat or a local license."""
         with self.lock:
+            self._plan_handover(lease.record, lease.record.confirmed_at)
             self.borrowed[lease_id] = lease
         self.wake()
 
@@ -222,6 +238,81 @@ class LeaseTable:
             held = [record.grant.id for record in self.records.values()]
             dropped = [key for key in tuple(self.dropped) if key not in self.records]
             return tuple(dict.fromkeys([*held, *self.returns, *dropped]))
+
+    # --- from one source to another; the caller holds the lock, which a client's tables share ---
+
+    def has(self, record: LeaseRecord) -> bool:
+        """Return whether a lease is in this table."""
+        return record.id in self.records or record.id in self.borrowed
+
+    def has_id(self, record: LeaseRecord, checkout_id: str) -> bool:
+        """Return whether a lease of this table holds or claims seats under this id."""
+        is_local = record.grant.is_local and record.id in self.borrowed
+        return record.grant.id == checkout_id and (is_local or record.id in self.records)
+
+    def take_out(
+        self, record: LeaseRecord, now: float, *, keeps_id: bool = False
+    ) -> BorrowedLease | None:
+        """Take a lease from its source, and return its seats unless it ``keeps_id``.
+
+        Returns the use of a loan or local license, which the caller ends when it holds no lock.
+        """
+        was_served = self._pop(record.id) is not None
+        if (was_served or record.is_asked) and not keeps_id:
+            self.give_up(record.grant.id, now=now)
+        record.is_asked = False
+        return self.borrowed.pop(record.id, None)
+
+    def hold_granted(self, record: LeaseRecord, grant: Grant, sent_at: float) -> None:
+        """Renew the seats that a master has granted to a lease that was taken out."""
+        record.take(self._intern(grant), sent_at=sent_at)
+        record.error = None
+        self._revive(record, LeaseEvent.GRANTED)
+        self._insert(record)
+
+    def hold_local(self, use: BorrowedLease, grant: Grant, until: float, now: float) -> None:
+        """Let a lease that was taken out use a local license."""
+        record = use.record
+        record.grant, record.valid_until = grant, until
+        record.confirmed_at, record.ttl_s = now, grant.ttl_s
+        self._revive(record, LeaseEvent.GRANTED)
+        self.add_borrowed(record.id, use)
+
+    def hand_over(self, record: LeaseRecord, other: LeaseTable, now: float) -> bool:
+        """Move a lease with its source to another table; False if it is not in this one."""
+        if not self.has(record):
+            return False
+        use = self.take_out(record, now, keeps_id=not record.grant.is_local)
+        if use is None:
+            other._insert(record)
+        else:
+            # The other table may lead to the same servers, which refuse an id that was returned.
+            record.grant = replace(record.grant, id=_draw_id(self.random))
+            other.borrowed[record.id] = use
+        return True
+
+    def _revive(self, record: LeaseRecord, event: LeaseEvent) -> None:
+        """Make a lease valid with a new grant, and forget the claims that it needed until now."""
+        record.lost_reason = record.returned_id = record.denial = ""
+        record.is_asked = record.queues = False
+        record.step(event)
+
+    def _plan_handover(self, record: LeaseRecord, now: float) -> None:
+        """Say when a valid local license next looks for a seat."""
+        if not record.grant.is_local:
+            return
+        first_at = record.valid_until - min(HANDOVER_S, record.ttl_s / 2)
+        record.claim_at = first_at if now < first_at else now + self._draw_pause_s(record)
+        if record.grant.is_trial and read_answer(record.error) in {Answer.SILENT, Answer.FULL}:
+            record.claim_at = min(record.claim_at, now + TRIAL_PAUSE_S)
+
+    def note_error(self, record: LeaseRecord, error: PalError | None, now: float) -> None:
+        """Note why the servers gave no seat to a lease with a local license."""
+        with self.lock:
+            record.error = error
+            if record.is_valid(now):
+                self._plan_handover(record, now)
+        self.wake()
 
     # --- renewing ---
 
@@ -361,7 +452,11 @@ class LeaseTable:
                     record.step(LeaseEvent.OVERDUE)
                     events.append(Suspect(lease_id=lease_id, expires_in_s=record.valid_until - now))
             for record in self._list_borrowed():
-                if now >= record.valid_until:
+                if now >= record.valid_until and record.grant.is_local:
+                    reason = explain_end(record.grant)
+                    events.append(self._lose(record, LeaseEvent.EXPIRED, reason, claim_at=now))
+                    record.queues = True
+                elif now >= record.valid_until:
                     reason = explain_end(record.grant)
                     events.append(self._lose(record, LeaseEvent.EXPIRED, reason, claim_at=inf))
                     if record.reacquire and (lease := self.borrowed.pop(record.id, None)):
@@ -375,13 +470,16 @@ class LeaseTable:
 
     def _rescue_expired(self, now: float) -> None:
         with self.lock:
-            expired = [record for _, record in self._iter_renewable() if now >= record.valid_until]
+            held = [*(record for _, record in self._iter_renewable()), *self._list_borrowed()]
+            expired = [record for record in held if now >= record.valid_until]
         if expired:
-            self.find_loans(expired)
+            self.find_sources(expired)
 
     def _give_back(self, record: LeaseRecord, checkout_id: str, now: float) -> None:
         """Return the seats of a lost lease, and prepare it to claim others under a new id."""
-        self.give_up(checkout_id, now=now)
+        if checkout_id:
+            self.give_up(checkout_id, now=now)
+        record.is_asked, record.queues = False, True
         self._keys.pop(record.grant.id, None)
         record.grant = replace(record.grant, id=_draw_id(self.random))
         self._keys[record.grant.id] = record.id
@@ -432,8 +530,16 @@ class LeaseTable:
                     and record.tried_at < record.idle_at
                 )
             ]
+            unserved = (lease.record for lease in tuple(self.borrowed.values()))
+            claims += [record for record in unserved if record.grant.is_local and record.reacquire]
             first = min(claims, key=self._get_claim_time, default=None)
             return (inf, None) if first is None else (self._get_claim_time(first), first)
+
+    def is_claimed(self, record: LeaseRecord) -> bool:
+        """Return whether seats are claimed again and again for a lease that is not valid."""
+        with self.lock:
+            is_wanted = record.reacquire and record.claim_at < inf
+            return is_wanted and self.has_id(record, record.grant.id)
 
     def _get_claim_time(self, record: LeaseRecord) -> float:
         is_back = record.returned_id and record.returned_id not in self.returns
@@ -441,17 +547,17 @@ class LeaseTable:
 
     def accept_claim(self, record: LeaseRecord, served: Served, granted: Granted) -> None:
         """Hold a lease again whose claim was granted."""
-        grant = granted.grant
+        grant, local = granted.grant, None
         with self.lock:
             # The same fencing token: nobody else had the seat in between.
             same_seat = (grant.cluster, grant.seq) == (record.grant.cluster, record.grant.seq)
-            is_tracked = self._find(grant.id) is not None
+            is_tracked = self.has_id(record, grant.id)
             if is_tracked:
-                record.returned_id = ""
-                record.step(LeaseEvent.GRANTED)
-                record.take(self._intern(grant), sent_at=served.sent_at)
-                self._schedule(record)
+                local = self.take_out(record, served.now, keeps_id=True)
+                self.hold_granted(record, grant, served.sent_at)
         if is_tracked:
+            if local is not None:
+                local.end()
             self.emit(Reacquired(lease_id=record.id, grant=grant, same_seat=same_seat))
             self.wake()
         else:
@@ -459,19 +565,38 @@ class LeaseTable:
             self.give_up(grant.id, now=served.now)
 
     def refuse_claim(
-        self, record: LeaseRecord, reason: str, *, now: float, is_final: bool, denial: str = ""
+        self,
+        record: LeaseRecord,
+        reason: str,
+        *,
+        now: float,
+        is_final: bool,
+        denial: str = "",
+        error: PalError | None = None,
+        pause_s: float | None = None,
     ) -> None:
-        """Process a claim that was refused or not answered; a final one is not repeated."""
-        claim_at = inf if is_final else now + self._draw_pause_s(record)
+        """Process a claim that was refused, queued or not answered; a final one is not repeated."""
+        if record.phase in RENEWABLE:
+            # Its local license has not ended yet, or ``refresh()`` has found a source meanwhile.
+            if record.grant.is_local:
+                self.note_error(record, error, now)
+            return
+        claim_at = inf if is_final else now + (pause_s or self._draw_pause_s(record))
+        record.error = error
         if not is_final:
-            self.find_loans([record])
+            self.find_sources([record])
         with self.lock:
-            if record.id not in self.records:
+            if not self.has(record) or record.phase in RENEWABLE:
                 return
             record.returned_id, record.tried_at = "", now
             was_claiming = record.phase is Phase.CLAIMING
+            if record.grant.is_local:
+                reason = record.lost_reason
             lost = self._lose(record, LeaseEvent.REFUSED, reason, claim_at=claim_at)
             record.denial = denial
+            if record.is_asked and now >= record.idle_at:
+                # The user has gone again, and the next free seat would go to this place.
+                self._give_back(record, record.grant.id, now)
         if was_claiming:
             self.emit(lost)
 
@@ -490,6 +615,8 @@ class LeaseTable:
                 self.emit(Returned(lease_id=lease_id, confirmed=False))
             elif lease := self.remove_borrowed(lease_id):
                 lease.forget()
+                if lease.record.is_asked:
+                    self.give_up(lease.record.grant.id, now=now)
         with self.lock:
             self.returns = {key: until for key, until in self.returns.items() if now < until}
             return tuple(self.returns)[:MAX_IDS]

@@ -2,7 +2,8 @@
 
 - ``keep_renewing`` renews leases in batches, at 0.9 to 1.0 of ttl/3;
 - ``keep_watching`` reports leases that become suspect, or end;
-- ``keep_claiming`` claims seats again that the master does not know, or that were lost;
+- ``keep_claiming`` claims seats again that the master does not know, or that were lost, and seats
+  that take over from a local license;
 - ``keep_returning`` repeats returns until a master confirms them.
 
 The renewal thread runs them side by side; ``LeaseTable.wake`` resumes those that wait.
@@ -11,17 +12,20 @@ The renewal thread runs them side by side; ``LeaseTable.wake`` resumes those tha
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 
-from palclient.core.checkout import give_back, sleep
+from palclient.core.checkout import LEAST_POLL_S, give_back, sleep
+from palclient.core.error_messages import explain_no_seat
 from palclient.core.flow import Flow, Step
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.lease_timing import LONGEST_ATTEMPT_S, MOST_TWELFTHS, attempt_s
-from palclient.core.protocol import Granted, Problem, Renewed, RenewRequest
+from palclient.core.protocol import Granted, Problem, Queued, Renewed, RenewRequest
 from palclient.core.retry import RetryPolicy
 from palclient.core.routing import ask_master
 from palclient.core.server_selection import RequestContext, Served, Unanswered
+from palclient.events import Waiting
 from palclient.values import replace
 
 # One attempt to return what is left.
@@ -108,37 +112,50 @@ def keep_claiming(leases: LeaseTable, context: RequestContext, *, now: float) ->
         if record is None or claim_at > now:
             event = yield Step(wake_at=_as_wake_time(claim_at))
             now = event.now
-        else:
+        elif not record.grant.is_local or record.keeper.prepare_claim(record):
             now = yield from _claim(record, leases, make_renewal_context(context, leases), now)
 
 
 def _claim(
     record: LeaseRecord, leases: LeaseTable, context: RequestContext, now: float
 ) -> Flow[float]:
-    request = record.request()
+    request = replace(record.request(), queue=record.queues)
     # The first claim has a short deadline: the holder does not know yet whether it has the seat.
     failures = 0 if record.phase is Phase.CLAIMING else MOST_TWELFTHS
     round_trip_s = context.knowledge.topology.round_trip_s
     deadline = now + attempt_s(context.ttl_s, failures, round_trip_s)
+    # Set before the request, since the lease may be returned or moved while it is on its way.
+    was_asked, record.is_asked = record.is_asked, True
     ended = yield from ask_master(request, context, now=now, deadline=deadline)
-    if isinstance(ended, Unanswered):
-        reason = "the master lost it, and no master answered when it was claimed again"
-        leases.refuse_claim(record, reason, now=ended.now, is_final=False)
-        if ended.may_have_acted and not record.reacquire:
-            # Nobody will claim it again, and the seat must not stay taken.
-            leases.give_up(request.id, now=ended.now)
-    elif isinstance(ended.reply, Granted):
-        if wrong := request.mismatch(ended.reply.grant):
+    reply = None if isinstance(ended, Unanswered) else ended.reply
+    if isinstance(ended, Served) and isinstance(reply, Granted):
+        if wrong := request.mismatch(reply.grant):
             leases.refuse_claim(record, wrong, now=ended.now, is_final=True)
             leases.give_up(request.id, now=ended.now)
         else:
-            leases.accept_claim(record, ended, ended.reply)
-    elif isinstance(ended.reply, Problem):
-        name, words = ended.reply.name, ended.reply.words
-        is_final = name == "id-returned"
-        leases.refuse_claim(record, words, now=ended.now, is_final=is_final, denial=name)
+            leases.accept_claim(record, ended, reply)
+        return ended.now
+    if not leases.has_id(record, request.id):
+        return ended.now
+    record.is_asked &= was_asked or ended.may_have_acted or isinstance(reply, Queued)
+    error = explain_no_seat(request, ended, master_answered=False)
+    refuse = partial(leases.refuse_claim, record, now=ended.now, error=error)
+    if reply is None:
+        refuse(
+            "the master lost it, and no master answered when it was claimed again", is_final=False
+        )
+        if ended.may_have_acted and not record.reacquire:
+            # Nobody will claim it again, and the seat must not stay taken.
+            leases.give_up(request.id, now=ended.now)
+    elif isinstance(reply, Queued):
+        leases.emit(Waiting(lease_id=record.id, position=reply.position, of=reply.of))
+        reason = f"all seats are taken; it is at place {reply.position} of {reply.of} in the queue"
+        pause_s = max(LEAST_POLL_S, reply.poll_s)
+        refuse(reason, is_final=False, denial="seats-taken", pause_s=pause_s)
+    elif isinstance(reply, Problem):
+        refuse(reply.words, is_final=reply.name == "id-returned", denial=reply.name)
     else:
-        leases.refuse_claim(record, "unexpected answer to a claim", now=ended.now, is_final=False)
+        refuse("unexpected answer to a claim", is_final=False)
     return ended.now
 
 

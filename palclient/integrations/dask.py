@@ -57,6 +57,7 @@ class SeatPlugin(WorkerPlugin):
             Dask kills workers without a warning.
         access_key: As for ``checkout``; by default that of the worker's machine.
         license_file: As for ``checkout``; a path on the worker's machine.
+        trial_file: The same.
     """
 
     def __init__(
@@ -74,6 +75,7 @@ class SeatPlugin(WorkerPlugin):
         ttl: float = SHORT_TTL_S,
         access_key: str | None = None,
         license_file: str | os.PathLike[str] | None = None,
+        trial_file: str | os.PathLike[str] | None = None,
     ) -> None:
         self.name = f"palclient-{feature}"
         self._arguments = {
@@ -88,6 +90,7 @@ class SeatPlugin(WorkerPlugin):
             "publisher_keys": publisher_keys,
             "access_key": parse_access_key(access_key),
             "license_file": license_file,
+            "trial_file": trial_file,
             "ttl": ttl,
             "offline": "auto",
         }

@@ -71,7 +71,8 @@ class SeatBudget:
         seats: The highest number of seats, from 1.
         wait: Seconds to wait for the first seat while all are taken; None means no limit.
         arguments: As for ``checkout``: ``version``, ``servers``, ``ini``, ``timeout``,
-            ``publisher_keys``, ``access_key``, ``license_file`` and ``ttl`` (30 s by default).
+            ``publisher_keys``, ``access_key``, ``license_file``, ``trial_file`` and ``ttl`` (30 s
+            by default).
 
     Raises:
         PalError: What ``checkout`` raises, if there is no first seat.

@@ -45,6 +45,7 @@ class HeldSeats:
         publisher_keys: Public keys of the publisher of the application.
         access_key: The key for servers that demand one.
         license_file: A local license, which is tried before the servers.
+        trial_file: A trial, which is used last.
         arguments: Further arguments of ``Client.checkout``.
 
     Raises:
@@ -65,6 +66,7 @@ class HeldSeats:
         publisher_keys: Collection[str] = (),
         access_key: str | AccessKey | None = None,
         license_file: Any = None,
+        trial_file: Any = None,
         **arguments: Any,
     ) -> None:
         if type(limit) is not int or limit < 1:
@@ -80,6 +82,7 @@ class HeldSeats:
             publisher_keys=publisher_keys,
             access_key=access_key,
             license_file=license_file,
+            trial_file=trial_file,
             on_event=lambda _: on_change(),
         )
         self._closing = threading.Event()

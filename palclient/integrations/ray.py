@@ -59,7 +59,8 @@ class SeatBudget:
         wait: Seconds to wait for the first seat while all are taken; None means no limit.
         loan_s: Seconds after which the seat of a killed or paused task is lent again.
         arguments: As for ``checkout``: ``version``, ``servers``, ``ini``, ``timeout``,
-            ``publisher_keys``, ``access_key``, ``license_file`` and ``ttl`` (30 s by default).
+            ``publisher_keys``, ``access_key``, ``license_file``, ``trial_file`` and ``ttl`` (30 s
+            by default).
 
     Raises:
         PalError: What ``checkout`` raises, if there is no first seat.

@@ -94,10 +94,15 @@ def unregister(owner: SeatOwner) -> None:
     _cancellers.pop(owner, lambda: None)()
 
 
+def list_seat_owners() -> list[SeatOwner]:
+    """Return the objects of this process that may hold seats."""
+    return list(_seat_owners)
+
+
 def close_all() -> None:
     """Return all seats within 2 s, without raising. KeyboardInterrupt ends this at once."""
     with suppress(KeyboardInterrupt):
-        close_each(list(_seat_owners))
+        close_each(list_seat_owners())
 
 
 def close_each(owners: list[SeatOwner], each_s: float = EXIT_S) -> None:

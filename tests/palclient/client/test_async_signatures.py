@@ -18,7 +18,7 @@ RENAMED = {
 }  # as everywhere on asyncio
 AWAITED = {
     *("status", "usage", "borrow", "borrowed", "return_borrowed", "aclose"),
-    *("wait_lost", "checkin", "__aenter__", "__aexit__"),
+    *("refresh", "wait_lost", "checkin", "__aenter__", "__aexit__"),
 }
 PAIRS = [(palclient.Client, palclient.AsyncClient), (palclient.Lease, palclient.AsyncLease)]
 

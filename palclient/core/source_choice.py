@@ -1,0 +1,118 @@
+"""Where a lease gets its seats from: a local license, the servers, a loan, or the trial.
+
+A checkout, ``refresh()`` and a lease whose source has ended all ask `choose_source`, try what it
+names, and ask again, until a source gives seats or none is left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from enum import Enum
+
+from palclient.errors import (
+    CheckoutDenied,
+    ConfigError,
+    FeatureNotLicensed,
+    IniError,
+    LocalLicenseRefused,
+    PalError,
+    SeatsTaken,
+    TriadUnavailable,
+)
+from palclient.values import Value
+
+
+class Source(Enum):
+    """What can give a lease its seats."""
+
+    FILE = "file"  # ``license_file``
+    SERVER = "server"  # a seat that is free now
+    QUEUE = "queue"  # a seat for which the caller waits
+    LOAN = "loan"
+    TRIAL = "trial"  # ``trial_file``, and with it the trial lines of ``license_file``
+
+
+class Answer(Enum):
+    """Why the servers gave no seat."""
+
+    UNSET = "unset"  # no server is set
+    SILENT = "silent"  # no master answered
+    UNLICENSED = "unlicensed"  # the master has no license for the feature and version
+    NOT_BOUGHT = "not bought"  # no server has the publisher's license, so none counts as master
+    FULL = "full"
+    DENIED = "denied"  # any other denial, or a wrong setting
+
+
+_ALLOW_LOAN = frozenset({Answer.SILENT, Answer.NOT_BOUGHT, Answer.FULL})
+_ALLOW_TRIAL = frozenset({Answer.UNSET, Answer.SILENT, Answer.UNLICENSED, Answer.NOT_BOUGHT})
+# With these causes, ``license_file`` has nothing that was bought for the feature.
+_NOTHING_BOUGHT = frozenset({"missing", "no-line"})
+
+
+class Terms(Value):
+    """What a lease may use.
+
+    Attributes:
+        has_file: The program has passed ``license_file``.
+        has_trial: The program has passed ``trial_file``.
+        has_loans: The user has borrowed seats, of whatever feature.
+        offline: As the argument of ``checkout``.
+        may_wait: The caller waits in the queue of a full pool.
+        held: The source of the lease, if the lease is valid.
+    """
+
+    has_file: bool = False
+    has_trial: bool = False
+    has_loans: bool = False
+    offline: str = "auto"
+    may_wait: bool = False
+    held: Source | None = None
+
+
+def choose_source(terms: Terms, tried: Collection[Source], answer: Answer | None) -> Source | None:
+    """Return the source to try next; None if none is left.
+
+    ``answer`` is the latest one of the servers, or None if they have not been asked.
+    """
+    # A valid seat is not given up for a loan, and nothing that was paid for is for a trial.
+    may_borrow = terms.has_loans and terms.offline != "never" and terms.held is not Source.SERVER
+    may_try = terms.has_trial and terms.held in {None, Source.TRIAL}
+    # Nobody waits in the queue while a seat of their own is unused, or behind their own seat.
+    queues_at_once = terms.may_wait and not may_borrow and terms.held is not Source.SERVER
+    ranking = (
+        (Source.FILE, terms.has_file),
+        # A lease that has its loan must not take a second seat from the pool.
+        (Source.LOAN, terms.held is Source.LOAN or (may_borrow and terms.offline == "prefer")),
+        (Source.QUEUE if queues_at_once else Source.SERVER, answer is None),
+        (Source.LOAN, may_borrow and answer in _ALLOW_LOAN),
+        (Source.QUEUE, terms.may_wait and answer is Answer.FULL),
+        (Source.TRIAL, may_try and answer in _ALLOW_TRIAL),
+    )
+    return next((source for source, is_open in ranking if is_open and source not in tried), None)
+
+
+def read_answer(error: PalError | None) -> Answer | None:
+    """Return what the error of a request for seats means for the choice; None for no error."""
+    if isinstance(error, ConfigError):
+        # An IniError without a line is about a file that is missing or has no SERVERNAME.
+        is_unset = error.reason == "no-server" or (isinstance(error, IniError) and not error.line)
+        return Answer.UNSET if is_unset else Answer.DENIED
+    if isinstance(error, FeatureNotLicensed | TriadUnavailable):
+        return Answer.NOT_BOUGHT if isinstance(error, FeatureNotLicensed) else Answer.SILENT
+    if isinstance(error, SeatsTaken):
+        return Answer.FULL
+    if isinstance(error, CheckoutDenied):
+        is_unlicensed = error.reason in {"feature-unknown", "version-not-covered"}
+        return Answer.UNLICENSED if is_unlicensed else Answer.DENIED
+    return None if error is None else Answer.DENIED
+
+
+def choose_refusal(
+    of_file: LocalLicenseRefused | None, of_trial: LocalLicenseRefused | None, answer: Answer | None
+) -> LocalLicenseRefused | None:
+    """Return the refusal that the user is told of when no source gave seats.
+
+    The trial counts only if nothing was bought. A site whose servers are down may have bought.
+    """
+    may_have_bought = answer is Answer.SILENT or (of_file and of_file.cause not in _NOTHING_BOUGHT)
+    return of_file if may_have_bought else of_trial or of_file
