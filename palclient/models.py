@@ -247,7 +247,8 @@ class FeatureUsage(Value):
 
     ``in_use`` includes the seats that are ``lingering``, but not those that are only reserved.
     ``queue`` and ``reservations`` are empty if the server sends only their numbers. ``expires`` is
-    a date or ``permanent``; ``note`` says why a feature has no seats to count.
+    a date or ``permanent``; ``note`` says why a feature has no seats to count. ``orders``
+    names, for people, the license lines that share ``total``, if the server combines rival orders.
     """
 
     feature: str
@@ -263,6 +264,7 @@ class FeatureUsage(Value):
     vendor: str = ""
     expires: str = ""
     note: str = ""
+    orders: str = ""
 
 
 class Counters(Value):

@@ -259,6 +259,8 @@ def _print_pool(pool: FeatureUsage) -> None:
     counts = "".join(f", {count} {word}" for word, count in more.items() if count)
     seats = pool.note or f"{pool.in_use} of {pool.total} in use{counts}"
     print_result(printable(f"{pool.feature}: {seats}"))
+    if pool.orders:
+        print_result(printable(f"  out of {pool.orders}"))
     for entry in pool.reservations:
         print_result(printable(f"  {entry.count} reserved for {entry.type} {entry.name}"))
 
@@ -316,6 +318,7 @@ def _encode_usage(pool: FeatureUsage) -> dict[str, object]:
         "vendor": pool.vendor,
         "expires": pool.expires,
         "note": pool.note,
+        **({"orders": pool.orders} if pool.orders else {}),
         "total": pool.total,
         "in_use": pool.in_use,
         "reserved": pool.reserved,

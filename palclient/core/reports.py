@@ -342,6 +342,7 @@ def _read_feature(value: Any) -> FeatureUsage:
         version=read_printable(pool, "version", ""),
         vendor=read_printable(pool, "vendor", ""),
         expires=read_printable(pool, "expires", ""),
+        orders=read_printable(pool, "orders", ""),
     )
 
 

@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from palclient import cli
 from tests.console import Visitor, hidden, set_password, words
 from tests.servers import DAY_S, new_id
 
@@ -36,7 +37,7 @@ def test_the_overview_has_what_status_and_usage_have(server):
     assert server.ask("GET", "/").problem == "bad-request", "programs get no page"
 
 
-def test_the_overview_shows_rival_orders_line_by_line(server):
+def test_the_overview_and_status_show_rival_orders_line_by_line(server, capsys):
     server.write_license(F="permanent 10")
     upgrade = f"FEATURE F {server.vendor} 2.0 31-dec-2098 2 SIGN=0123ABCD\n"
     server.license.with_name("upgrade.lic").write_text(upgrade)
@@ -45,7 +46,9 @@ def test_the_overview_shows_rival_orders_line_by_line(server):
     assert "0 of 10 in use" in page
     assert "F 2.0 2 (of 10 that the orders share) 2098-12-31" in page
     assert "upgrade.lic" not in Visitor(server).get().body
-    assert server.pool()["orders"] == "10 of version 1.0 and 2 of version 2.0 until 2098-12-31"
+    assert cli.main(["status", "--usage", "--timeout=30", "--servers", server.servername]) == 0
+    orders = "out of 10 of version 1.0 and 2 of version 2.0 until 2098-12-31"
+    assert f"F: 0 of 10 in use\n  {orders}\n" in capsys.readouterr().out
 
 
 def test_only_the_administrator_sees_more_than_the_usage_report(server, admin):
