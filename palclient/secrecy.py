@@ -17,8 +17,8 @@ LEAST_CHARACTERS = 16  # of an access key
 # The patterns are compiled at their first use, since most programs never need them.
 PRIVATE_KEY = (
     # PEM, also with escaped line ends, or cut off.
-    r"-*BEGIN[A-Z0-9 ]{0,30} PRIVATE KEY-----"
-    r"(?:(?s:.){0,20000}?END[A-Z0-9 ]{0,30} PRIVATE KEY-*"
+    r"-{0,5}BEGIN[A-Z0-9 ]{0,30} PRIVATE KEY-----"
+    r"(?:(?:[^-]|-(?!----)){0,20000}-----END[A-Z0-9 ]{0,30} PRIVATE KEY-*"
     r"|(?:(?:\s|\\[rn]){0,80}[A-Za-z0-9+/=]{16,}+)+)"
     # An Ed25519 key: without the lines around it, in Base64 once more, and as the repr of DER.
     r"|MC4CAQAwBQYDK2Vw[A-Za-z0-9+/=]*+|LS0tLS1CRUdJTiBQUklWQVRF[A-Za-z0-9+/=]*+"
@@ -32,7 +32,9 @@ _HEXADECIMAL = (
     r"[0-9a-fA-F]{32,48}(?![\w/-]|\\[^nr]|\.[\w.])"
 )
 # A random key that was taken for a host name, which is written in lower case.
-_LOWERED = r"(?<![\w/\\.-])(?=[a-z0-9]*[g-z])(?=(?:[a-z]*[0-9]+[a-z]){3})[a-z0-9]{24,}(?![\w/\\-])"
+_LOWERED = (
+    r"(?<![\w/\\.-])(?=[0-9a-f]*+[g-z])(?=(?:[a-z]*+[0-9]++[a-z]){3})[a-z0-9]{24,}+(?![\w/\\-])"
+)
 _WORDS = (r"[A-Za-z0-9+/_-]{20,}=*", r"[A-Za-z0-9+_-]{20,}=*")
 _KNOWN_LIMIT = 1000
 

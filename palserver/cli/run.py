@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Any
 
 from palclient.errors import ConfigError
+from palclient.secrecy import LEAST_CHARACTERS
 from palserver.cli import etcd_config, settings_file
 from palserver.cli.arguments import Parser, add_license, add_state_dir, path
 from palserver.install import systemd
 from palserver.model.roles import ROLES
-from palserver.site.access_keys import LEAST_CHARACTERS
 from palserver.site.settings import DEFAULT_TTL_S, DEFAULT_WARN_DAYS, Origin, Settings
 from palserver.state.state_folder import default_state_dir
 from palserver.triad.member_config import DEFAULT_PORT
