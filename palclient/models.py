@@ -90,6 +90,7 @@ class Grant(Value):
     served. ``granted_at`` is RFC 3339, in UTC, as is ``borrowed_until``, which is empty unless the
     seats are borrowed. ``license_expires`` (``2030-12-31``; empty for none) and ``vendor_string``
     are those of their license line. ``idle_s`` is how long the user may be idle; 0 for no limit.
+    ``borrow_limit_s`` is the longest loan for this holder; None if the server does not say.
     ``is_local``: the seats are from a license file on this computer, not from a server.
     ``is_trial``: that license is a trial.
     """
@@ -114,6 +115,7 @@ class Grant(Value):
     idle_s: float = 0.0
     is_local: bool = False
     is_trial: bool = False
+    borrow_limit_s: float | None = None
 
 
 class BorrowedSeat(Value):

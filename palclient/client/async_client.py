@@ -245,6 +245,11 @@ class AsyncLease(BaseLease):
         session = self._session
         return await run(self._borrow_flow(for_s, timeout), session.transport, session.runs)
 
+    async def return_borrowed(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> None:
+        """End the loan that this lease uses, and go on. See `Lease.return_borrowed`."""
+        session = self._session
+        await run(self._return_borrowed_flow(timeout), session.transport, session.runs)
+
     async def checkin(self, *, wait: bool = True) -> None:
         """Return the seats. See `Lease.checkin`."""
         session = self._session

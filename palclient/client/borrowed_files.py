@@ -1,15 +1,36 @@
-"""The files of borrowed seats, in the state directory of the user."""
+"""The files of borrowed seats, in the state directory of the user.
+
+A loan keeps the name of its files when an extension gives it another id:
+
+- ``NAME.json`` is the `SeatFile`, and ``NAME.notes`` has the `LoanNotes`.
+- ``NAME.lock`` is locked by the programs that use the seat, and by the one that returns it.
+  Programs that share the seat have shared locks, and the file then names their group. Earlier
+  releases know this lock, so they neither use nor return a seat that is in use.
+- ``NAME.change`` is locked by the program that writes the first two, for as long as it waits for
+  the answer of a server.
+"""
 
 from __future__ import annotations
 
 import os
 import platform
-from collections.abc import Iterator
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
+from weakref import WeakSet
 
 from palclient.atomic_write import create_file, discard, replace_file
-from palclient.core.borrowing import Owner, SeatFile, read_seat_file
+from palclient.core.borrowing import (
+    Extension,
+    LoanNotes,
+    Owner,
+    SeatFile,
+    read_notes,
+    read_seat_file,
+)
 from palclient.errors import ConfigError, explain
 from palclient.file_in_use import open_when_free
 from palclient.folders import find_borrowed_directory
@@ -21,6 +42,7 @@ from palclient.platforms.machine import read_machine_id, read_user_id
 MAX_BYTES = 4 * 1024 * 1024
 # Our own limit, far above real use; further files are ignored.
 MAX_FILES = 1000
+JOIN_TRIES, JOIN_PAUSE_S = 50, 0.01
 GONE = "it was returned"
 
 
@@ -45,13 +67,57 @@ def _read_address() -> str:
     return next((each.hostid.lower() for each in read_uuid_ids()), platform.node())
 
 
+class _FileLock:
+    """A lock that ends with its process. Where files cannot be locked, everybody gets it."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.file: BinaryIO | None = None
+
+    def acquire(self, *, shared: bool = False) -> bool:
+        """Give up what is held, and try to get the lock. Does not wait."""
+        self.release()
+        try:
+            file = open(self.path, "a+b", buffering=0)  # noqa: SIM115 - open while it is held
+        except OSError:
+            return True  # a directory that cannot be written
+        if try_lock(file, shared=shared) is False:
+            file.close()
+            return False
+        self.file = file
+        _held_locks.add(self)
+        return True
+
+    def release(self) -> None:
+        file, self.file = self.file, None
+        if file is not None:
+            file.close()
+
+
+_held_locks: WeakSet[_FileLock] = WeakSet()
+
+
+def _release_in_child() -> None:
+    """Close a forked child's copies of the files, which would keep them locked until it ends."""
+    for lock in tuple(_held_locks):
+        lock.release()
+
+
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_release_in_child)
+
+
 class StoredSeat:
-    """The file of a borrowed seat. ``content`` is why it cannot be read, if it cannot."""
+    """The files of a borrowed seat. ``content`` is why it cannot be read, if it cannot."""
 
     def __init__(self, path: Path, content: SeatFile | str) -> None:
         self.path = path
         self.content = content
-        self._lock: BinaryIO | None = None
+        # The group with which the seat was last locked for shared use; empty for none.
+        self.group = ""
+        self._notes_path = path.with_suffix(".notes")
+        self._use = _FileLock(path.with_suffix(".lock"))
+        self._change = _FileLock(path.with_suffix(".change"))
 
     @property
     def seat(self) -> SeatFile:
@@ -60,63 +126,150 @@ class StoredSeat:
             raise ConfigError(f"{self.path}: {self.content}.", path=str(self.path))
         return self.content
 
+    def reread(self) -> None:
+        """Read ``content`` again: another program may have returned or extended the loan."""
+        self.content = _read_content(self.path)
+
     def write(self, content: SeatFile) -> None:
-        """Write the file atomically. Raises ConfigError."""
-        try:
-            make_private_directory(self.path.parent)
-            write = replace_file if self.path.exists() else create_file
-            write(str(self.path), content.encode())
-        except OSError as error:
-            raise ConfigError(
-                f"{self.path}: the borrowed seat cannot be written: {explain(error)}.",
-                path=str(self.path),
-                advice="Borrowing needs a directory that you can write to, with free space.",
-            ) from error
+        """Write the file atomically, after `begin_change`. Raises ConfigError."""
+        _write(self.path, content.encode())
         self.content = content
 
-    def remove(self) -> None:
-        """Remove the file, and release the seat."""
-        # Under the lock: whoever gets it next must find the file gone.
-        discard(str(self.path))
-        self.release()
-        discard(str(self._lock_path))
+    def read_notes(self) -> LoanNotes | None:
+        """Return the notes; None if there are none, as for a loan of an earlier release."""
+        try:
+            with open_when_free(str(self._notes_path)) as file:
+                return read_notes(file.read(MAX_BYTES))
+        except OSError:
+            return None
 
-    @property
-    def _lock_path(self) -> Path:
-        return self.path.with_suffix(".lock")
+    def read_extension(self) -> Extension | None:
+        """Return the extension that is not settled, if there is one."""
+        notes = self.read_notes()
+        return None if notes is None else notes.extension
+
+    def write_notes(self, notes: LoanNotes) -> None:
+        """Write the notes atomically, after `begin_change`. Raises ConfigError."""
+        _write(self._notes_path, notes.encode())
+
+    def remove(self) -> None:
+        """Remove the files, and release the seat."""
+        # Under the locks: whoever gets one next must find the file gone.
+        discard(str(self.path))
+        discard(str(self._notes_path))
+        self.release()
+        discard(str(self._use.path))
+        discard(str(self._change.path))
+        self.content = GONE
+
+    def begin_change(self) -> bool:
+        """Become the only one who writes the files, and read them again; False if another is."""
+        return self._acquire(self._change)
+
+    def end_change(self) -> None:
+        """Let others write the files."""
+        self._change.release()
+
+    def update(self, change: Callable[[SeatFile], SeatFile]) -> None:
+        """Rewrite the file, unless it is gone or a change is open. Raises ConfigError."""
+        other = StoredSeat(self.path, self.content)
+        try:
+            if other.begin_change() and isinstance(other.content, SeatFile):
+                other.write(change(other.content))
+        finally:
+            other.release()
 
     def take(self) -> bool:
-        """Take the seat for this process; return False if it is in use.
+        """Become the only user of the seat, and read the file again; False if it is in use."""
+        return self._acquire(self._use)
 
-        ``content`` is read again, since the last holder of the lock may have returned the seat.
-        """
-        try:
-            file = open(self._lock_path, "ab")  # noqa: SIM115 - open while the seat is used
-        except OSError:
-            # A directory that cannot be written cannot be locked either.
-            self.content = _read_content(self.path)
-            return True
-        if try_lock(file) is False:
-            file.close()
+    def _acquire(self, lock: _FileLock, *, shared: bool = False) -> bool:
+        if not lock.acquire(shared=shared):
             return False
-        self._lock = file
-        self.content = _read_content(self.path)
-        if self.content is GONE:
-            self.remove()
+        self.reread()
+        # On Windows a file is also missing for a moment while a change replaces it.
+        if self.content is GONE and (lock is self._change or self.begin_change()):
+            if self.content is GONE:
+                self.remove()
+            elif lock is not self._change:
+                self.end_change()
         return True
 
+    def share(self, group: str) -> bool:
+        """After `take`, admit the programs of this group. False if the seat was lost to another."""
+        file = self._use.file
+        if file is None or not group:
+            return True
+        try:
+            file.truncate(0)
+            file.write(group.encode())
+        except OSError:
+            return True  # the disk is full: nobody is admitted
+        return self.join(group)
+
+    def join(self, group: str) -> bool:
+        """Use the seat beside the programs that have admitted this group; False if none have."""
+        if not group:
+            return False
+        # Programs that start together meet one that is between `take` and `share`.
+        for _ in range(JOIN_TRIES):
+            if self._acquire(self._use, shared=True):
+                self.group = group
+                if (file := self._use.file) is None:
+                    return True
+                file.seek(0)
+                if file.read(len(group) + 1) == group.encode():
+                    return True
+                break
+            time.sleep(JOIN_PAUSE_S)
+        self._use.release()
+        return False
+
     def release(self) -> None:
-        """Unlock the seat for other programs."""
-        if self._lock is not None:
-            self._lock.close()
-            self._lock = None
+        """Unlock the seat and its files for other programs."""
+        self._use.release()
+        self._change.release()
 
 
-def new_file(content: SeatFile) -> StoredSeat:
-    """Write the file of a new seat. Raises ConfigError."""
+def _write(path: Path, content: bytes) -> None:
+    try:
+        make_private_directory(path.parent)
+        write = replace_file if path.exists() else create_file
+        write(str(path), content)
+    except OSError as error:
+        raise ConfigError(
+            f"{path}: the borrowed seat cannot be written: {explain(error)}.",
+            path=str(path),
+            advice="Borrowing needs a directory that you can write to, with free space.",
+            reason="loan-not-saved",
+        ) from error
+
+
+def new_file(content: SeatFile, notes: LoanNotes) -> StoredSeat:
+    """Write the files of a new seat, and hold both of its locks. Raises ConfigError."""
     stored = StoredSeat(get_directory() / f"{content.id}.json", content)
-    stored.write(content)
+    with suppress(OSError):  # `write` reports it
+        make_private_directory(stored.path.parent)
+    # Lock first: another program returns an unconfirmed seat that it finds unlocked.
+    stored._use.acquire()  # noqa: SLF001
+    stored._change.acquire()  # noqa: SLF001
+    try:
+        stored.write(content)
+        stored.write_notes(notes)
+    except BaseException:
+        stored.remove()
+        raise
     return stored
+
+
+def remove_leftovers() -> None:
+    """Remove the notes of loans that an earlier release has returned, which knows no notes."""
+    with suppress(ConfigError):
+        for notes in get_directory().glob("*.notes"):
+            if not os.path.lexists(path := notes.with_suffix(".json")):
+                stored = StoredSeat(path, GONE)
+                stored.begin_change()  # it removes the files of a seat that is gone
+                stored.release()
 
 
 def read_seats() -> Iterator[StoredSeat]:

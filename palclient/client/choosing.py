@@ -208,10 +208,12 @@ class Checkout(_Choice, Generic[NewLease]):
         kind: Callable[[Session, LeaseRecord], NewLease],
     ) -> None:
         sources, session = keeper.sources, keeper.session
+        has_loans = arguments.offline != "never" and session.has_loans()
         terms = Terms(
             has_file=sources.license_file is not None,
             has_trial=sources.trial_file is not None,
-            has_loans=arguments.offline != "never" and session.has_loans(),
+            has_loans=has_loans,
+            shares_loan=has_loans and session.shares_loan(arguments.request),
             offline=arguments.offline,
             may_wait=arguments.limits.wait_s > 0,
         )

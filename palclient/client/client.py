@@ -162,8 +162,9 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     ) -> tuple[BorrowedSeat, ...]:
         """Return the borrowed seats of a feature before they end.
 
-        Blocks for at most ``timeout`` seconds. Raises ConfigError if there is none or a program
-        uses it, TriadUnavailable if no master answers: then the seats stay borrowed.
+        A lease of this client that uses them goes on, as with `Lease.return_borrowed`. Blocks for
+        at most ``timeout`` seconds. Raises ConfigError if there is none or another program uses it,
+        TriadUnavailable if no master answers: then the seats stay borrowed.
         """
         timeout_s = self._defaults.limit_s(timeout)
         session = self._shared.open()

@@ -53,6 +53,14 @@ class Lease(BaseLease):
         """
         return run(self._borrow_flow(for_s, timeout), self._session.transport, self._session.runs)
 
+    def return_borrowed(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> None:
+        """End the loan that this lease uses, and go on with its seats as an ordinary lease.
+
+        Blocks for at most ``timeout`` seconds. Raises what ``Client.return_borrowed`` raises, and
+        LeaseLost. A request that was sent and not answered is repeated in the background.
+        """
+        run(self._return_borrowed_flow(timeout), self._session.transport, self._session.runs)
+
     def checkin(self, *, wait: bool = True) -> None:
         """Return the seats. Calling this twice is harmless.
 

@@ -126,6 +126,14 @@ class BaseLease:
         return datetime.fromisoformat(until) if until else None
 
     @property
+    def borrow_limit_s(self) -> float | None:
+        """The longest loan that the license and the options file allowed at the grant, in seconds.
+
+        0 if the seats cannot be borrowed; None if the server is older than 0.4.0 and does not say.
+        """
+        return 0.0 if self.is_local else self._record.grant.borrow_limit_s
+
+    @property
     def license_expires(self) -> date | None:
         """The last valid day of the license, as it was at the grant; None if it is permanent.
 
@@ -234,11 +242,19 @@ class BaseLease:
         for_s, limits = check_borrow_time(for_s), WaitLimits(timeout_s=check_timeout(timeout))
         self.ensure_held()
         if self.is_local:
-            raise ConfigError(f"{self.feature} has a local license, so there is nothing to borrow.")
+            raise ConfigError(
+                f"{self.feature} has a local license, so there is nothing to borrow.",
+                reason="loan-not-needed",
+            )
         session, record = self._session, self._record
         request = replace(record.request(), id=new_id(), count=self.count, ttl_s=None, reclaim=None)
         arguments = CheckoutArguments(request=request, limits=limits, reacquire=False)
         return session.borrow_flow(arguments, session.context.policy, for_s, record)
+
+    def _return_borrowed_flow(self, timeout: float) -> Flow[None]:
+        timeout_s = check_timeout(timeout)
+        self.ensure_held()
+        return self._session.return_loan_flow(self._record, timeout_s)
 
     def __repr__(self) -> str:
         name = type(self).__name__

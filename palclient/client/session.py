@@ -116,7 +116,7 @@ class Session:
         )
         self.moving = new_lock()
         self.context = RequestContext(knowledge=self.knowledge, policy=policy, random=_random)
-        self._returns = Returns(self.leases, self.context, self._report, self._keep_returning)
+        self.returns = Returns(self.leases, self.context, self._report, self._keep_returning)
         has_parent = (lambda: True) if keeps_orphans else new_parent_check()
         self.renewal_thread = RenewalThread(
             self.transport, self.leases, self.context, self._report, has_parent
@@ -150,6 +150,14 @@ class Session:
     def has_loans(self) -> bool:
         """Return whether the user has borrowed seats; without a configuration none is checked."""
         return self.config_error is None and has_borrowed_files()
+
+    def shares_loan(self, request: CheckoutRequest) -> bool:
+        """Return whether another program uses a loan that a request may share (DUP_GROUP)."""
+        with suppress(ImportError, OSError):
+            from palclient.client.borrowing import is_used_by_group
+
+            return is_used_by_group(self, request)
+        return False
 
     def context_for(self, policy: RetryPolicy) -> RequestContext:
         """Return the request context for the flows of a caller.
@@ -193,7 +201,7 @@ class Session:
             progress.may_be_taken &= self.transport.last_sent is not last_sent
             self._abandon(lease_id, progress)
             if self.has_ended and progress.may_be_taken and not isinstance(error, GeneratorExit):
-                yield from self._tally.time_flow(self._returns.send(lease_id))
+                yield from self._tally.time_flow(self.returns.send(lease_id))
                 self.transport.close()
             if self.is_closed and isinstance(error, PalError):
                 # The master refused the checkout because ``close_flow`` had returned its id.
@@ -214,20 +222,22 @@ class Session:
         try:
             return (yield from self._ask(request, policy, progress, limits))
         except SeatsTaken:
-            if has_loans:
-                yield from self._end_removed_loans(request.feature, policy)
-            raise
+            if not (has_loans and (yield from self._settle_loans(request.feature, policy))):
+                raise
+        # The seats were taken by a loan of this user that nobody could use.
+        return (yield from self._ask(request, policy, progress, limits))
 
     def check_loans_later(self, feature: str, policy: RetryPolicy) -> None:
         """Have the renewal thread ask whether the user's loans of a feature still stand."""
         with suppress(PalError):
-            self.renewal_thread.submit(self._end_removed_loans(feature, policy))
+            self.renewal_thread.submit(self._settle_loans(feature, policy))
 
-    def _end_removed_loans(self, feature: str, policy: RetryPolicy) -> Flow[None]:
+    def _settle_loans(self, feature: str, policy: RetryPolicy) -> Flow[bool]:
         with suppress(ImportError, OSError):
-            from palclient.client.borrowing import end_removed_flow
+            from palclient.client.loan_changes import settle_flow
 
-            yield from end_removed_flow(self, feature, policy)
+            return (yield from settle_flow(self, feature, policy))
+        return False
 
     def _ask(
         self,
@@ -242,12 +252,12 @@ class Session:
 
     def give_up(self, checkout_id: str) -> None:
         """Have the renewal thread return what a master may hold under an id that no lease uses."""
-        self._returns.give_up(checkout_id)
+        self.returns.give_up(checkout_id)
 
     def _register(self, lease_id: str, on_event: Listener | None) -> None:
         """Register a new checkout and its listener. Raises ClientClosed."""
         # Before the check, so that a concurrent ``close_flow`` either is noticed or sees the id.
-        self._returns.requested.add(lease_id)
+        self.returns.requested.add(lease_id)
         if self.is_closed:
             raise make_closed_error()
         if on_event is not None:
@@ -273,7 +283,7 @@ class Session:
         # Add, discard, then check: a concurrent ``close_flow`` finds the id in one of the two
         # collections, or this thread sees that the session is closed.
         self.leases.add(record)
-        self._returns.requested.discard(request.id)
+        self.returns.requested.discard(request.id)
         if self.is_closed:
             raise make_closed_error()
         self.renewal_thread.start()
@@ -317,7 +327,7 @@ class Session:
         if self.is_closed or use is None:
             self._end_borrowed(lease_id)
             return False
-        self._returns.requested.discard(lease_id)
+        self.returns.requested.discard(lease_id)
         # The thread only reports expiry; ``valid`` and ``wait_lost`` work without it.
         with suppress(PalError):
             self.renewal_thread.start()
@@ -365,7 +375,7 @@ class Session:
         if borrowed is not None:
             borrowed.end()
             if borrowed.record.is_asked:
-                self._returns.give_up(borrowed.record.grant.id)
+                self.returns.give_up(borrowed.record.grant.id)
             self._report(Returned(lease_id=borrowed.record.id, confirmed=True))
 
     def _end_lease(self, lease_id: str) -> str:
@@ -389,8 +399,8 @@ class Session:
         """End a checkout that failed, and return the seats that a master may have granted."""
         self._listeners.remove(lease_id)
         if self.leases.remove(lease_id) is not None or progress.may_be_taken:
-            self._returns.give_up(lease_id)
-        self._returns.requested.discard(lease_id)
+            self.returns.give_up(lease_id)
+        self.returns.requested.discard(lease_id)
 
     def return_flow(self, lease_id: str) -> Flow[None]:
         """Return one lease in at most 2 s; then the renewal thread repeats the request."""
@@ -398,17 +408,17 @@ class Session:
         checkout_id = ""
         try:
             if checkout_id := self._end_lease(lease_id):
-                result = yield from self._tally.time_flow(self._returns.send(checkout_id))
-                self._returns.finish(lease_id, checkout_id, is_confirmed=checkout_id in result.ids)
+                result = yield from self._tally.time_flow(self.returns.send(checkout_id))
+                self.returns.finish(lease_id, checkout_id, is_confirmed=checkout_id in result.ids)
         except BaseException:
             # KeyboardInterrupt, at any point. To return a seat twice is harmless.
-            self._returns.finish(lease_id, checkout_id or lease_id)
+            self.returns.finish(lease_id, checkout_id or lease_id)
             raise
 
     def return_later(self, lease_id: str) -> None:
         """Have the renewal thread return a lease. Does not block."""
         if checkout_id := self._end_lease(lease_id):
-            self._returns.finish(lease_id, checkout_id)
+            self.returns.finish(lease_id, checkout_id)
 
     def _explain_errors(self, flow: Flow[Result]) -> Flow[Result]:
         """Run the flow, and add to its error what is wrong with SERVERNAME or the access key."""
@@ -460,19 +470,26 @@ class Session:
         record: LeaseRecord | None = None,
     ) -> Flow[BorrowedSeat]:
         """Borrow seats, and keep them in a file; those of ``record``, if it is given."""
-        from palclient.client import borrowing
+        from palclient.client.loan_changes import borrow_flow
 
         self._listeners.bind()
-        return self._explain_errors(borrowing.borrow_flow(self, arguments, policy, for_s, record))
+        return self._explain_errors(borrow_flow(self, arguments, policy, for_s, record))
 
     def return_borrowed_flow(
         self, feature: str, policy: RetryPolicy, timeout_s: float
     ) -> Flow[tuple[BorrowedSeat, ...]]:
         """Return the borrowed seats of a feature before they end."""
-        from palclient.client import borrowing
+        from palclient.client.loan_changes import return_flow
 
         self._listeners.bind()
-        return self._explain_errors(borrowing.return_flow(self, feature, policy, timeout_s))
+        return self._explain_errors(return_flow(self, feature, policy, timeout_s))
+
+    def return_loan_flow(self, record: LeaseRecord, timeout_s: float) -> Flow[None]:
+        """Return the loan of a lease, which goes on with its seats."""
+        from palclient.client.loan_changes import return_lease_flow
+
+        self._listeners.bind()
+        return self._explain_errors(return_lease_flow(self, record, self.context.policy, timeout_s))
 
     def usage_page_flow(self, policy: RetryPolicy, timeout_s: float, after: int) -> Flow[UsagePage]:
         """Return a page of the usage report of the master."""
@@ -494,7 +511,7 @@ class Session:
             now = began = monotonic()
         if not self.is_closed:
             # Set before collecting the ids, so that no checkout can start unnoticed.
-            self.is_closed, self._returns.until = True, began + CHECKIN_S
+            self.is_closed, self.returns.until = True, began + CHECKIN_S
         self._listeners.bind()
         # Stop first, so that no seat is renewed or claimed while it is being returned.
         self.renewal_thread.stop()
@@ -511,12 +528,12 @@ class Session:
             while self.runs and now < began + min(STOP_S, timeout_s):
                 # The seats of the stopped flows are returned together with the others.
                 now = yield from flows.sleep(now, now + STOP_POLL_S)
-            yield from self._returns.send_all(began + timeout_s)
+            yield from self.returns.send_all(began + timeout_s)
             while any(not each.has_ended for each in closing) and now < began + timeout_s:
                 now = yield from flows.sleep(now, now + STOP_POLL_S)
         finally:
             self.has_reported = True
-            self.has_ended = not (is_followed and self._returns.are_pending)
+            self.has_ended = not (is_followed and self.returns.are_pending)
             if self.has_ended:
                 process_exit.unregister(self)
             # Stop the dispatcher after the returns: it must still accept their events.
@@ -526,7 +543,7 @@ class Session:
 
     def close_later(self) -> bool:
         """Return what ``close_flow`` had no time for, on a thread; False if none is started."""
-        if self._returns.are_pending:
+        if self.returns.are_pending:
             # If the system has no thread left, the exit of the process returns the seats.
             with suppress(RuntimeError):
                 start_thread(

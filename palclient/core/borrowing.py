@@ -17,8 +17,10 @@ from palclient.core.json_fields import (
     InvalidReplyError,
     as_object,
     read_int,
+    read_optional,
     read_printable,
     read_role,
+    read_seconds,
     read_text,
     reject_member,
 )
@@ -31,7 +33,7 @@ from palclient.core.protocol import (
     read_license_expires,
 )
 from palclient.core.server_selection import Served, Unanswered
-from palclient.models import Grant
+from palclient.models import Grant, Holder
 from palclient.values import Value, replace
 
 # Our own limit: a seat is unusable if the clock was set back by more than this.
@@ -39,6 +41,7 @@ CLOCK_SLACK_S = 3600.0
 # In the year 2920. Windows has no local time after the year 3000.
 LATEST_S = 3e10
 FORMAT = "palclient borrowed seat 1"
+NOTES_FORMAT = "palclient loan notes 1"
 DAMAGED = "it is damaged, or not a borrowed seat"
 CHANGED = "it was changed after palclient had written it"
 
@@ -88,6 +91,46 @@ class BorrowRequest(Value):
         _read_time(body, "granted_at")
         has_replaced = bool(self.replaces) and body.get("replaced") == self.replaces
         return Borrowed(sender=sender, grant=reply.grant, answer=answer, has_replaced=has_replaced)
+
+
+class TakenBack(Value):
+    """A lease holds its seats. ``has_replaced``: the loan has ended, and its id is dead."""
+
+    sender: NodeInfo
+    granted: Granted
+    has_replaced: bool
+    serves: ClassVar[bool] = True
+
+
+class TakeBackRequest(Value):
+    """Hold the seats of ``checkout``, and end the loan ``replaces`` in the same step; idempotent.
+
+    A server older than 0.4.0 sees an ordinary checkout, and leaves the loan as it is.
+    """
+
+    name: ClassVar[str] = "return"
+    ids: ClassVar[tuple[str, ...]] = ()
+    features: ClassVar[Mapping[str, str]] = NO_FEATURES
+
+    checkout: CheckoutRequest
+    replaces: str
+
+    def http(self) -> tuple[str, str, Mapping[str, object]]:
+        """See ``Request``."""
+        method, target, body = self.checkout.http()
+        return method, target, {**body, "replaces": self.replaces}
+
+    def reply(
+        self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered
+    ) -> TakenBack | None:
+        """See ``Request``."""
+        reply = self.checkout.reply(sender, body, answer)
+        if not isinstance(reply, Granted):
+            return None
+        if mismatch := self.checkout.mismatch(reply.grant):
+            raise InvalidReplyError(mismatch)
+        has_replaced = body.get("replaced") == self.replaces
+        return TakenBack(sender=sender, granted=reply, has_replaced=has_replaced)
 
 
 def _read_time(body: Mapping[str, Any], name: str) -> float:
@@ -149,6 +192,30 @@ class SeatFile(Value):
             status=answer.status,
             signature=answer.signature,
         )
+
+    def extended(self, borrowed: Borrowed, *, sent_at: float) -> SeatFile:
+        """Return the file with the loan that has taken the place of this one."""
+        new = replace(self, id=borrowed.grant.id).confirmed(borrowed, sent_at=sent_at)
+        # ``sent_at`` may be that of an earlier attempt, which must not cost the time already lent.
+        end = _read_time(json.loads(new.answer), "borrowed_until")
+        return replace(new, until=max(new.until, min(self.until, end)))
+
+    @property
+    def ttl_s(self) -> float:
+        """How long the master keeps the seats, at least, after they have become a lease."""
+        return read_seconds(json.loads(self.answer), "ttl_s", 0.0)
+
+    @property
+    def tells_sharing(self) -> bool:
+        """Whether the master has said who may share the seats; older ones do not."""
+        return "shared_by" in json.loads(self.answer)
+
+    def group(self, holder: Holder) -> str:
+        """Return a name that all have who may share the seats with this holder; empty for none."""
+        names = json.loads(self.answer).get("shared_by")
+        if not isinstance(names, list) or any(n not in ("user", "host", "display") for n in names):
+            return ""
+        return _digest(*[f"{name}={getattr(holder, name)}" for name in names])
 
     def return_request(self) -> ReturnRequest:
         """Return the request to return the seat before its end."""
@@ -248,10 +315,78 @@ class SeatFile(Value):
             borrowed_until=datetime.fromtimestamp(self.until, UTC).isoformat(timespec="seconds"),
             license_expires=read_license_expires(body),
             vendor_string=read_text(body, "vendor_string", ""),
+            borrow_limit_s=read_optional(body, "borrow_limit_s", read_seconds),
         )
 
 
 _MEMBERS = tuple(SeatFile.__annotations__)
+
+
+class Extension(Value):
+    """An extension that was asked for at ``sent_at``, to last ``until``, and is not settled.
+
+    The servers may hold the seats under the ``former`` id, the ``asked`` one, or both.
+    """
+
+    former: str
+    asked: str
+    version: str
+    sent_at: float
+    until: float
+
+
+class LoanNotes(Value):
+    """What is stored beside a `SeatFile`, to which earlier releases allow no further member.
+
+    ``holder`` has asked for the loan. A master repeats an answer only to the same holder, process
+    id included, and one of 0.3.0 extends a loan for no other.
+    """
+
+    holder: Holder
+    extension: Extension | None = None
+
+    def encode(self) -> bytes:
+        """Return the bytes of the file."""
+        extension = self.extension and _list_members(self.extension)
+        members = {"holder": _list_members(self.holder), "extension": extension}
+        return json.dumps({"format": NOTES_FORMAT, **members}, indent=1).encode()
+
+
+def _list_members(value: Value) -> dict[str, object]:
+    return {name: getattr(value, name) for name in type(value).__annotations__}
+
+
+def read_notes(content: bytes) -> LoanNotes | None:
+    """Return the content of a file of notes; None if it is damaged, or of another version."""
+    try:
+        members = as_object(json.loads(content), "the notes")
+        who = as_object(members["holder"], "holder")
+        texts = {name: read_printable(who, name) for name in ("user", "host", "display", "app")}
+        holder = Holder(pid=read_int(who, "pid"), **texts)
+        extension = None
+        if members["extension"] is not None:
+            asked = as_object(members["extension"], "extension")
+            extension = Extension(
+                former=_read_id(asked, "former"),
+                asked=_read_id(asked, "asked"),
+                version=read_printable(asked, "version"),
+                sent_at=float(asked["sent_at"]),
+                until=float(asked["until"]),
+            )
+            if not all(0 <= at <= LATEST_S for at in (extension.sent_at, extension.until)):
+                return None
+    except (ValueError, TypeError, KeyError, OverflowError, RecursionError, InvalidReplyError):
+        return None
+    is_known = members.get("format") == NOTES_FORMAT
+    return LoanNotes(holder=holder, extension=extension) if is_known else None
+
+
+def _read_id(members: Mapping[str, Any], name: str) -> str:
+    """Return a checkout id, which is safe in the path of a request."""
+    text = read_text(members, name)
+    if len(text) != 36 or text.strip("0123456789abcdef-"):
+        raise reject_member(name, "a checkout id", text)
+    return text
 
 
 def _compute_local_end(body: Mapping[str, Any], sent_at: float) -> float:
@@ -300,6 +435,8 @@ def _is_complete(seat: SeatFile) -> bool:
                 read_text(body, name)
             read_license_expires(body)
             read_text(body, "vendor_string", "")
+            for name in ("ttl_s", "borrow_limit_s"):
+                read_optional(body, name, read_seconds)
             for name in ("seq", "term"):
                 read_int(body, name)
     except (ValueError, TypeError, OverflowError, OSError, RecursionError, InvalidReplyError):

@@ -45,7 +45,16 @@ HANDOVER_S = 10.0
 TRIAL_PAUSE_S = 60.0
 
 # What most grants of a client have in common.
-COMMON_MEMBERS = ("version", "ttl_s", "renew_s", "granted_at", "node", "cluster", "waited_s")
+COMMON_MEMBERS = (
+    "version",
+    "borrow_limit_s",
+    "ttl_s",
+    "renew_s",
+    "granted_at",
+    "node",
+    "cluster",
+    "waited_s",
+)
 
 UNCONFIRMED = "no master confirmed it in time"
 # Only these problems (-41) end a lease; any other one proves nothing.
@@ -184,6 +193,33 @@ class LeaseTable:
         if was_local or before not in RENEWABLE:
             return [Reacquired(lease_id=record.id, grant=grant, same_seat=False)]
         return [Recovered(lease_id=record.id)] if before is Phase.SUSPECT else []
+
+    def leave_loan(self, record: LeaseRecord, checkout_id: str, ttl_s: float, now: float) -> None:
+        """Let a lease that uses a loan hold the same seats under an id that it is about to ask for.
+
+        From that request on, a master may keep the seats only for the loan's ``ttl_s``, or for the
+        shorter one that the lease prefers.
+        """
+        with self.lock:
+            del self.borrowed[record.id]
+            ttl_s, loan_end = min(ttl_s, record.requested_ttl_s or inf), record.valid_until
+            changes = {"id": checkout_id, "nonce": checkout_id, "count": record.count}
+            grant = replace(record.grant, **changes, ttl_s=ttl_s, borrowed_until="")
+            record.take(replace(grant, renew_s=ttl_s / 3), sent_at=now)
+            record.valid_until = min(record.valid_until, loan_end)
+            if record.touched_at < inf:
+                record.touched_at = now  # the time on the loan must not count as idle
+            self._insert(record)
+        self.wake()
+
+    def suspend(self, record: LeaseRecord, *, claim_at: float) -> None:
+        """Count no longer on the seats of a lease, and claim them again at ``claim_at``."""
+        with self.lock:
+            if record.id in self.records:
+                if record.phase in RENEWABLE:
+                    record.step(LeaseEvent.UNKNOWN)
+                record.claim_at = claim_at
+        self.wake()
 
     def add_borrowed(self, lease_id: str, lease: BorrowedLease) -> None:
         """Watch a lease that uses a borrowed seat or a local license."""
@@ -545,8 +581,10 @@ class LeaseTable:
         is_back = record.returned_id and record.returned_id not in self.returns
         return -inf if is_back else record.claim_at
 
-    def accept_claim(self, record: LeaseRecord, served: Served, granted: Granted) -> None:
-        """Hold a lease again whose claim was granted."""
+    def accept_claim(
+        self, record: LeaseRecord, served: Served, granted: Granted, *, is_news: bool = True
+    ) -> None:
+        """Hold a lease again whose claim was granted; report that if it ``is_news``."""
         grant, local = granted.grant, None
         with self.lock:
             # The same fencing token: nobody else had the seat in between.
@@ -558,7 +596,8 @@ class LeaseTable:
         if is_tracked:
             if local is not None:
                 local.end()
-            self.emit(Reacquired(lease_id=record.id, grant=grant, same_seat=same_seat))
+            if is_news:
+                self.emit(Reacquired(lease_id=record.id, grant=grant, same_seat=same_seat))
             self.wake()
         else:
             # Its holder returned it meanwhile.

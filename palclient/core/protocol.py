@@ -266,6 +266,7 @@ class CheckoutRequest(Value):
             license_expires=read_license_expires(body),
             vendor_string=read_text(body, "vendor_string", ""),
             idle_s=read_seconds(body, "idle_s", 0.0),
+            borrow_limit_s=read_optional(body, "borrow_limit_s", read_seconds),
         )
 
     def mismatch(self, grant: Grant) -> str:

@@ -56,6 +56,7 @@ class Terms(Value):
         has_file: The program has passed ``license_file``.
         has_trial: The program has passed ``trial_file``.
         has_loans: The user has borrowed seats, of whatever feature.
+        shares_loan: Another program uses a loan that DUP_GROUP lets this lease share.
         offline: As the argument of ``checkout``.
         may_wait: The caller waits in the queue of a full pool.
         held: The source of the lease, if the lease is valid.
@@ -64,6 +65,7 @@ class Terms(Value):
     has_file: bool = False
     has_trial: bool = False
     has_loans: bool = False
+    shares_loan: bool = False
     offline: str = "auto"
     may_wait: bool = False
     held: Source | None = None
@@ -79,10 +81,12 @@ def choose_source(terms: Terms, tried: Collection[Source], answer: Answer | None
     may_try = terms.has_trial and terms.held in {None, Source.TRIAL}
     # Nobody waits in the queue while a seat of their own is unused, or behind their own seat.
     queues_at_once = terms.may_wait and not may_borrow and terms.held is not Source.SERVER
+    # A group takes one seat of the pool, whether that is borrowed or not.
+    prefers_loan = terms.offline == "prefer" or terms.shares_loan
     ranking = (
         (Source.FILE, terms.has_file),
         # A lease that has its loan must not take a second seat from the pool.
-        (Source.LOAN, terms.held is Source.LOAN or (may_borrow and terms.offline == "prefer")),
+        (Source.LOAN, terms.held is Source.LOAN or (may_borrow and prefers_loan)),
         (Source.QUEUE if queues_at_once else Source.SERVER, answer is None),
         (Source.LOAN, may_borrow and answer in _ALLOW_LOAN),
         (Source.QUEUE, terms.may_wait and answer is Answer.FULL),

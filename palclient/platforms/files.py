@@ -87,8 +87,10 @@ def open_to_read(path: str) -> BinaryIO:
         raise
 
 
-def try_lock(file: BinaryIO) -> bool | None:
+def try_lock(file: BinaryIO, *, shared: bool = False) -> bool | None:
     """Lock a file until it is closed or the process ends. Others can still read it.
+
+    A ``shared`` lock excludes only those that are not shared.
 
     Returns:
         Whether it is locked now; False if another process has locked it, None if the file system
@@ -98,6 +100,11 @@ def try_lock(file: BinaryIO) -> bool | None:
         if sys.platform == "win32":
             import msvcrt
 
+            if shared:
+                from palclient.platforms.windows.files import lock_shared
+
+                lock_shared(file.fileno(), _LOCKED_BYTE)
+                return True
             at = file.tell()
             file.seek(_LOCKED_BYTE)
             try:
@@ -107,7 +114,7 @@ def try_lock(file: BinaryIO) -> bool | None:
         else:
             import fcntl
 
-            fcntl.flock(file.fileno(), fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(file.fileno(), (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
     except OSError as error:
         return False if error.errno in {errno.EACCES, errno.EAGAIN, errno.EDEADLK} else None
     return True

@@ -17,7 +17,7 @@ from tenacity import RetryCallState, Retrying
 from palclient import logs
 from palclient.core import renewal
 from palclient.core.checkout import sleep
-from palclient.core.flow import Flow
+from palclient.core.flow import Flow, Result
 from palclient.core.lease_table import LeaseTable
 from palclient.core.server_selection import RequestContext
 from palclient.core.ttl_check import check_fit, least_ttl_s
@@ -144,7 +144,7 @@ class RenewalThread:
             with attempt:
                 yield from begin(monotonic())
 
-    def submit(self, flow: Flow[None]) -> FlowRun[None]:
+    def submit(self, flow: Flow[Result]) -> FlowRun[Result]:
         """Run another flow on the thread, while there are leases. Returns the run, to wake it."""
         self.start()
         with self._lock:

@@ -101,8 +101,8 @@ def test_the_held_seat_becomes_the_borrowed_one(server, client, events, by_lease
         known_as = lease.id
         seat = lease.borrow(for_s=DAY_S) if by_lease else client.borrow("F", for_s=DAY_S)
         assert (lease.is_borrowed, lease.id, seat.version) == (True, known_as, "0.5")
-        with pytest.raises(ConfigError, match="a program uses it"):
-            client.return_borrowed("F")
+        with Client(server.servername) as other, pytest.raises(ConfigError, match="program uses"):
+            other.return_borrowed("F")
         longer = lease.borrow(for_s=2 * DAY_S) if by_lease else client.borrow("F", for_s=2 * DAY_S)
         assert lease.borrowed_until == longer.until.replace(microsecond=0) > seat.until
         stays_valid(lease, 3.5)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import msvcrt
 import os
 import sys
@@ -15,11 +16,31 @@ GENERIC_READ, GENERIC_WRITE = 0x80000000, 0x40000000
 SHARE_ALL = 7
 _OPEN_EXISTING = 3
 _IGNORE_MERGE_AND_ACL_ERRORS = 2 | 4
+_LOCKFILE_FAIL_IMMEDIATELY = 1
 
 create_file = declare(
     "kernel32.CreateFileW", HANDLE, LPCWSTR, DWORD, DWORD, LPVOID, DWORD, DWORD, HANDLE
 )
 _replace_file = declare("kernel32.ReplaceFileW", BOOL, *[LPCWSTR] * 3, DWORD, LPVOID, LPVOID)
+_lock_file = declare("kernel32.LockFileEx", BOOL, HANDLE, *[DWORD] * 4, LPVOID)
+
+
+class _Overlapped(ctypes.Structure):
+    _fields_ = (
+        ("internal", LPVOID),
+        ("internal_high", LPVOID),
+        ("offset", ctypes.c_uint64),
+        ("event", HANDLE),
+    )
+
+
+def lock_shared(descriptor: int, offset: int) -> None:
+    """Lock one byte against exclusive locks, which are all that ``msvcrt.locking`` has.
+
+    Raises PermissionError if another has such a lock.
+    """
+    handle, place = msvcrt.get_osfhandle(descriptor), _Overlapped(offset=offset)
+    check(_lock_file(handle, _LOCKFILE_FAIL_IMMEDIATELY, 0, 1, 0, ctypes.byref(place)))
 
 
 def open_to_read(path: str) -> int:

@@ -1,0 +1,499 @@
+"""Make, extend and return loans, so that a seat is never in two places (B1, B3, B7, B9).
+
+Each change gives the seats another id at the servers, and its answer may never come. So the files
+say what will be asked before it is sent, and nothing counts on seats that a master may have freed.
+
+    change          stored before the request        without an answer
+    new loan        a file without an answer         the next checkout or loan returns it
+    lease to loan   the same, and it stays locked    the lease takes the seats back (`Handover`)
+    extension       both ids, in the notes           the former end holds; the request is repeated
+    loan to lease   `is_returning`; it stays locked  the lease has one ttl; the request is repeated
+    return          `is_returning`                   the next checkout or loan repeats it
+
+A program that is killed leaves the same files, unlocked, and no lease. `settle_flow` finishes what
+they say.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from palclient import logs
+from palclient.client import borrowing
+from palclient.client.arguments import CheckoutArguments, new_id
+from palclient.client.borrowed_files import StoredSeat, new_file, read_seats
+from palclient.client.borrowing import BorrowedUse, BorrowingSession
+from palclient.client.loan_extension import extend, settle_extension
+from palclient.client.loan_handover import Handover
+from palclient.client.loan_requests import (
+    LoanServers,
+    explain_failure,
+    explain_no_loan,
+    explain_other_triad,
+)
+from palclient.core.borrowing import Borrowed, BorrowRequest, LoanNotes, SeatFile
+from palclient.core.flow import Flow
+from palclient.core.lease_states import Phase
+from palclient.core.lease_table import LeaseRecord, LeaseTable
+from palclient.core.protocol import MAX_IDS, REMOVED, CheckoutRequest
+from palclient.core.retry import RetryPolicy
+from palclient.core.server_selection import Served
+from palclient.errors import (
+    ClientClosed,
+    ConfigError,
+    FeatureNotLicensed,
+    PalError,
+    TriadUnavailable,
+)
+from palclient.licenses.versions import version_key
+from palclient.models import BorrowedSeat
+from palclient.platforms.clock import monotonic
+from palclient.values import replace
+
+STAYS_BORROWED = "The seat stays borrowed; try again later."
+
+
+# --- borrow ---------------------------------------------------------------------------------------
+
+
+def borrow_flow(
+    session: BorrowingSession,
+    arguments: CheckoutArguments,
+    policy: RetryPolicy,
+    for_s: float,
+    record: LeaseRecord | None = None,
+) -> Flow[BorrowedSeat]:
+    """Borrow seats, and keep them in a file.
+
+    The seats of ``record``, or else of a lease that fits, become the borrowed ones if the master
+    agrees (B7). If the user has a loan for that lease already, it is extended.
+    """
+    asked, servers = arguments.request, LoanServers(session, policy, arguments.limits.timeout_s)
+    # A loan whose answer was lost may hold the very seat that is asked for now.
+    yield from _return_unfinished(servers, asked.feature)
+    asked = replace(asked, nonce=borrowing.get_owner().nonce(asked.id))
+    record = record or _find_lease(session.leases, asked)
+    if record is None:
+        return (yield from _borrow(servers, BorrowRequest(checkout=asked, for_s=for_s)))
+    yield from servers.wait_for_turn(partial(_begin_change, session.leases, record), asked.feature)
+    # The next start of the program asks for the version of this lease again.
+    asked = replace(asked, version=max(record.version, asked.version, key=version_key))
+    request = BorrowRequest(checkout=asked, for_s=for_s)
+    try:
+        extended = yield from _extend_own_loan(servers, request, record)
+    except BaseException:
+        record.is_converting = False
+        raise
+    if extended is None:
+        return (yield from _borrow(servers, request, record))
+    record.is_converting = False
+    return extended
+
+
+def _find_lease(leases: LeaseTable, asked: CheckoutRequest) -> LeaseRecord | None:
+    """Return a lease whose seats can become those of this loan."""
+    now, wanted = monotonic(), (asked.feature, asked.count, asked.holder)
+    with leases.lock:
+        # A loan that is in use comes last: it is extended.
+        lent = [use.record for use in _list_uses(leases)]
+        fitting = [
+            record
+            for record in (*leases.records.values(), *lent)
+            if record.may_borrow
+            and record.is_valid(now)
+            and (record.grant.feature, record.count, record.holder) == wanted
+        ]
+    return min(fitting, key=lambda record: record.is_converting, default=None)
+
+
+def _list_uses(leases: LeaseTable) -> list[BorrowedUse]:
+    return [use for use in tuple(leases.borrowed.values()) if isinstance(use, BorrowedUse)]
+
+
+def _begin_change(leases: LeaseTable, record: LeaseRecord) -> bool:
+    """Set ``is_converting``; return False if another change of this lease has set it."""
+    with leases.lock:
+        was_converting, record.is_converting = record.is_converting, True
+    return not was_converting
+
+
+def _extend_own_loan(
+    servers: LoanServers, request: BorrowRequest, record: LeaseRecord
+) -> Flow[BorrowedSeat | None]:
+    """Extend the loan that a lease uses, or an unused one that fits it; None if there is none."""
+    session = servers.session
+    if isinstance(use := session.leases.borrowed.get(record.id), BorrowedUse):
+        return (yield from extend(servers, use.stored.path, request))
+    # The program has started in the office, and got a second seat beside its user's loan.
+    stored = borrowing.take_seat(session, request.checkout, []) if record.may_borrow else None
+    if stored is None:
+        return None
+    is_moved = False
+    try:
+        if stored.seat.count != record.count:
+            return None
+        extended = yield from extend(servers, stored.path, request)
+        if extended is not None:
+            stored.reread()
+            held_id = record.grant.id
+            if is_moved := _move(session, record, stored):
+                session.returns.give_up(held_id)
+        return extended
+    finally:
+        if not is_moved:
+            stored.release()
+
+
+def _move(session: BorrowingSession, record: LeaseRecord, stored: StoredSeat) -> bool:
+    """Let a lease go on with a seat that is locked for it; False if it has been returned."""
+    events = borrowing.move(session, record, stored)
+    session.report_move(record.id, events or [])
+    return events is not None
+
+
+def _borrow(
+    servers: LoanServers, request: BorrowRequest, record: LeaseRecord | None = None
+) -> Flow[BorrowedSeat]:
+    """Make a new loan, of the seats of ``record`` if it has any. Ends the change of that lease."""
+    session, asked = servers.session, request.checkout
+    if record is not None and record.id in session.leases.records:
+        request = replace(request, replaces=record.grant.id)
+    stored, is_passed_on = None, False
+    try:
+        # Before the request: a seat that nobody knows of would be gone for days.
+        sent_at = borrowing.read_clock()
+        seat = SeatFile(
+            id=asked.id,
+            feature=asked.feature,
+            version=asked.version,
+            count=asked.count,
+            until=sent_at + request.for_s,
+            used_at=sent_at,
+        )
+        stored = new_file(seat, LoanNotes(holder=asked.holder))
+        borrowed = yield from _ask_for_loan(servers, request, stored)
+        shown = borrowing.describe(session.verifier, stored)
+        if record is not None and (borrowed.has_replaced or not request.replaces):
+            is_passed_on = stored.share(stored.seat.group(record.holder))
+            stored.end_change()
+            is_passed_on = is_passed_on and _move(session, record, stored)
+        elif record is not None and borrowed.grant.borrow_limit_s is None:
+            logs.write(
+                "warning",
+                "%s: the license server has lent a second seat, and the lease keeps its own:"
+                " that seat is shared, or the server is older than 0.3.0.",
+                asked.feature,
+            )
+    except BaseException:
+        if record is not None and request.replaces and stored and _is_unconfirmed(stored):
+            # The master may have made the lease a loan, or may still do so.
+            Handover(session, record, stored).go_on_later(servers)
+            record, is_passed_on = None, True
+        raise
+    finally:
+        if record is not None:
+            record.is_converting = False
+        if stored is not None and not is_passed_on:
+            stored.release()
+    return shown
+
+
+def _is_unconfirmed(stored: StoredSeat) -> bool:
+    return isinstance(stored.content, SeatFile) and not stored.content.answer
+
+
+def _ask_for_loan(
+    servers: LoanServers, request: BorrowRequest, stored: StoredSeat
+) -> Flow[Borrowed]:
+    """Ask the master for a loan, and write its answer into the file."""
+    seat = stored.seat
+    ended = yield from servers.ask(request)
+    if isinstance(ended, Served) and isinstance(ended.reply, Borrowed):
+        try:
+            stored.write(seat.confirmed(ended.reply, sent_at=seat.used_at))
+        except ConfigError:
+            if not request.replaces:
+                with suppress(PalError):
+                    yield from servers.give_back(seat.id, seat.feature)
+                    stored.remove()
+            raise
+        return ended.reply
+    error = explain_no_loan(request.checkout, ended)
+    if not ended.may_have_acted or isinstance(error, FeatureNotLicensed):
+        stored.remove()
+    elif request.replaces:
+        error.advice += " If a server lends the seat after all, the lease takes it back."
+    else:
+        error.advice += (
+            f" The seat may be borrowed anyway: run palclient borrow --return {seat.feature}"
+            " as soon as a license server answers."
+        )
+    raise error
+
+
+# --- return ---------------------------------------------------------------------------------------
+
+
+def return_flow(
+    session: BorrowingSession, feature: str, policy: RetryPolicy, timeout_s: float
+) -> Flow[tuple[BorrowedSeat, ...]]:
+    """Return the borrowed seats of a feature before they end. A lease goes on with its seats.
+
+    Raises:
+        ConfigError: There is none, or it is in use, or is of another computer, user or triad.
+        TriadUnavailable: No master answered; the seats stay borrowed.
+    """
+    # Unconfirmed ones last: release 0.3.0 stores an unanswered extension as one, and the file of
+    # the former loan must be gone before those seats are freed.
+    found = sorted(_read_seats_of(feature), key=_is_unconfirmed)
+    if not found:
+        raise _explain_nothing_borrowed(
+            f"No seat of {feature} is borrowed by this user on this computer."
+        )
+    returned: list[BorrowedSeat] = []
+    for stored in found:
+        returned.append(borrowing.describe(session.verifier, stored))
+        servers = LoanServers(session, policy, timeout_s)
+        users = [use for use in _list_uses(session.leases) if use.stored.path == stored.path]
+        if users and not borrowing.has_ended(stored):
+            yield from _return_used(servers, users[0].record)
+        else:
+            yield from _return_unused(servers, stored)
+    return tuple(returned)
+
+
+def return_lease_flow(
+    session: BorrowingSession, record: LeaseRecord, policy: RetryPolicy, timeout_s: float
+) -> Flow[None]:
+    """Return the loan of a lease, which goes on with its seats. Raises as `return_flow` does."""
+    return _return_used(LoanServers(session, policy, timeout_s), record)
+
+
+def _read_seats_of(feature: str) -> Iterator[StoredSeat]:
+    for stored in read_seats():
+        if isinstance(stored.content, SeatFile) and stored.content.feature == feature:
+            yield stored
+
+
+def _explain_nothing_borrowed(message: str) -> ConfigError:
+    advice = "palclient borrow --list shows the borrowed seats."
+    return ConfigError(message, advice=advice, reason="no-loan")
+
+
+def _explain_unreturnable(path: Path, foreign: str = "") -> ConfigError:
+    problem = foreign or "a program uses it; end that program first"
+    return ConfigError(
+        f"{path}: the seat cannot be returned: {problem}.",
+        path=str(path),
+        reason="loan-foreign" if foreign else "loan-in-use",
+    )
+
+
+def _return_unused(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
+    """Return a loan that no lease of this session uses."""
+    try:
+        yield from servers.wait_for_turn(stored.begin_change, stored.seat.feature)
+        if isinstance(seat := stored.content, str):
+            return  # another process was faster
+        if borrowing.has_ended(stored):
+            stored.remove()
+        elif foreign := seat.foreign(borrowing.get_owner(seat)):
+            raise _explain_unreturnable(stored.path, foreign)
+        elif not stored.take():
+            raise _explain_unreturnable(stored.path)
+        else:
+            yield from _return_locked(servers, stored)
+    except TriadUnavailable as error:
+        error.advice = f"{STAYS_BORROWED} {error.advice}"
+        raise
+    finally:
+        stored.release()
+
+
+def _return_locked(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
+    """Return a loan under each id that it may have, and remove its files."""
+    seat, extension = stored.content, stored.read_extension()
+    if isinstance(seat, str):
+        return
+    # Mark the file before sending: if this process is killed, a seat that the master has taken back
+    # must not remain usable.
+    if seat.answer and not seat.is_returning:
+        stored.write(replace(seat, is_returning=True))
+    ended = yield from servers.ask(seat.return_request())
+    if (left := seat.after_return(ended)) is not None:
+        stored.write(left)
+        if isinstance(ended, Served) and not seat.is_from(ended.reply.sender):
+            raise explain_other_triad(seat, ended.reply.sender.node)
+        raise explain_failure(seat.return_request(), ended)
+    for other_id in {extension.former, extension.asked} - {seat.id} if extension else ():
+        yield from servers.give_back(other_id, seat.feature)
+    stored.remove()
+
+
+def _return_used(servers: LoanServers, record: LeaseRecord) -> Flow[None]:
+    """Make a loan the seats of the lease that uses it."""
+    session, feature = servers.session, record.grant.feature
+    yield from servers.wait_for_turn(partial(_begin_change, session.leases, record), feature)
+    try:
+        stored = yield from _leave_loan(servers, record)
+    except BaseException:
+        record.is_converting = False
+        raise
+    handover, seat = Handover(session, record, stored), stored.seat
+    try:
+        stored.write(replace(seat, is_returning=True))
+        yield from handover.attempt(servers)
+    except BaseException as error:
+        if handover.may_have_acted or not _resume_loan(session, record, stored, seat):
+            handover.go_on_later(servers)
+            if isinstance(error, PalError):
+                error.advice = f"The return is repeated in the background. {error.advice}"
+        raise
+    handover.end()
+    # With an older server the lease is claiming its seats now.
+    yield from servers.wait_for(lambda: record.phase is not Phase.CLAIMING)
+
+
+def _get_use(session: BorrowingSession, record: LeaseRecord) -> BorrowedUse:
+    """Return how a lease uses its loan. Raises ConfigError if it has none."""
+    use = session.leases.borrowed.get(record.id)
+    if not isinstance(use, BorrowedUse):
+        feature = record.grant.feature
+        raise _explain_nothing_borrowed(f"This lease of {feature} uses no borrowed seat.")
+    return use
+
+
+def _leave_loan(servers: LoanServers, record: LeaseRecord) -> Flow[StoredSeat]:
+    """Make a borrowed lease one that the servers must confirm; return its loan, with both locks."""
+    session, feature = servers.session, record.grant.feature
+    use = _get_use(session, record)
+    try:
+        # Without a server that answers, the loan must stay as it is: its user may be on the road.
+        sender = (yield from servers.look_up([use.seat.id], feature)).sender
+    except PalError as error:
+        error.advice = f"{STAYS_BORROWED} {error.advice}"
+        raise
+    if not use.seat.is_from(sender):
+        raise explain_other_triad(use.seat, sender.node)
+    stored = use.stored
+    try:
+        yield from servers.wait_for_turn(stored.begin_change, feature)
+        yield from settle_extension(servers, stored)
+        _take_from_lease(session, record, stored)
+    except BaseException:
+        stored.end_change()
+        raise
+    return stored
+
+
+def _take_from_lease(session: BorrowingSession, record: LeaseRecord, stored: StoredSeat) -> None:
+    """Lock a loan for its return, and end the lease's use of it. Raises ConfigError."""
+    with session.moving:
+        use = _get_use(session, record)
+        if not stored.take():
+            if not stored.join(stored.group):
+                record.valid_until = monotonic()  # another group has got the seat in this moment
+            raise _explain_unreturnable(stored.path)
+        if isinstance(stored.content, str):
+            # The administrator has removed the loan, or the user its file.
+            stored.content = use.seat
+        with session.leases.lock:
+            if session.leases.borrowed.get(record.id) is use:
+                session.leases.leave_loan(record, new_id(), stored.seat.ttl_s, monotonic())
+                return
+        stored.release()
+        raise _explain_nothing_borrowed(f"The lease of {record.grant.feature} has ended meanwhile.")
+
+
+def _resume_loan(
+    session: BorrowingSession, record: LeaseRecord, stored: StoredSeat, seat: SeatFile
+) -> bool:
+    """Let a lease go on with a loan whose return was never sent; False if the file stays marked."""
+    try:
+        if stored.content != seat:
+            stored.write(seat)
+    except ConfigError:
+        return False
+    stored.end_change()
+    if not (stored.share(seat.group(record.holder)) and _move(session, record, stored)):
+        stored.release()
+    record.is_converting = False
+    return True
+
+
+# --- what others have left ------------------------------------------------------------------------
+
+
+def settle_flow(session: BorrowingSession, feature: str, policy: RetryPolicy) -> Flow[bool]:
+    """Bring the loans of a feature in line with the servers; return whether that freed seats.
+
+    Ends those that the administrator has removed (B8), and finishes the changes that got no answer.
+    What fails now is tried again at the next checkout.
+    """
+    servers, is_freed = LoanServers(session, policy), False
+    try:
+        is_freed = yield from _return_unfinished(servers, feature)
+        yield from _end_removed(servers, feature)
+        for stored in _read_seats_of(feature):
+            try:
+                if stored.read_extension() and _is_own(stored) and stored.begin_change():
+                    is_freed |= yield from settle_extension(servers, stored)
+            finally:
+                stored.release()
+    except ClientClosed:
+        raise
+    except PalError as error:
+        logs.write("debug", "the loans of %s are not settled yet: %s", feature, error)
+    return is_freed
+
+
+def _is_own(stored: StoredSeat) -> bool:
+    return not stored.seat.foreign(borrowing.get_owner(stored.seat))
+
+
+def _is_unfinished(stored: StoredSeat) -> bool:
+    seat = stored.content
+    if isinstance(seat, str):
+        return False
+    # Without notes, an unconfirmed loan may be an extension by release 0.3.0 of one that is in use.
+    is_unwanted = seat.is_returning if seat.answer else stored.read_notes() is not None
+    return is_unwanted and _is_own(stored)
+
+
+def _return_unfinished(servers: LoanServers, feature: str) -> Flow[bool]:
+    """Return the loans that nobody can use or is waiting for; return whether there were any."""
+    is_freed = False
+    for stored in filter(_is_unfinished, _read_seats_of(feature)):
+        try:
+            if stored.begin_change() and stored.take() and _is_unfinished(stored):
+                # One that other servers have lent must not keep the next from being returned.
+                with suppress(ConfigError):
+                    yield from _return_locked(servers, stored)
+                    is_freed = True
+        finally:
+            stored.release()
+    return is_freed
+
+
+def _end_removed(servers: LoanServers, feature: str) -> Flow[None]:
+    """End the loans that the administrator has removed. A program that uses one keeps it."""
+    found: dict[str, StoredSeat] = {}
+    for stored in _read_seats_of(feature):
+        if not borrowing.find_problem(servers.session.verifier, stored.seat):
+            found[stored.seat.id] = stored
+            if (extension := stored.read_extension()) is not None:
+                found[extension.asked] = stored
+    if ids := tuple(found)[:MAX_IDS]:
+        results = (yield from servers.look_up(ids, feature)).results
+        for key in ids:
+            if results.get(key) == REMOVED:
+                found[key].update(partial(_end_now, found[key].seat.id))
+
+
+def _end_now(seat_id: str, seat: SeatFile) -> SeatFile:
+    """End a loan, unless it was extended meanwhile, which took other seats."""
+    until = min(seat.until, borrowing.read_clock())
+    return replace(seat, until=until) if seat.id == seat_id else seat

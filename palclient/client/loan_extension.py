@@ -1,0 +1,150 @@
+"""Extend a loan: ask for another that takes its place, and keep that in the same file (B7, B9).
+
+A master never shortens a loan in this way. So the file stays usable until its former end, whatever
+has become of the request; but a return must name both ids until the extension is settled.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+from palclient import logs
+from palclient.client import borrowing
+from palclient.client.borrowed_files import GONE, StoredSeat
+from palclient.client.loan_requests import LoanServers, explain_no_loan
+from palclient.core.borrowing import Borrowed, BorrowRequest, Extension, LoanNotes, SeatFile
+from palclient.core.flow import Flow
+from palclient.core.protocol import UNAUTHORIZED, CheckoutRequest, Problem
+from palclient.core.server_selection import Served
+from palclient.errors import PalError
+from palclient.licenses.versions import version_key
+from palclient.models import BorrowedSeat
+from palclient.values import replace
+
+# A repeated extension only asks whether the first was made. If not, it adds no time: its user has
+# got an error, and may want the seat no longer.
+NO_MORE_S = 1.0
+
+
+def extend(servers: LoanServers, path: Path, request: BorrowRequest) -> Flow[BorrowedSeat | None]:
+    """Extend the loan in this file; None if the file is gone or damaged. Raises PalError."""
+    stored, asked = StoredSeat(path, GONE), request.checkout
+    try:
+        yield from servers.wait_for_turn(stored.begin_change, asked.feature)
+        if isinstance(stored.content, str):
+            return None
+        yield from settle_extension(servers, stored)
+        seat, sent_at = stored.seat, borrowing.read_clock()
+        notes = stored.read_notes() or LoanNotes(holder=asked.holder)
+        extension = Extension(
+            former=seat.id,
+            asked=asked.id,
+            version=max(seat.version, asked.version, key=version_key),
+            sent_at=sent_at,
+            until=sent_at + request.for_s,
+        )
+        stored.write_notes(replace(notes, extension=extension))
+        repeated = _make_request(seat, notes, extension, request.for_s)
+        ended = yield from servers.ask(repeated)
+        if not (isinstance(ended, Served) and isinstance(ended.reply, Borrowed)):
+            error = explain_no_loan(repeated.checkout, ended)
+            error.advice += " The loan keeps its present end."
+            if not ended.may_have_acted:
+                stored.write_notes(notes)
+            raise error
+        extended = seat.extended(ended.reply, sent_at=sent_at)
+        if ended.reply.has_replaced or extended.until >= seat.until:
+            stored.write(extended)
+        if ended.reply.has_replaced:
+            stored.write_notes(notes)
+        else:
+            yield from _return_second_seat(servers, stored)
+        return borrowing.describe(servers.session.verifier, stored)
+    finally:
+        stored.release()
+        if not servers.session.is_foreign:
+            _tell_leases(servers, path)
+            if stored.read_extension() is not None:
+                servers.repeat_later(partial(_settle_file, path))
+
+
+def _make_request(
+    seat: SeatFile, notes: LoanNotes, extension: Extension, for_s: float
+) -> BorrowRequest:
+    checkout = CheckoutRequest(
+        id=extension.asked,
+        feature=seat.feature,
+        version=extension.version,
+        count=seat.count,
+        holder=notes.holder,
+        nonce=borrowing.get_owner().nonce(extension.asked),
+    )
+    return BorrowRequest(checkout=checkout, for_s=for_s, replaces=extension.former)
+
+
+def _return_second_seat(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
+    """After a master has lent other seats instead, return those that the file does not have."""
+    logs.write(
+        "warning",
+        "%s: the license server could not extend the loan, which those older than 0.4.0 often"
+        " cannot, and has lent a second seat. The seat that ends first is returned.",
+        stored.seat.feature,
+    )
+    try:
+        yield from settle_extension(servers, stored)
+    except PalError as error:
+        logs.write("debug", "the second seat is returned later: %s", error)
+
+
+def settle_extension(servers: LoanServers, stored: StoredSeat) -> Flow[bool]:
+    """Learn what became of an extension, after `begin_change`; return whether seats were freed.
+
+    Afterwards the id in the file is the only one of the loan. Raises PalError.
+    """
+    notes, seat = stored.read_notes(), stored.content
+    if notes is None or (extension := notes.extension) is None or isinstance(seat, str):
+        return False
+    spare_id = extension.former
+    if seat.id != extension.asked:
+        spare_id = yield from _repeat(servers, stored, notes, extension)
+    if spare_id:
+        yield from servers.give_back(spare_id, seat.feature)
+    stored.write_notes(replace(notes, extension=None))
+    return bool(spare_id)
+
+
+def _repeat(
+    servers: LoanServers, stored: StoredSeat, notes: LoanNotes, extension: Extension
+) -> Flow[str]:
+    """Repeat the request, and store its answer. Returns the id to give back, or an empty one."""
+    seat, now = stored.seat, borrowing.read_clock()
+    request = _make_request(seat, notes, extension, NO_MORE_S)
+    ended = yield from servers.ask(request)
+    reply = ended.reply if isinstance(ended, Served) else None
+    if isinstance(reply, Problem) and reply.name != UNAUTHORIZED:
+        return ""  # the master would have repeated its grant
+    if not isinstance(reply, Borrowed):
+        raise explain_no_loan(request.checkout, ended)
+    is_new = reply.answer.status == 201
+    if not reply.has_replaced or (is_new and now >= seat.until):
+        return extension.asked
+    stored.write(seat.extended(reply, sent_at=now if is_new else extension.sent_at))
+    return ""
+
+
+def _settle_file(path: Path, servers: LoanServers) -> Flow[None]:
+    stored = StoredSeat(path, GONE)
+    try:
+        yield from servers.wait_for_turn(stored.begin_change, path.name)
+        yield from settle_extension(servers, stored)
+    finally:
+        stored.release()
+    _tell_leases(servers, path)
+
+
+def _tell_leases(servers: LoanServers, path: Path) -> None:
+    """Give the leases of this session that use the loan its new end."""
+    for use in tuple(servers.session.leases.borrowed.values()):
+        if isinstance(use, borrowing.BorrowedUse) and use.stored.path == path:
+            borrowing.follow_extension(servers.session, use.record)

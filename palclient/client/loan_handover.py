@@ -1,0 +1,113 @@
+"""Hand the seats of a loan over to a running lease, and end the loan (B9)."""
+
+from __future__ import annotations
+
+from math import inf
+
+from palclient import logs
+from palclient.client.borrowed_files import StoredSeat
+from palclient.client.borrowing import BorrowingSession
+from palclient.client.loan_requests import LoanServers, explain_failure
+from palclient.core.borrowing import TakeBackRequest, TakenBack
+from palclient.core.flow import Flow
+from palclient.core.lease_states import Phase
+from palclient.core.lease_table import LeaseRecord
+from palclient.core.server_selection import Served, Unanswered
+from palclient.errors import PalError
+from palclient.platforms.clock import monotonic
+
+NOT_HANDED_OVER = "its loan must be returned before it can ask for a seat, and no master answers"
+
+
+class Handover:
+    """A lease whose seats the servers may hold under the id of a loan that is to end.
+
+    To return that id would free the seats while the lease is valid. So the lease asks for its seats
+    and ends the loan in one request. Until then the loan's file is unusable and locked, so that no
+    other program returns it either.
+
+    Attributes:
+        may_have_acted: Whether a master may have served one of the requests.
+    """
+
+    def __init__(self, session: BorrowingSession, record: LeaseRecord, stored: StoredSeat) -> None:
+        self._session, self._record, self._stored = session, record, stored
+        self._seat = stored.seat
+        self._request = TakeBackRequest(checkout=record.request(), replaces=self._seat.id)
+        self._was_asked = self._is_suspended = self._is_done = False
+        self._is_in_background = False
+        self.may_have_acted = False
+
+    @property
+    def _is_wanted(self) -> bool:
+        """Whether the lease still wants seats under the id that it had at the beginning."""
+        record = self._record
+        is_kept = record.id in self._session.leases.records
+        may_be_held = record.phase is not Phase.LOST or record.reacquire
+        return is_kept and may_be_held and record.grant.id == self._request.checkout.id
+
+    def attempt(self, servers: LoanServers) -> Flow[None]:
+        """End the loan, and remove its files. Raises PalError if no master answers."""
+        if self._was_asked or not self._is_wanted or not (yield from self._take_back(servers)):
+            try:
+                yield from servers.give_back(self._seat.id, self._seat.feature)
+            except PalError:
+                if self._is_suspended and self._is_wanted:
+                    leases, record = self._session.leases, self._record
+                    leases.refuse_claim(record, NOT_HANDED_OVER, now=monotonic(), is_final=True)
+                raise
+        self._is_done = True
+        self._stored.remove()
+        self._session.returns.requested.discard(self._seat.id)
+
+    def _take_back(self, servers: LoanServers) -> Flow[bool]:
+        """Ask for the seats. Returns whether that has ended the loan; else it can be returned."""
+        leases, record = self._session.leases, self._record
+        had_acted, self.may_have_acted = self.may_have_acted, True
+        ended = yield from servers.ask(self._request)
+        if isinstance(ended, Unanswered):
+            self.may_have_acted = had_acted or ended.may_have_acted
+            raise explain_failure(self._request, ended)
+        self._was_asked = True
+        if isinstance(ended.reply, TakenBack):
+            self._hold(ended, ended.reply)
+            # A loan that was never confirmed may still arrive, and take the seats of the lease.
+            if ended.reply.has_replaced or self._seat.answer:
+                return ended.reply.has_replaced
+        if self._is_wanted:
+            self._is_suspended = True
+            leases.suspend(record, claim_at=inf)
+            logs.write(
+                "warning",
+                "%s: the license server has not handed the borrowed seat over to the lease, which"
+                " servers older than 0.4.0 cannot do. The lease is not valid until the loan is"
+                " returned and it has a seat again; another user may get that seat first.",
+                self._seat.feature,
+            )
+        return False
+
+    def _hold(self, served: Served, reply: TakenBack) -> None:
+        leases, grant = self._session.leases, reply.granted.grant
+        if self._is_wanted:
+            # A caller who has got an error learns of the new grant only by an event.
+            is_new = self._is_in_background and grant.seq != self._record.grant.seq
+            is_news = is_new or self._record.phase is not Phase.HELD
+            leases.accept_claim(self._record, served, reply.granted, is_news=is_news)
+        else:
+            leases.give_up(grant.id, now=served.now)
+
+    def go_on_later(self, servers: LoanServers) -> None:
+        """Repeat the attempt in the background, and call `end`."""
+        self._is_in_background = True
+        # A client that closes returns these ids, after it has ended its leases.
+        self._session.returns.requested.add(self._seat.id)
+        servers.repeat_later(self.attempt, self.end)
+
+    def end(self) -> None:
+        """Let the lease claim seats as any other does, and unlock the files."""
+        must_claim = self._is_suspended or not self._is_done
+        if must_claim and not self._session.is_foreign and self._is_wanted:
+            # Before the files are unlocked: another program may then return the loan.
+            self._session.leases.suspend(self._record, claim_at=-inf)
+        self._record.is_converting = False
+        self._stored.release()

@@ -1,0 +1,141 @@
+"""The requests of one change of a loan, which share a deadline, and their repetition."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from palclient import logs
+from palclient.client.borrowing import BorrowingSession
+from palclient.core import error_messages
+from palclient.core.borrowing import SeatFile
+from palclient.core.checkout import sleep
+from palclient.core.flow import Flow, Step
+from palclient.core.protocol import (
+    CheckoutRequest,
+    Renewed,
+    RenewRequest,
+    Request,
+    ReturnReply,
+    ReturnRequest,
+)
+from palclient.core.retry import RetryPolicy
+from palclient.core.routing import ask_master
+from palclient.core.server_selection import Served, Unanswered
+from palclient.errors import CheckoutDenied, ClientClosed, ConfigError, PalError
+from palclient.platforms.clock import monotonic
+
+# For one attempt to settle a change that no caller waits for.
+SETTLE_S = 2.0
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 15.0
+POLL_S = 0.02
+
+
+class LoanServers:
+    """Asks the master for ``timeout_s`` seconds in total; with 0, each node once a request."""
+
+    def __init__(
+        self, session: BorrowingSession, policy: RetryPolicy, timeout_s: float = SETTLE_S
+    ) -> None:
+        self.session = session
+        self.policy = policy
+        self._once = timeout_s <= 0
+        self._deadline = monotonic() + (timeout_s or SETTLE_S)
+
+    def ask(self, request: Request) -> Flow[Served | Unanswered]:
+        """Send a request."""
+        context = self.session.context_for(self.policy)
+        return ask_master(
+            request, context, now=monotonic(), deadline=self._deadline, once=self._once
+        )
+
+    def give_back(self, loan_id: str, feature: str) -> Flow[None]:
+        """Return one id. Raises PalError unless a master confirms it."""
+        request = ReturnRequest(ids=(loan_id,), features={loan_id: feature})
+        ended = yield from self.ask(request)
+        if not (isinstance(ended, Served) and isinstance(ended.reply, ReturnReply)):
+            raise explain_failure(request, ended)
+
+    def look_up(self, ids: Sequence[str], feature: str) -> Flow[Renewed]:
+        """Ask about loans with a renewal, which changes nothing about them. Raises PalError."""
+        request = RenewRequest(ids=tuple(ids), features=dict.fromkeys(ids, feature))
+        ended = yield from self.ask(request)
+        if isinstance(ended, Served) and isinstance(ended.reply, Renewed):
+            return ended.reply
+        raise explain_failure(request, ended)
+
+    def wait_for(self, is_ready: Callable[[], bool]) -> Flow[bool]:
+        """Wait until the deadline at most; return whether the condition came true."""
+        while not is_ready():
+            if (now := monotonic()) >= self._deadline:
+                return False
+            yield from sleep(now, now + POLL_S)
+        return True
+
+    def wait_for_turn(self, begin: Callable[[], bool], feature: str) -> Flow[None]:
+        """Wait until another change of the same seats has ended. Raises ConfigError."""
+        if not (yield from self.wait_for(begin)):
+            raise ConfigError(
+                f"The seat of {feature} is just being borrowed, extended or returned.",
+                advice="Try again when a license server has answered that request.",
+                reason="loan-busy",
+            )
+
+    def repeat_later(
+        self, attempt: Callable[[LoanServers], Flow[None]], end: Callable[[], None] = lambda: None
+    ) -> None:
+        """Have the renewal thread repeat an attempt until it raises nothing, then call ``end``.
+
+        ``end`` is also called when the client closes, or has had no lease for some seconds.
+        """
+        if self.session.is_foreign:
+            return
+        flow = self._repeat(attempt, end)
+        next(flow)  # a generator that is closed before its first step runs no ``finally``
+        try:
+            self.session.renewal_thread.submit(flow)
+        except PalError:
+            flow.close()
+
+    def _repeat(
+        self, attempt: Callable[[LoanServers], Flow[None]], end: Callable[[], None]
+    ) -> Flow[None]:
+        pause_s = FIRST_PAUSE_S
+        with suppress(ClientClosed):
+            try:
+                yield Step()
+                while True:
+                    try:
+                        return (yield from attempt(LoanServers(self.session, self.policy)))
+                    except ClientClosed:
+                        raise
+                    except Exception as error:  # noqa: BLE001 - also of the application's transport
+                        logs.write("debug", "a change of a loan is not settled yet: %s", error)
+                    yield from sleep(now := monotonic(), now + pause_s)
+                    pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+            finally:
+                end()
+
+
+def explain_failure(request: Request, ended: Served | Unanswered) -> PalError:
+    """Return the error for a request that has no answer of the kind that it needs."""
+    if isinstance(ended, Served):
+        return error_messages.explain_unexpected(request, ended.reply)
+    return error_messages.explain_unavailable(request, ended)
+
+
+def explain_no_loan(request: CheckoutRequest, ended: Served | Unanswered) -> PalError:
+    """Return the error for a loan that was denied, or not answered."""
+    error = error_messages.explain_no_seat(request, ended, master_answered=False)
+    if isinstance(error, CheckoutDenied):
+        error._is_for_loan = True  # noqa: SLF001
+    return error
+
+
+def explain_other_triad(seat: SeatFile, node: str) -> ConfigError:
+    """Return the error for a return to servers that have not lent the seat."""
+    return ConfigError(
+        f"The seat of {seat.feature} cannot be returned to {node}: another triad has lent it.",
+        advice="The seat stays borrowed. Name the servers from which it was borrowed.",
+        reason="loan-other-servers",
+    )
