@@ -25,6 +25,7 @@ from palclient.flexnet_settings import Outranking, find_outranking
 from palclient.lmstat.reader import SIZE_LIMIT_BYTES, LmstatReport, read_lmstat
 from palclient.models import FeatureUsage, NodeStatus, SeatHolder, TriadStatus
 from palclient.platforms import REFUSAL_S
+from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import printable
 
 WATCH_S = 2.0
@@ -191,9 +192,9 @@ def _print_status(triad: TriadStatus, *, is_saved: bool) -> None:
     print_table(
         [
             (
-                node.endpoint,
+                hide_secrets(str(node.endpoint)),
                 node.role.value if node.role else "?",
-                f"{node.state}: {node.detail}"
+                f"{node.state}: {hide_secrets(node.detail)}"
                 if node.detail
                 else f"{node.state} (term {node.term})"
                 if node.term
@@ -295,9 +296,9 @@ def _as_json(report: Report) -> dict[str, object]:
 
 def _encode_node(node: NodeStatus) -> dict[str, object]:
     return {
-        "endpoint": str(node.endpoint),
+        "endpoint": hide_secrets(str(node.endpoint)),
         "state": node.state,
-        "detail": node.detail,
+        "detail": hide_secrets(node.detail),
         "role": node.role.value if node.role else None,
         "term": node.term,
         "quorum": node.quorum,

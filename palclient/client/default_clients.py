@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import warnings
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import Any, TypeVar
@@ -62,7 +63,11 @@ def find_default(
     access_key = parse_access_key(access_key)
     variables = tuple(map(os.environ.get, VARIABLES))
     key = (str(servers), str(ini), app, ini_names, access_key, variables, len(saved_files))
-    if publisher_keys and isinstance(publisher_keys, str | Iterator):
+    if isinstance(publisher_keys, str) and not publisher_keys:
+        # As from a variable that is not set. Released versions accept it, so it is no error.
+        what = "publisher_keys is an empty text, so no signature is checked. Pass a list of keys."
+        warnings.warn(what, RuntimeWarning, stacklevel=2)
+    elif isinstance(publisher_keys, str | Iterator):
         publisher_keys = [each.hex() for each in check_keys(publisher_keys)]
     keys = tuple(publisher_keys)
     license_file = check_license_file(license_file, keys)

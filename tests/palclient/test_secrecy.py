@@ -8,6 +8,7 @@ import pytest
 
 import palclient
 from palclient import cli, logs, read_license_file, secrecy
+from palclient.client.default_clients import get_default
 from palclient.formats.access_key import parse_access_key
 from palclient.issuing import Feature, PublisherKey, Server
 from palclient.secrecy import hide_secrets
@@ -79,6 +80,11 @@ def test_no_command_prints_a_key(main, command, secret, capsys):
     printed = "".join(capsys.readouterr())
     assert printed
     assert part not in printed.lower()
+
+
+def test_publisher_keys_from_a_missing_variable_get_a_warning():
+    with pytest.warns(RuntimeWarning, match="no signature is checked"):
+        get_default(palclient.Client, servers="27000@127.0.0.1", publisher_keys="").close()
 
 
 def test_no_log_record_has_a_key(secret, caplog):
