@@ -92,6 +92,7 @@ def test_the_signature_of_checkout_is_fixed() -> None:
         "ttl": None,
         "access_key": None,
         "license_file": None,
+        "trial_file": None,
     }
     kinds = [one.kind for one in inspect.signature(palclient.checkout).parameters.values()]
     assert kinds[1:] == [inspect.Parameter.KEYWORD_ONLY] * (len(kinds) - 1)
@@ -112,6 +113,7 @@ def test_client_checkout_has_the_parameters_of_checkout_without_the_configuratio
         "publisher_keys",
         "access_key",
         "license_file",
+        "trial_file",
     }
     assert parameters(palclient.Client.checkout).keys() == common
     made = parameters(palclient.Client)
