@@ -19,6 +19,12 @@ WHOLE_COST = 2
 HANDSHAKE_RECORD = b"\x16"
 """The first byte that a client of TLS sends (RFC 8446, 5.1). HTTP begins with a letter."""
 
+LATE_S = 3.5
+"""A client that has waited longer may give up between its handshake and its answer."""
+
+GIVEN_UP_S = 5.5
+"""palclient of all releases has ended its attempt by then."""
+
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.001, 0.25
 
 
@@ -54,14 +60,23 @@ async def await_turn(scheduler: Scheduler, address: str, sock: socket.socket) ->
     """Wait until the handshake may begin. Raises ConnectionError if its client has left.
 
     After a failover thousands wait. Handshakes for those who gave up would delay the rest until
-    they give up too.
+    they give up too. So would handshakes for those who are about to: in a long queue the first
+    client that is still there always is, and nobody would be served.
     """
+    began = perf_counter()
     await scheduler.take_turn(scheduler.shares.account(Rank.HANDSHAKE, address))
+    waited_s = perf_counter() - began
     if sys.platform == "linux":
+        if waited_s > LATE_S:
+            # Let the next ones pass. A patient client, such as a browser, is still there then.
+            await asyncio.sleep(GIVEN_UP_S - waited_s)
         poll = select.poll()
         poll.register(sock, select.POLLRDHUP)
         if poll.poll(0):
             raise ConnectionAbortedError
+    elif waited_s > LATE_S:
+        # Other systems do not tell whether the client has left. It connects again.
+        raise ConnectionAbortedError
 
 
 def charge(scheduler: Scheduler, address: str, tls: TimedTls) -> None:
