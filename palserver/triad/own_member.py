@@ -19,6 +19,7 @@ from palclient.platforms.files import make_private_directory, open_private
 from palclient.platforms.processes import start_dependent
 from palserver import clock
 from palserver.install.program import find_etcd
+from palserver.model.addresses import is_loopback
 from palserver.model.alerts import Alert, some_of
 from palserver.site.files import Files
 from palserver.site.settings import Settings
@@ -274,7 +275,9 @@ def _is_founder(member: Json) -> bool:
 
 def _refusal_alerts(host: str, said: str) -> list[Alert]:
     """Name the addresses from which the member has refused other members, by its log."""
-    if not (addresses := sorted(set(_find_refused(said)))):
+    # Where a machine's own name is a loopback address, a member refuses itself, without harm.
+    addresses = sorted(each for each in set(_find_refused(said)) if not is_loopback(each))
+    if not addresses:
         return []
     text = (
         f"The etcd member of {host} refuses a member that connects from {some_of(addresses)}: that"
