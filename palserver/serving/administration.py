@@ -15,6 +15,7 @@ from palserver.events.event import Query
 from palserver.model.alerts import Alert
 from palserver.model.license_lines import count_seats, describe_seats, valid_spans
 from palserver.serving.disk_watch import DiskWatch
+from palserver.serving.late_harm import LateHarm
 from palserver.serving.master import UNSTORED, Pending
 from palserver.serving.node import Node
 from palserver.site.access_keys import key_alerts
@@ -40,6 +41,8 @@ class Administration:
         self._node, self._lock = node, lock
         self._port = int(node.name.partition("@")[0])
         self.disk = DiskWatch(node, read)
+        self._late_harm = LateHarm(node)
+        self._late_harm.look(self.disk.served.signers)
         self._rereading, self._setting_password = asyncio.Lock(), asyncio.Lock()
 
     async def execute(self, command: str, arguments: Mapping[str, Any]) -> Mapping[str, object]:
@@ -89,8 +92,10 @@ class Administration:
                 held = count_held(node.held())
                 changes, harms = compare(self.disk.served, self.disk.found, held, clock.wall_s())
                 changes += _list_settings(self.disk.plan)
+                denied = await self._late_harm.find_denied(files)
                 if preview:
-                    alerts = [*self.disk.notes, *files.alerts_at(clock.wall_s())]
+                    late = self._late_harm.foresee(denied, self.disk.found.signers)
+                    alerts = [*late, *self.disk.notes, *files.alerts_at(clock.wall_s())]
                     return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
                 if harms and not force:
                     raise ConfigError("\n".join(harms), advice=FORCE)
@@ -110,7 +115,10 @@ class Administration:
             self.disk.adopt(files, is_forced=force)
             node.settings = files.settings
             node.configure(files)
-        return describe_files(files, changes, harms, node.alerts(), self.disk.plan.waiting)
+            self._late_harm.adopt(files, denied, is_forced=force)
+            self._late_harm.look(self.disk.served.signers)
+        alerts = [*self._late_harm.foresee(denied, {}), *node.alerts()]
+        return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
 
     async def check(self, flags: Sequence[str], read: Read) -> Mapping[str, object]:
         """Judge a reread and the next start, with ``flags`` that outrank this server's own.
@@ -125,7 +133,8 @@ class Administration:
         notes += await asyncio.to_thread(
             check_next_place, files.server, settings.listen, self._port
         )
-        alerts = [*key_alerts(settings), *files.alerts_at(wall_s), *notes]
+        late = self._late_harm.foresee(await self._late_harm.find_denied(files), found.signers)
+        alerts = [*late, *key_alerts(settings), *files.alerts_at(wall_s), *notes]
         return describe_files(files, changes, harms, alerts, plan.waiting)
 
     async def watch_files(self) -> None:
@@ -135,6 +144,7 @@ class Administration:
             async with self._rereading:
                 self._node.debug_log.reopen()
                 await self.disk.look()
+                self._late_harm.look(self.disk.served.signers)
 
     async def remove(
         self, *, feature: str, user: str, host: str | None, force: bool

@@ -19,6 +19,7 @@ from palserver.model.alerts import NAMES_SHOWN, some_of
 from palserver.model.license_lines import all_spans, count_seats, last_day
 from palserver.model.seats import SeatRecord, grant_of
 from palserver.site.files import Files
+from palserver.site.terms import SEATS_AND_DATES, Terms, compare_terms, list_terms
 from palserver.site.tls import Certificate
 
 FORCE = "If this is meant, run `palserver reread --force`."
@@ -54,6 +55,7 @@ class Served:
         closed: The features that the options file gives to nobody, with the cause.
         licenses: The paths of the files; ``left_out`` has those of flags that are not served.
         shared: By how many seats a pool is smaller than the sum of its lines, through rival orders.
+        terms: All that the lines say. None from a server before 0.4.0.
     """
 
     pools: Mapping[str, Sequence[Seats]]
@@ -66,6 +68,7 @@ class Served:
     licenses: Sequence[str]
     left_out: Mapping[str, str]
     shared: Mapping[str, int] = field(default_factory=dict)
+    terms: Terms | None = None
 
     @classmethod
     def of(cls, files: Files) -> Served:
@@ -95,6 +98,7 @@ class Served:
                 name: sum(line.seats for line in pool) - count_seats(all_spans(pool))
                 for name, pool in files.lines.items()
             },
+            terms=list_terms(files.sources.joined),
         )
 
     @classmethod
@@ -111,6 +115,7 @@ class Served:
             licenses=members["licenses"],
             left_out=members["left_out"],
             shared=members.get("shared", {}),
+            terms=members.get("terms"),
         )
 
     def valid(self, feature: str, wall_s: float) -> list[Seats]:
@@ -176,16 +181,7 @@ def list_shrunk(old: Served, new: Served, wall_s: float) -> list[str]:
 
 
 def _list_changes(old: Served, new: Served) -> Iterator[str]:
-    if old.servers != new.servers:
-        yield f"SERVER lines: from {old.servers} to {new.servers}."
-    for feature in {**old.pools, **new.pools}:
-        before, after = (_describe(each, feature) for each in (old, new))
-        if before != after:
-            yield f"{feature}: from {before} to {after}."
-        if feature in old.pools and feature in new.pools:
-            keys = [key[:16] or "nobody" for key in new.signers[feature]]
-            if old.signers[feature] != new.signers[feature]:
-                yield f"{feature}: now signed by {' and '.join(keys)}."
+    yield from _list_license_changes(old, new)
     if old.rules != new.rules:
         had, has = Counter(old.rules), Counter(new.rules)
         added, gone = (has - had).total(), (had - has).total()
@@ -196,6 +192,25 @@ def _list_changes(old: Served, new: Served) -> Iterator[str]:
         yield from _describe_certificate(use, old.certificates.get(use), certificate)
     if new.access_keys and (known := {*old.access_keys}) != (given := {*new.access_keys}):
         yield f"Access keys: {len(given - known)} new, {len(known - given)} gone."
+
+
+def _list_license_changes(old: Served, new: Served) -> Iterator[str]:
+    told: dict[str, Collection[str]] = {}
+    if old.servers != new.servers:
+        yield f"SERVER lines: from {old.servers} to {new.servers}."
+        told |= {f"SERVER {number}": ("host", "port") for number in (1, 2, 3)}
+    for feature in {**old.pools, **new.pools}:
+        before, after = (_describe(each, feature) for each in (old, new))
+        if before != after:
+            yield f"{feature}: from {before} to {after}."
+            told[feature] = SEATS_AND_DATES
+        if feature in old.pools and feature in new.pools:
+            keys = [key[:16] or "nobody" for key in new.signers[feature]]
+            if old.signers[feature] != new.signers[feature]:
+                yield f"{feature}: now signed by {' and '.join(keys)}."
+    if old.terms is not None and new.terms is not None and old.terms != new.terms:
+        for subject in {**old.terms, **new.terms}:
+            yield from compare_terms(subject, old.terms, new.terms, told.get(subject, ()))
 
 
 def _describe_certificate(use: str, old: Certificate | None, new: Certificate) -> Iterator[str]:

@@ -45,8 +45,12 @@ class Sources:
 
     def choose_as_0_3(self, wall_s: float) -> LicenseFile:
         """Return what release 0.3.0 would serve of these files at a time."""
-        joined = join_licenses(self.licenses, self.main)
-        return choose_as_0_3(joined, utc_day(wall_s), has_main=self.main is not None)
+        return choose_as_0_3(self.joined, utc_day(wall_s), has_main=self.main is not None)
+
+    @property
+    def joined(self) -> LicenseFile:
+        """All lines of the license files, whether they count at present or not."""
+        return join_licenses(self.licenses, self.main)
 
 
 def utc_day(wall_s: float) -> date:

@@ -1,0 +1,73 @@
+"""Try a license and an options file on the present holders, as if each asked for its seats again.
+
+The real service decides, on a table of its own. So every rule is tried, also a later one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from palserver.licensing.lingering import is_lingering
+from palserver.licensing.option_rules import rules_of
+from palserver.licensing.service import LicenseService
+from palserver.licensing.sharing import SUITE_PREFIX, feature_of
+from palserver.model.node_config import NodeConfig
+from palserver.model.requests import ADDRESS_MEMBER, Checkout
+from palserver.model.seats import SeatRecord, Table, Version, grant_of
+
+
+class Denial(NamedTuple):
+    """A holder's request, the name of the problem that it would get, and the words of that."""
+
+    request: Checkout
+    reason: str
+    detail: str
+
+
+@dataclass
+class _NoLog:
+    """A `WriteLog` for decisions that are stored nowhere."""
+
+    term: int
+    next_version: Version
+
+    def unconfirmed_records(self) -> int:
+        return 0
+
+
+def rehearse(config: NodeConfig, held: Iterable[SeatRecord], wall_s: float) -> dict[str, Denial]:
+    """Return who would be denied, by checkout id. ``held`` has the first seat of each checkout.
+
+    The holders ask in the order in which they came, so a limit denies the latest ones.
+    """
+    table, log = Table(config.features, now=0.0), _NoLog(1, Version(1, 1))
+    rules = rules_of(config.options, config.lines) if config.options else None
+    config = replace(config, wall_epoch_s=wall_s)
+    service = LicenseService(config, table, log, failover=0.0, now=0.0, rules=rules)
+    denied = {}
+    for seat in sorted(held, key=lambda seat: seat.seq):
+        grant = grant_of(seat)
+        # A component brings the seat of its suite along.
+        if feature_of(seat) not in config.features or grant.id.startswith(SUITE_PREFIX):
+            continue
+        if is_lingering(grant):
+            continue
+        request = Checkout(
+            id=grant.id,
+            feature=feature_of(seat),
+            version=grant.version,
+            count=grant.count,
+            holder=grant.holder,
+            address=str(grant.client.get(ADDRESS_MEMBER, "")),
+            for_s=max(0.0, grant.borrowed_until - wall_s),
+        )
+        decision = service.serve(request, waited_s=0.0, now=0.0)
+        table.apply(decision.records, 0.0)
+        log.next_version = Version(1, log.next_version.op + 1)
+        if decision.reply.status >= 400:
+            body = decision.reply.body
+            reason = str(body["type"]).rpartition(":")[2]
+            denied[grant.id] = Denial(request, reason, str(body["detail"]))
+    return denied

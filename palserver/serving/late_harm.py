@@ -1,0 +1,119 @@
+"""Warn of accepted files whose harm shows only later, when programs next ask for a seat.
+
+These are rules that deny present holders, and lines with another publisher's key. A reread accepts
+both. Their warnings stand until the cause is gone, or until ``reread --force`` confirms them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from palclient.licenses.rivals import find_signers
+from palclient.text.excerpt import as_word, printable
+from palserver import clock
+from palserver.licensing.rehearsal import Denial, rehearse
+from palserver.model.alerts import Alert, some_of
+from palserver.model.seats import grant_of
+from palserver.serving.node import Node
+from palserver.site.files import Files
+from palserver.state.json_file import read_json, write_json
+
+NAME = "signers.json"
+VERSION = 1
+
+Signers = Mapping[str, Sequence[str]]
+"""The public keys behind each feature, as in `Served`."""
+
+_CONFIRM = "If this is meant, `palserver reread --force` ends this warning."
+
+
+class LateHarm:
+    """Keeps these warnings of a node. The confirmed keys are in the state folder."""
+
+    def __init__(self, node: Node) -> None:
+        self._node, self._path = node, node.settings.state_dir / NAME
+        self._denied: dict[str, Denial] = {}
+        self._confirmed: dict[str, list[str]] = {}
+        with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
+            stored = read_json(self._path)["signers"].items()
+            self._confirmed = {feature: list(map(str, keys)) for feature, keys in stored}
+
+    async def find_denied(self, files: Files) -> dict[str, Denial]:
+        """Return the holders whom these files would deny, and those in force do not.
+
+        Those of a standing warning are tried again, so that only a correction ends it.
+        """
+        old, held, wall_s = self._node.config, list(self._node.held()), clock.wall_s()
+        new = replace(old, features=files.features, lines=files.lines, options=files.options)
+        if new == old and not self._denied:
+            return {}
+        denied = await asyncio.to_thread(rehearse, new, held, wall_s)
+        anyway = await asyncio.to_thread(rehearse, old, held, wall_s) if denied else {}
+        return {
+            key: denial
+            for key, denial in denied.items()
+            if key in self._denied or key not in anyway or anyway[key].reason != denial.reason
+        }
+
+    def foresee(self, denied: Mapping[str, Denial], signers: Signers) -> list[Alert]:
+        """Return the warnings for the administrator, which name holders, unlike standing ones."""
+        return [*_describe(denied, names=True), *self._check_keys(signers)]
+
+    def adopt(self, files: Files, denied: Mapping[str, Denial], *, is_forced: bool) -> None:
+        """Note that a reread has put these files in force. Call `look` next."""
+        # A pool that is smaller than its use is no slip of a rule, and ends by itself.
+        barred = {key: each for key, each in denied.items() if each.reason != "seats-taken"}
+        self._denied = {} if is_forced else barred
+        if is_forced:
+            # Also the keys of a renewal that has not started.
+            keys: dict[str, list[str]] = {}
+            for feature, key in sorted(set(find_signers(files.sources.joined))):
+                keys.setdefault(feature, []).append(key)
+            self._confirm(keys)
+
+    def look(self, signers: Signers) -> None:
+        """Bring the standing warnings up to date; ``signers`` are those of the served lines."""
+        if self._denied:
+            held = {grant_of(seat).id for seat in self._node.held()}
+            self._denied = {key: each for key, each in self._denied.items() if key in held}
+        # No application can have relied on a key for a feature that is new, or was unsigned.
+        self._confirm({f: k for f, k in signers.items() if not all(self._confirmed.get(f, [""]))})
+        alerts = [*_describe(self._denied, names=False), *self._check_keys(signers)]
+        self._node.notices["late harm"] = alerts
+
+    def _confirm(self, signers: Signers) -> None:
+        confirmed = self._confirmed | {feature: list(keys) for feature, keys in signers.items()}
+        if confirmed != self._confirmed:
+            self._confirmed = confirmed
+            with suppress(OSError):
+                write_json(self._path, {"version": VERSION, "signers": confirmed})
+
+    def _check_keys(self, signers: Signers) -> Iterator[Alert]:
+        known = {feature: keys for feature, keys in self._confirmed.items() if all(keys)}
+        if changed := [f for f, keys in signers.items() if not {*keys} <= {*known.get(f, keys)}]:
+            text = (
+                f"The license of {some_of(changed)} is not signed with the publisher's key that it"
+                " had before, so applications that know only that key get no seat. Ask the"
+                f" publisher whether your applications know the new one. {_CONFIRM}"
+            )
+            yield Alert(kind="key", text=text)
+
+
+def _describe(denied: Mapping[str, Denial], *, names: bool) -> Iterator[Alert]:
+    """Yield a warning for each feature. Every client can read one without ``names``."""
+    by_feature: dict[str, list[Denial]] = {}
+    for denial in denied.values():
+        by_feature.setdefault(denial.request.feature, []).append(denial)
+    for feature, denials in by_feature.items():
+        count = f"{len(denials)} present holder{'s' * (len(denials) != 1)} of {feature}"
+        text = f"{count} would be denied at the next checkout"
+        if names:
+            holders = [each.request.holder for each in denials]
+            who = [as_word(f"{each.get('user', '')}@{each.get('host', '')}") for each in holders]
+            text += printable(f": {some_of(who)}. {denials[0].detail} Held seats are kept.")
+        else:
+            text += f", by the files of the last reread. `palserver check` names them. {_CONFIRM}"
+        yield Alert(kind="options", text=text)

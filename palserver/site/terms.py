@@ -1,0 +1,92 @@
+"""Say in which terms the lines of new license files differ from the old ones. No I/O.
+
+The terms are read from the members of each line, and not from a list of known keywords. So a
+keyword that a later version understands is compared too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import fields
+
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.server_lines import ServerLine, VendorLine
+from palclient.secrecy import hide_secrets
+from palclient.text.excerpt import printable
+
+Line = Mapping[str, str]
+"""The terms of one line: the value of each keyword, empty for a keyword without a value."""
+
+Terms = Mapping[str, Sequence[Line]]
+"""The lines of license files by their subject, which is a feature or such as ``SERVER 1``."""
+
+SEATS_AND_DATES = frozenset({"kind", "version", "count", "expiry", "START"})
+
+# Places in the file, the members that hold or repeat keywords, and signatures. A signature changes
+# with any term, and its key is compared elsewhere.
+_NO_TERMS = frozenset({"line", "superseded_by", "attributes", "components", "SIGN", "SIGN2"})
+_KEYWORDS = {"heartbeat_interval_s": "HEARTBEAT_INTERVAL", "primary_is_master": "PRIMARY_IS_MASTER"}
+
+COMPARED_LIMIT = 20
+"""Lines of one subject that are compared, since each new one is compared with each old one."""
+
+
+def list_terms(joined: LicenseFile) -> dict[str, list[Line]]:
+    """Return the terms of all lines, also of those that have not started or are outranked."""
+    lines: list[tuple[str, FeatureLine | PackageLine | ServerLine | VendorLine]] = [
+        *((f"SERVER {number}", line) for number, line in enumerate(joined.servers, 1)),
+        *((f"VENDOR {line.name}", line) for line in joined.vendors),
+        *((f"PACKAGE {line.name}", line) for line in joined.packages),
+        *((line.name, line) for line in joined.features),
+    ]
+    terms: dict[str, list[Line]] = {}
+    for subject, line in lines:
+        terms.setdefault(subject, []).append(_read_terms(line))
+    return terms
+
+
+def _read_terms(line: FeatureLine | PackageLine | ServerLine | VendorLine) -> Line:
+    members = [(_KEYWORDS.get(e.name, e.name), getattr(line, e.name)) for e in fields(line)]
+    # Of a repeated keyword the first counts.
+    members += dict(reversed(getattr(line, "attributes", ()))).items()
+    return {
+        name: "" if value is True else hide_secrets(str(value), guesses=False)
+        for name, value in members
+        if name not in _NO_TERMS and value is not None and value is not False
+    }
+
+
+def compare_terms(subject: str, old: Terms, new: Terms, told: Collection[str]) -> Iterator[str]:
+    """Yield how each new line differs from the old one that is most like it.
+
+    That is the line which it replaces, or beside which it will serve as a renewal. The terms in
+    ``told`` are left out.
+    """
+    before, after = old.get(subject, ()), new.get(subject, ())
+    added = [line for line in after if line not in before]
+    gone = [line for line in before if line not in after]
+    if not before:
+        yield from [] if told else [f"{subject}: a new line."]
+        return
+    for line in added[:COMPARED_LIMIT]:
+        like = (gone or before)[-COMPARED_LIMIT:]
+        if words := min((list(_list_differences(each, line, told)) for each in like), key=len):
+            yield printable(f"{subject}: the new line {'; '.join(words)}.")
+    if len(added) > COMPARED_LIMIT:
+        yield f"{subject}: {len(added) - COMPARED_LIMIT} more new lines."
+    if (fewer := len(gone) - len(added)) > 0 and not told:
+        yield f"{subject}: {fewer} line{'s' * (fewer != 1)} gone."
+
+
+def _list_differences(old: Line, new: Line, told: Collection[str]) -> Iterator[str]:
+    def show(line: Line, name: str) -> str:
+        return f"{name}{'=' if name.isupper() else ' '}{line[name]}" if line[name] else name
+
+    for name in sorted({*old, *new}.difference(told)):
+        if name not in new:
+            yield f"lacks {show(old, name)}"
+        elif name not in old:
+            yield f"has {show(new, name)}"
+        elif old[name] != new[name]:
+            yield f"has {show(new, name)}, not {old[name] or name}"
