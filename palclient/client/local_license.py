@@ -150,10 +150,16 @@ class LocalUse:
 
 
 def begin_use(
-    path: str, feature: str, version: str, keys: tuple[bytes, ...], *, only: Kind = None
+    path: str,
+    feature: str,
+    version: str,
+    keys: tuple[bytes, ...],
+    *,
+    only: Kind = None,
+    beside: str | None = None,
 ) -> LocalLicense:
     """Do what `find_license` does, and record the use. That starts a trial."""
-    found = find_license(path, feature, version, keys, only=only)
+    found = find_license(path, feature, version, keys, only=only, beside=beside)
     try:
         found.note_use()
     except ConfigError as error:
@@ -171,16 +177,32 @@ def find_license(
     keys: tuple[bytes, ...],
     *,
     only: Kind = None,
+    beside: str | None = None,
     at: float | None = None,
 ) -> LocalLicense:
     """Return the best line of a file for this feature. Blocks for reading it; starts no trial.
 
+    The usable lines of the file ``beside`` count, too, but an error is always about ``path``.
     With ``at``, in seconds since 1970, the file is judged as of that time and nothing is recorded.
 
     Raises:
         LocalLicenseRefused: No line can be used.
     """
-    name = os.fspath(path)
+    usable: list[LocalLicense] = []
+    if beside is not None:
+        with suppress(LocalLicenseRefused):
+            usable += _list_usable(beside, feature, version, keys, only=only, at=at)
+    try:
+        usable += _list_usable(os.fspath(path), feature, version, keys, only=only, at=at)
+    except LocalLicenseRefused:
+        if not usable:
+            raise
+    return _choose(usable)
+
+
+def _list_usable(
+    name: str, feature: str, version: str, keys: tuple[bytes, ...], *, only: Kind, at: float | None
+) -> list[LocalLicense]:
     read = _read(name, feature)
     lines = [line for line in read.features if line.name == feature]
     if only:
@@ -192,7 +214,7 @@ def find_license(
             with suppress(ConfigError):
                 objection.ended.note_use()
     if usable := [each for each in verdicts.values() if isinstance(each, LocalLicense)]:
-        return _choose(usable)
+        return usable
     raise _explain(name, read, feature, objections)
 
 
