@@ -35,7 +35,7 @@ def split_windows_command(command: str) -> list[str]:
         pairs, is_escaped = divmod(len(found[1]), 2)
         return "\\" * pairs + '"' * is_escaped
 
-    words = re.findall(r'(?:\\[\\"]|"(?:\\[\\"]|[^"])*+"|\S)++', command)
+    words = re.findall(r'(?:\\[\\"]|"(?:\\[\\"]|[^"])*"|\S)+', command)
     return [re.sub(r'(\\*)"', unquote, word) for word in words]
 
 

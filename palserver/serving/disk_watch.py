@@ -114,7 +114,14 @@ class DiskWatch:
             _check_place(self._node.files, plan.reread)
         if plan.reread.refusal:
             raise plan.reread.refusal
-        return plan, found, self._list_notes(plan)
+        notes, config = self._list_notes(plan), plan.restart.settings.config
+        if config != self._node.settings.config:
+            text = (
+                f"The running server does not read {config}, nor would it after a restart. Start it"
+                " with this --config, or give that to `palserver service --install`."
+            )
+            notes.append(Alert(kind="flags", text=text))
+        return plan, found, notes
 
     def _load(self, read: Read, flags: Sequence[str] = ()) -> tuple[Plan, Served]:
         try:

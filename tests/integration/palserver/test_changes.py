@@ -83,6 +83,7 @@ def test_check_uses_the_settings_of_the_running_server(server, command):
     code, said = command("check", "--config", ini, *state)
     assert (code, "Waits for a restart: ttl, from the default to 50." in said) == (0, True)
     assert "Waits for a restart: tls-cert, from" in said
+    assert f"does not read {ini}" in said
     assert "restart" not in command("reread", *state)[1]
     with socket.create_server((HOST, 0)) as taken:
         code, said = command("check", "--listen", f"{HOST}:{taken.getsockname()[1]}", *state)
