@@ -200,6 +200,9 @@ def test_a_dead_machine_is_replaced(hosts, joins):
         certificates = issue(hosts, NEW)
         hosts["lic3"].run("palserver reread")
         hosts["lic4"].set_up(certificates, join)
+        if joins == "with-etcd":  # a member needs both others to take its place
+            new = hosts["lic4"].programs["palserver"]
+            wait_until(lambda: "etcd as process" in new.said, "its member", COMMAND_LIMIT_S)
         for name in "lic2", "lic3":
             hosts[name].launch(join.text.replace("\\\n", "").splitlines()[-1])
             wait_until_served(before, "lic2", lic3="standby")
