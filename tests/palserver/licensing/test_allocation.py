@@ -135,3 +135,18 @@ def test_a_held_seat_gets_the_terms_of_a_line_that_covers_it():
     master.take("1", version="2")
     master.reread("INCREMENT A acme 1 1-jan-2031 1\nINCREMENT A acme 2 31-dec-2031 1")
     assert (master.take("1", version="2"), master.body["license_expires"]) == (200, "2031-12-31")
+
+
+def test_after_a_restart_every_silent_lease_ends_also_beside_seats_of_a_suite():
+    suite = 'PACKAGE S acme 1 COMPONENTS="A B" OPTIONS=SUITE\nINCREMENT S acme 1 permanent 3'
+    master = Master(f"{suite}\nFEATURE Z acme 1 permanent 3")
+    assert {master.take(f"{name}{n}", feature=name) for n in range(3) for name in "AZ"} == {201}
+    master.restart()
+    master.wait(300)
+    assert set(master.in_use().values()) == {0}
+
+
+def test_while_the_store_is_far_behind_only_checkouts_of_one_seat_are_granted():
+    master = Master(TEN)
+    master.unconfirmed_records = lambda: 10**6
+    assert [master.take("1", count=2), master.take("2")] == ["overloaded", 201]
