@@ -141,6 +141,8 @@ def _find_request(raw: bytes, name: str) -> object:
     key = key or find_text_format(text, has_features=False)[0]
     if key and not found:
         raise ConfigError(f"{name}: {WORDS[key][0]}", advice=_NEW_REQUEST)
+    if not found and re.search(r"\{\s*+\"palserver_request\"", text):
+        raise ConfigError(f"{name}: the request is damaged or cut off.", advice=_NEW_REQUEST)
     return found[0] if found else None
 
 

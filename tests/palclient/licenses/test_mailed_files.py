@@ -176,6 +176,11 @@ def test_of_two_requests_none_is_chosen():
         Server.from_request((REQUEST + REQUEST.replace("0A00", "0B00")).encode())
 
 
+def test_a_request_that_is_cut_off_is_called_so():
+    with pytest.raises(ConfigError, match="cut off"):
+        Server.from_request(REQUEST[:70].encode())
+
+
 def test_the_format_of_a_request_is_named():
     with pytest.raises(ConfigError, match="RTF"):
         Server.from_request(FORMATS["RTF"](REQUEST).encode())
