@@ -16,10 +16,16 @@ from palclient.client.arguments import CheckoutArguments, make_closed_error, new
 from palclient.client.origin import Origin
 from palclient.client.session import Session
 from palclient.config import TypedServers
-from palclient.core.checkout import CheckoutProgress, CheckoutResult, WaitLimits
+from palclient.core.checkout import (
+    LEAST_POLL_S,
+    CheckoutProgress,
+    CheckoutResult,
+    WaitLimits,
+    sleep,
+)
 from palclient.core.flow import Flow
 from palclient.core.lease_states import Phase
-from palclient.core.lease_table import LeaseRecord
+from palclient.core.lease_table import HANDOVER_S, LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.core.source_choice import (
     Answer,
@@ -29,7 +35,14 @@ from palclient.core.source_choice import (
     choose_source,
     read_answer,
 )
-from palclient.errors import ConfigError, LocalLicenseRefused, PalError, SeatsTaken
+from palclient.errors import (
+    CheckoutTimeout,
+    ConfigError,
+    LocalLicenseRefused,
+    PalError,
+    SeatsTaken,
+    TriadUnavailable,
+)
 from palclient.events import Listener, Reacquired
 from palclient.platforms.clock import monotonic
 from palclient.values import replace
@@ -46,14 +59,20 @@ class Keeper(Origin):
     __slots__ = ()
 
     def go_on(self, record: LeaseRecord, *, has_loans: bool) -> None:
-        """Move a lease that is not valid to a source that needs no request, if there is one."""
+        """Move a lease that has ended, or has a trial, to a source that needs no request."""
         if has_loans or self.sources.has_files:
-            _Rescue(record, has_loans=has_loans).take_at_hand()
+            # If the process is out of file descriptors, behave as if there were no such source.
+            with suppress(ImportError, OSError):
+                _Rescue(record, has_loans=has_loans).take_at_hand()
 
     def prepare_claim(self, record: LeaseRecord) -> bool:
         """Return whether this session is to claim seats now for a lease with a local license."""
-        session, now = self.session, monotonic()
-        if record.is_valid(now) and self._is_renewed(record):
+        session, now, grant = self.session, monotonic(), record.grant
+        # A license that was installed meanwhile goes before a seat.
+        self.go_on(record, has_loans=False)
+        if record.grant is not grant:
+            return False
+        if now < record.valid_until <= now + HANDOVER_S and self._is_renewed(record):
             record.claim_at = inf
             return False
         try:
@@ -355,12 +374,14 @@ class _Rescue(_Move):
         super().__init__(record, terms)
         self.error = record.error or session.config_error
         # A lease that ran out without an overdue renewal has slept: the servers may be well.
-        self.answer = Answer.SILENT if record.phase is Phase.SUSPECT else read_answer(self.error)
+        if record.phase is Phase.SUSPECT:
+            self.error = TriadUnavailable(f"{record.grant.feature}: no master renewed the seat.")
+        self.answer = read_answer(self.error)
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:
         record, ended = self.record, get_local_license(self.record)
         if record.is_valid(monotonic()):
-            return False  # another thread was faster
+            return record.grant.is_trial and not found.is_trial
         # The date may be a moment behind the lease's clock, and then the same license has that
         # moment left. A date that stands still or was set back must not start the license again.
         return ended is None or found.ends_at > ended.ends_at or left_s < record.grant.ttl_s
@@ -382,26 +403,35 @@ class Refresh(_Move):
             self.target: Session = sources.find_session(search, session)
         except ConfigError as error:
             self.target, self._config_error = session, copy(error)
-        held = _find_held(record)
-        terms = Terms(
-            has_file=sources.license_file is not None,
-            has_trial=sources.trial_file is not None,
-            has_loans=session.has_loans(),
-            offline=record.keeper.offline,
-            may_wait=limits.wait_s > 0,
+        super().__init__(record, Terms())
+        self._is_typed = typed is not None
+
+    def _read_terms(self) -> Terms:
+        origin, held, may_wait = self.origin, _find_held(self.record), self._limits.wait_s > 0
+        if self._is_typed:
+            return Terms(may_wait=may_wait, held=held if held is Source.SERVER else None)
+        return Terms(
+            has_file=origin.sources.license_file is not None,
+            has_trial=origin.sources.trial_file is not None,
+            has_loans=origin.session.has_loans(),
+            offline=origin.offline,
+            may_wait=may_wait,
             held=held,
         )
-        if typed is not None:
-            terms = Terms(may_wait=terms.may_wait, held=held if held is Source.SERVER else None)
-        super().__init__(record, terms)
-        self._is_typed = typed is not None
 
     def flow(self) -> Flow[None]:
         """Move the lease to the first source that gives seats. Raises what a checkout raises."""
-        record = self.record
-        # While seats become a loan or the reverse, only that passage knows where they are.
-        if record.is_converting:
-            return
+        record, began = self.record, monotonic()
+        # While seats become a loan or the reverse, only that change knows where they are.
+        while record.is_converting:
+            if (now := monotonic()) >= began + self._limits.timeout_s:
+                raise CheckoutTimeout(
+                    f"{record.grant.feature}: the seat is being borrowed or returned, and no"
+                    " license server has confirmed that yet.",
+                    advice="Try again when the license servers can be reached.",
+                )
+            yield from sleep(now, now + LEAST_POLL_S)
+        self.terms = self._read_terms()
         try:
             yield from self.take_any(self._limits)
         except PalError as error:
@@ -433,7 +463,9 @@ class Refresh(_Move):
         is_kept = False
         try:
             record.is_asked |= is_claimed
-            result = yield from target.ask_flow(request, self.origin.policy, progress, limits)
+            result = yield from target.ask_flow(
+                request, self.origin.policy, progress, limits, lease_id=record.id
+            )
             if not is_claimed or record.grant is asked:
                 is_kept = self._hold(result)
         except PalError as error:

@@ -236,7 +236,13 @@ class BaseLease:
             # Otherwise the seats of an idle user would be given back as soon as they are granted.
             self.touch()
         choice = Refresh(record, limits, typed)
-        return choice.target, choice.flow()
+
+        def refresh() -> Flow[None]:
+            yield from choice.flow()
+            if record.phase is Phase.RETURNED:
+                self.ensure_held()  # another thread has returned the lease meanwhile
+
+        return choice.target, refresh()
 
     def _borrow_flow(self, for_s: float, timeout: float) -> Flow[BorrowedSeat]:
         for_s, limits = check_borrow_time(for_s), WaitLimits(timeout_s=check_timeout(timeout))

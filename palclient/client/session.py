@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 from weakref import ref
 
 from palclient import logs
@@ -39,7 +39,7 @@ from palclient.errors import (
     SeatsTaken,
     TriadUnavailable,
 )
-from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned
+from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned, Waiting
 from palclient.folders import has_borrowed_files
 from palclient.models import BorrowedSeat, Counters, FeatureUsage, LeaseState, TriadStatus
 from palclient.platforms.clock import monotonic
@@ -99,7 +99,7 @@ class Session:
         self.has_reported = False
         # The running flows of callers; ``close_flow`` stops them.
         self.runs: set[Stoppable] = set()
-        self.changing: threading.RLock = beside.changing if beside else new_lock()
+        self.changing: Any = beside.changing if beside else new_lock()
         self.changed: threading.Condition = (
             beside.changed if beside else threading.Condition(self.changing)
         )
@@ -217,15 +217,30 @@ class Session:
         limits: flows.WaitLimits,
         *,
         has_loans: bool = False,
+        lease_id: str = "",
     ) -> Flow[flows.CheckoutResult]:
-        """Ask for seats; if they are taken, learn which loans must not stand in for them."""
+        """Ask for seats; if they are taken, learn which loans must not stand in for them.
+
+        ``lease_id`` names the running lease that asks, whose listener gets the places in the queue.
+        """
+
+        def report_place(place: Waiting) -> None:
+            self._report(replace(place, lease_id=lease_id or request.id))
+
+        def ask() -> Flow[flows.CheckoutResult]:
+            context, now = self.context_for(policy), monotonic()
+            flow = flows.checkout(
+                request, context, limits, progress, now=now, on_waiting=report_place
+            )
+            return self._tally.time_flow(self._explain_errors(flow))
+
         try:
-            return (yield from self._ask(request, policy, progress, limits))
+            return (yield from ask())
         except SeatsTaken:
             if not (has_loans and (yield from self._settle_loans(request.feature, policy))):
                 raise
         # The seats were taken by a loan of this user that nobody could use.
-        return (yield from self._ask(request, policy, progress, limits))
+        return (yield from ask())
 
     def check_loans_later(self, feature: str, policy: RetryPolicy) -> None:
         """Have the renewal thread ask whether the user's loans of a feature still stand."""
@@ -238,17 +253,6 @@ class Session:
 
             return (yield from settle_flow(self, feature, policy))
         return False
-
-    def _ask(
-        self,
-        request: CheckoutRequest,
-        policy: RetryPolicy,
-        progress: flows.CheckoutProgress,
-        limits: flows.WaitLimits,
-    ) -> Flow[flows.CheckoutResult]:
-        context, now = self.context_for(policy), monotonic()
-        flow = flows.checkout(request, context, limits, progress, now=now, on_waiting=self._report)
-        return self._tally.time_flow(self._explain_errors(flow))
 
     def give_up(self, checkout_id: str) -> None:
         """Have the renewal thread return what a master may hold under an id that no lease uses."""

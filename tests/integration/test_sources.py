@@ -327,6 +327,24 @@ def test_a_license_that_is_installed_frees_the_seat_but_keeps_the_loan(local_lic
     assert [seat.problem for seat in Client().borrowed()] == [""]
 
 
+@pytest.mark.real
+def test_refresh_can_wait_in_the_queue(local_license, site):
+    local_license.write_trial("CAM", shipped=True)
+    site.take(THEIRS, feature="CAM")
+
+    def make_room(event):
+        if isinstance(event, Waiting):
+            site.give_back(THEIRS)
+
+    with checkout("CAM", on_event=make_room, **local_license.arguments) as lease:
+        save_servername(site.servername)
+        with pytest.raises(SeatsTaken):
+            lease.refresh()
+        assert (lease.valid, lease.is_trial) == (True, True)
+        lease.refresh(wait=LIMIT_S)
+        assert not lease.is_local
+
+
 def test_a_client_finds_the_server_that_is_saved_after_a_failed_checkout(local_license, nobody):
     with Client(**local_license.arguments) as client:
         with pytest.raises(ConfigError):

@@ -1,0 +1,378 @@
+"""Days in an office: programs go from trials to seats to loans and back, with bad luck.
+
+No seat is held by two, no grant exceeds its license, a program with a usable source becomes valid,
+and in the end no seat is missing.
+"""
+
+import os
+from collections import Counter
+from contextlib import suppress
+from datetime import UTC, datetime
+from random import Random
+
+import pytest
+
+from palclient import Client, Holder, PalError, computer_id, install_license
+from palclient.client import borrowing
+from palclient.client.borrowed_files import get_owner, read_seats
+from palclient.core.lease_table import TRIAL_PAUSE_S
+from palclient.issuing import Feature, issue_on
+from tests.palserver.virtual_site import DAY_S
+from tests.property.virtual_office import SERVERNAME, TTL_S, Computer, Killed, Office, Program
+
+SEATS, BORROW_HOURS, IDLE_S, MOST_PROGRAMS = 2, 48, 100, 5
+SEEDS = range(int(os.environ.get("PALCLIENT_SEEDS", "6")))
+
+STEPS = Counter(start=18, exit=6, kill=4, borrow=16, return_loan=10, refresh=5, go_idle=4)
+STEPS.update(come_back=5, leave_network=5, install=3, reach_midnight=4, wait=10, calm_down=4)
+"""How often each happens. Any call may also lose its answer, be cancelled, or be killed."""
+
+
+class Days:
+    """Each method whose name is in ``STEPS`` does one thing."""
+
+    def __init__(self, office, rng, folder, *, is_shared):
+        self.office, self.rng, self.is_shared = office, rng, is_shared
+        self.computers = [Computer(name, folder / name) for name in ("ann", "bob", "cy")]
+        self.programs, self.work, self.seen, self.story = [], {}, Counter(), []
+        # For each computer, from when until when the licenses last that it has bought.
+        self.bought = {computer: [] for computer in self.computers}
+        self.was_local = set()
+        self.trial, self.trial_ends_s = folder / "trial.lic", self.midnight_s(1)
+        self.trial.write_text(
+            self.issue(None, trial_days=30, expires=day_of(self.trial_ends_s - 1))
+        )
+        office.site.options.write_text(f"TIMEOUT F {IDLE_S}\n")
+        office.check = self.check
+
+    def midnight_s(self, days):
+        """Return the end of today, or of a later day."""
+        return (self.office.wall_s // DAY_S + 1 + days) * DAY_S
+
+    def issue(self, hostid, **terms):
+        """Return a local license."""
+        features = [Feature("F", **terms)]
+        return issue_on(None, self.office.key, vendor="acme", features=features, hostid=hostid)
+
+    def step(self):
+        """Do one thing."""
+        [name] = self.rng.choices(list(STEPS), list(STEPS.values()))
+        self.story.append(name)
+        getattr(self, name)()
+        self.office.wait(self.rng.choice([0.0, 0.1, 3.0]))
+        self.check()
+
+    # --- what must hold ---
+
+    def check(self):
+        """Compare what the computers count on with what the server and the licenses give."""
+        office, caller = self.office, self.office.running
+        if abs((office.wall_s + 1) % DAY_S - 1) < 0.0001:
+            return  # the client's two clocks round differently, so this may be on either day
+        if office.site.true_s < office.wall_s:
+            office.tick()
+        relied_on = sum(map(self.count_seats, self.computers))
+        assert relied_on <= office.site.in_use() <= SEATS, "a seat is held by two"
+        for program in self.programs:
+            office.running, lease = program, program.lease
+            has_license = self.has_license(program.computer)
+            if lease.valid and lease.is_local:
+                is_covered = office.wall_s < self.trial_ends_s if lease.is_trial else has_license
+                assert is_covered, "a grant exceeds its license"
+                self.was_local.add(program)
+            elif program in self.was_local:
+                assert lease.valid or not has_license, "a license in the file does not take over"
+                self.seen["local to seat"] += lease.valid
+                self.was_local.remove(program)
+            assert not lease.is_borrowed or lease.expires_in() <= BORROW_HOURS * 3600
+        office.running = caller
+
+    def count_seats(self, computer):
+        """Return on how many seats of the pool the programs and the loans of a computer count."""
+        office, leases = self.office, []
+        for program in self.programs:
+            office.running = program
+            if program.computer is computer and program.lease.valid and not program.lease.is_local:
+                leases.append(program.lease)
+        office.running = Program(computer)
+        files = [each.content for each in read_seats()]
+        loans = sum(not seat.objection(get_owner(seat), borrowing.read_clock()) for seat in files)
+        if self.is_shared:
+            return bool(leases or loans)
+        borrowed = sum(lease.is_borrowed for lease in leases)
+        return len(leases) - borrowed + max(borrowed, loans)
+
+    def has_license(self, computer):
+        """Return whether a license that the computer has bought covers this moment."""
+        return any(begin <= self.office.wall_s < end for begin, end in self.bought[computer])
+
+    # --- calls, with bad luck ---
+
+    def choose(self, wanted=lambda _: True):
+        """Return a running program, which then acts; None if there is none."""
+        fitting = [each for each in self.programs if wanted(each.lease)]
+        self.office.running = self.rng.choice(fitting) if fitting else None
+        return self.office.running
+
+    def attempt(self, program, name, call):
+        """Make a call whose answer may be lost or late, and which may be cancelled or killed."""
+        office, rng, computer = self.office, self.rng, program.computer
+        luck = rng.choices(["", "deaf", "slow"], [5, 2, 2])[0]
+        if luck:
+            computer.trouble, computer.trouble_until = luck, office.now + rng.choice([1.5, 4, 20])
+        error = rng.choices([None, KeyboardInterrupt, Killed], [7, 1, 1])[0]
+        office.interruption = error and (office.now + rng.choice([0.003, 0.007, 0.5]), error)
+        office.running, outcome = program, "done"
+        try:
+            call()
+        except (PalError, KeyboardInterrupt) as failure:
+            outcome = type(failure).__name__
+        except Killed:
+            outcome = "killed"
+            self.forget(program)
+        office.interruption = None
+        self.story.append(f"  {computer.name}: {name} {luck}: {outcome}")
+        self.seen[name] += outcome == "done"
+
+    def forget(self, program):
+        """Stop watching a program that has ended."""
+        with suppress(ValueError):
+            self.programs.remove(program)
+        self.work.pop(program, None)
+
+    def new_program(self, computer):
+        """Return a program that has no lease yet."""
+        client = Client(
+            SERVERNAME,
+            timeout=2,
+            holder=Holder(user=computer.name, host=computer.name, pid=len(self.story)),
+            publisher_keys=[self.office.key.public],
+            license_file=computer.folder / "license.lic",
+            trial_file=self.trial,
+        )
+        return Program(computer, client)
+
+    # --- the steps ---
+
+    def start(self):
+        """Start a program."""
+        if len(self.programs) >= MOST_PROGRAMS:
+            return
+        program = self.new_program(self.rng.choice(self.computers))
+        offline = self.rng.choice(["auto", "prefer"])
+
+        def check_out():
+            program.lease = self.office.keep(program.client.checkout("F", offline=offline))
+            self.programs.append(program)
+            self.begin_work(program)
+
+        self.attempt(program, "start", check_out)
+        if program.lease is None and not program.is_killed:
+            program.client.close()
+
+    def exit(self):
+        """End a program."""
+        if program := self.choose():
+            self.forget(program)
+            self.attempt(program, "exit", program.client.close)
+
+    def kill(self):
+        """Kill a program."""
+        if program := self.choose():
+            self.forget(program)
+            self.office.kill(program)
+
+    def borrow(self):
+        """Borrow the seat of a lease, or extend its loan."""
+        if program := self.choose(lambda lease: not lease.is_local):
+            for_s = self.rng.choice([40, 300, DAY_S, 5 * DAY_S])
+            name = "extend" if program.lease.is_borrowed else "borrow"
+            self.attempt(program, name, lambda: program.lease.borrow(for_s=for_s, timeout=2))
+
+    def return_loan(self):
+        """Return a loan, from the program that uses it or from the command line."""
+        if self.rng.random() < 0.6 and (program := self.choose(lambda lease: lease.is_borrowed)):
+            self.attempt(program, "return", lambda: program.client.return_borrowed("F"))
+            return
+        command = self.new_program(self.rng.choice(self.computers))
+        self.attempt(command, "borrow --return", lambda: command.client.return_borrowed("F"))
+        if not command.is_killed:
+            command.client.close()
+
+    def refresh(self):
+        """Let a lease choose its source again."""
+        if program := self.choose():
+            was_local = program.lease.valid and program.lease.is_local
+            self.attempt(program, "refresh", program.lease.refresh)
+            if was_local and not program.is_killed and self.has_license(program.computer):
+                assert program.lease.valid, "refresh() has cost a license"
+
+    def begin_work(self, program):
+        """Keep the user of a program active."""
+        if program not in self.work:
+            self.office.running = program
+            self.work[program] = program.lease.busy()
+            self.work[program].__enter__()
+
+    def go_idle(self):
+        """Let a user stop working."""
+        if (program := self.choose()) in self.work:
+            self.work.pop(program).__exit__(None, None, None)
+            self.office.wait(self.rng.choice([0, IDLE_S + 1]))
+
+    def come_back(self):
+        """Let all users work again."""
+        for program in self.programs:
+            self.begin_work(program)
+
+    def leave_network(self):
+        """Take a computer off the network for a while."""
+        computer = self.rng.choice(self.computers)
+        computer.trouble, computer.trouble_until = (
+            "away",
+            self.office.now + self.rng.choice([20, 90]),
+        )
+
+    def install(self):
+        """Install a license for today, or a renewal for tomorrow."""
+        computer, days = self.rng.choice(self.computers[:2]), self.rng.choice([0, 1])
+        day = day_of(self.midnight_s(days) - 1)
+        self.office.running = Program(computer)
+        install_license(
+            self.issue(computer_id(), starts=day, expires=day),
+            license_file=computer.folder / "license.lic",
+            publisher_keys=[self.office.key.public],
+        )
+        self.bought[computer].append((self.midnight_s(days - 1), self.midnight_s(days)))
+
+    def reach_midnight(self):
+        """Sleep until licenses and trials are about to end, and watch them end."""
+        office = self.office
+        office.sleep(max(0.0, self.midnight_s(0) - office.wall_s - 30))
+        office.wait(max(0.0, self.midnight_s(0) - office.wall_s - 11))
+        is_calm = not office.in_flight and all(
+            each.trouble_until < office.now for each in self.computers
+        )
+        # Nothing but these programs can take a seat before midnight.
+        is_free = office.site.in_use() + len(self.programs) <= SEATS
+        local = [each for each in self.programs if each.lease.is_local and each in self.was_local]
+        office.wait(self.midnight_s(0) - office.wall_s + 0.001)
+        for program in local if is_calm and is_free else ():
+            office.running = program
+            assert program.lease.valid, "a free seat does not take over"
+
+    def wait(self):
+        """Let time pass."""
+        self.office.wait(self.rng.choice([5, 25, TTL_S + 10]))
+
+    def calm_down(self):
+        """Repair the network, and let everybody work."""
+        office = self.office
+        for computer in self.computers:
+            computer.trouble = ""
+        self.come_back()
+        office.wait(2 * TTL_S)
+        for program in self.programs:
+            office.running = program
+            # A seat that has just come free is claimed within a few seconds.
+            if not program.lease.valid and self.has_source(program):
+                office.wait(15)
+                assert program.lease.valid or not self.has_source(program), "it stays invalid"
+            if program.lease.is_trial and self.has_source(program):
+                office.wait(TRIAL_PAUSE_S + 5)
+                is_left = not program.lease.is_trial or not self.has_source(program)
+                assert is_left, "the trial hides what was bought"
+
+    def has_source(self, program):
+        """Return whether a license or a free seat is there for a program."""
+        self.office.tick()
+        return self.has_license(program.computer) or self.office.site.in_use() < SEATS
+
+    def end(self):
+        """End all programs, and return all loans."""
+        office = self.office
+        self.calm_down()
+        while program := self.choose():
+            self.forget(program)
+            program.client.close()
+        for computer in self.computers:
+            office.running = self.new_program(computer)
+            with office.running.client as client, suppress(PalError):
+                client.return_borrowed("F")
+        office.wait(3 * TTL_S)
+        office.tick()
+        assert office.site.in_use() == 0, "a seat is missing"
+
+
+def day_of(at_s):
+    return datetime.fromtimestamp(at_s, UTC).date()
+
+
+def play(seed, folder, patch, steps=70):
+    """Play one story; return how often each call succeeded."""
+    rng, is_shared = Random(seed), seed % 3 == 2
+    sold = {"seats": SEATS, "borrow_hours": BORROW_HOURS, "dup_group": "UH" if is_shared else None}
+    office = Office(folder, patch, Random(seed), sold)
+    days = Days(office, rng, folder, is_shared=is_shared)
+    with office:
+        try:
+            for _ in range(steps):
+                days.step()
+            days.end()
+        except AssertionError as error:
+            error.add_note("\n".join(days.story[-25:]))
+            raise
+    return days.seen
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_passage_doubles_a_seat_or_strands_a_program(seed, tmp_path, monkeypatch):
+    """``PALCLIENT_SEEDS=100`` plays more stories."""
+    assert play(seed, tmp_path, monkeypatch.setattr)["start"] > 2
+
+
+@pytest.fixture
+def days(tmp_path, monkeypatch):
+    """An office for a story that is not left to chance."""
+    office = Office(tmp_path, monkeypatch.setattr, Random(0), {"seats": SEATS})
+    days = Days(office, Random(0), tmp_path, is_shared=False)
+    with office:
+        office.running = days.new_program(days.computers[0])
+        yield days
+
+
+def test_a_lost_seat_goes_on_with_the_trial_until_the_server_is_back(days):
+    office, program = days.office, days.office.running
+    lease = office.keep(program.client.checkout("F"))
+    program.computer.trouble, program.computer.trouble_until = "away", office.now + 2 * TTL_S
+    for _ in range(int(2 * TTL_S)):
+        office.wait(1)
+        assert lease.valid
+    assert lease.is_trial
+    office.wait(TRIAL_PAUSE_S + 5)
+    assert (lease.valid, lease.is_local, office.site.in_use()) == (True, False, 1)
+
+
+def test_a_computer_that_has_slept_does_not_begin_the_trial(days):
+    office, program = days.office, days.office.running
+    lease = office.keep(program.client.checkout("F"))
+    office.wait(1)
+    office.sleep(10 * TTL_S)
+    assert not lease.valid
+    office.wait(5)
+    assert (lease.valid, lease.is_trial) == (True, False)
+
+
+def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
+    office = Office(tmp_path, monkeypatch.setattr, Random(0), {"seats": 1, "borrow_hours": 1})
+    days = Days(office, Random(0), tmp_path, is_shared=False)
+    with office:
+        office.running = program = days.new_program(days.computers[0])
+        lease = office.keep(program.client.checkout("F"))
+        program.computer.trouble, program.computer.trouble_until = "deaf", office.now + 5
+        with pytest.raises(PalError):
+            lease.borrow(for_s=600, timeout=1)
+        with pytest.raises(PalError, match="being borrowed or returned"):
+            lease.refresh(timeout=1)
+        lease.refresh(timeout=30)
+        assert (lease.valid, lease.is_local, office.site.in_use()) == (True, False, 1)
