@@ -129,6 +129,7 @@ class Server:
                 chores = (web.serve(sockets), node.keep_house(), self._reread_on_demand(execute))
                 upkeep = (node.events.keep(), admin.follow_others(), admin.watch_files())
                 tasks = [group.create_task(chore) for chore in (*chores, *upkeep)]
+                tasks.append(group.create_task(node.share_condition()))
                 tasks.append(group.create_task(_listen_on_late_addresses(node, web, sockets)))
                 _announce(node, sockets)
                 self._on_ready()

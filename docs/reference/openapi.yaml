@@ -297,7 +297,13 @@ paths:
         required: true
         content:
           application/json:
-            schema: {$ref: "#/components/schemas/Ids"}
+            schema:
+              allOf: [{$ref: "#/components/schemas/Ids"}]
+              properties:
+                idle:
+                  description: Those of the ids that are returned because of `idle_s`.
+                  type: array
+                  items: {$ref: "#/components/schemas/CheckoutId"}
       responses:
         "200":
           description: A result for each id. None of them can be used again.

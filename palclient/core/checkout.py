@@ -145,13 +145,18 @@ class ReturnResult(Value):
 
 
 def give_back(
-    ids: tuple[str, ...], context: RequestContext, *, now: float, timeout_s: float
+    ids: tuple[str, ...],
+    context: RequestContext,
+    *,
+    now: float,
+    timeout_s: float,
+    idle: frozenset[str] = frozenset(),
 ) -> Flow[ReturnResult]:
     """Return the seats of these ids, or keep the ids from taking any. Raises nothing."""
     deadline = now + timeout_s
     confirmed: set[str] = set()
     while ids:
-        request = ReturnRequest(ids=ids)
+        request = ReturnRequest(ids=ids, idle=idle)
         ended = yield from ask_master(request, context, now=now, deadline=deadline)
         now = ended.now
         if not (isinstance(ended, Served) and isinstance(ended.reply, ReturnReply)):

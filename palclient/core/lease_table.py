@@ -109,6 +109,8 @@ class LeaseTable:
         self.borrowed: dict[str, BorrowedLease] = {}
         # For each id that is to be returned: when to stop trying.
         self.returns: dict[str, float] = {}
+        # The ids among them whose user was idle for too long.
+        self.idle_ids = frozenset[str]()
         # Leases that were garbage-collected, when no lock may be taken.
         self.dropped: deque[str] = deque()
         # The shortest ttl in the table; the last known one when it is empty.
@@ -481,6 +483,7 @@ class LeaseTable:
                 if now >= record.idle_at:
                     reason = f"{IDLE_REASON} for {record.grant.idle_s:g} s"
                     events.append(self._lose(record, LeaseEvent.IDLE, reason, claim_at=inf))
+                    self.idle_ids |= {record.grant.id}
                     self._give_back(record, record.grant.id, now)
                 elif now >= record.valid_until:
                     events.append(self._lose(record, LeaseEvent.EXPIRED, UNCONFIRMED, claim_at=now))
@@ -658,6 +661,7 @@ class LeaseTable:
                     self.give_up(lease.record.grant.id, now=now)
         with self.lock:
             self.returns = {key: until for key, until in self.returns.items() if now < until}
+            self.idle_ids = self.idle_ids.intersection(self.returns)
             return tuple(self.returns)[:MAX_IDS]
 
     def confirm_returns(self, ids: frozenset[str]) -> None:

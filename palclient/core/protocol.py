@@ -329,14 +329,20 @@ def _read_renewal(value: Any) -> float | str:
 
 
 class ReturnRequest(Value):
-    """Return the seats of these ids, at most ``MAX_IDS``; the ids cannot take seats again."""
+    """Return the seats of these ids, at most ``MAX_IDS``; the ids cannot take seats again.
+
+    ``idle`` has the ids whose user was idle for too long, for the server's events.
+    """
 
     name: ClassVar[str] = "return"
     ids: tuple[str, ...]
     features: Mapping[str, str] = NO_FEATURES
+    idle: frozenset[str] = frozenset()
 
     def http(self) -> tuple[str, str, Mapping[str, object] | None]:
         """See ``Request``."""
+        if idle := [each for each in self.ids if each in self.idle]:
+            return "POST", "/v1/returns", {"ids": self.ids, "idle": idle}
         if len(self.ids) == 1:
             return "DELETE", f"/v1/checkouts/{self.ids[0]}", None
         return "POST", "/v1/returns", {"ids": self.ids}

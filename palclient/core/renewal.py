@@ -168,7 +168,9 @@ def keep_returning(leases: LeaseTable, context: RequestContext, *, now: float) -
             now = event.now
             continue
         began = now
-        taken = yield from give_back(ids, context, now=now, timeout_s=RETURN_TRY_S)
+        taken = yield from give_back(
+            ids, context, now=now, timeout_s=RETURN_TRY_S, idle=leases.idle_ids
+        )
         leases.confirm_returns(taken.ids)
         now = taken.now
         if len(taken.ids) < len(ids):

@@ -7,6 +7,7 @@ import hmac
 import logging
 import math
 from collections.abc import Awaitable, Callable
+from hashlib import sha256
 from urllib.parse import parse_qsl
 
 from starlette.requests import ClientDisconnect, Request
@@ -214,8 +215,11 @@ def _is_private(request: Request) -> bool:
 
 
 def _cookie_name(request: Request, node: Node) -> str:
-    # A browser sends a cookie to all ports of a host, which may run several servers.
-    return f"{'__Host-' * has_tls(request)}palserver-{node.name.partition('@')[0]}"
+    # A browser sends a cookie to all ports of a host. These may lead to several servers, and
+    # through tunnels to servers with the same port or even the same name.
+    port = request.headers.get("host", "").rpartition(":")[2]
+    place = sha256(f"{node.name} {port if port.isdecimal() else ''}".encode()).hexdigest()[:12]
+    return f"{'__Host-' * has_tls(request)}palserver-{place}"
 
 
 def _with_cookie(response: Response, visit: Visit, value: str) -> Response:
@@ -225,6 +229,7 @@ def _with_cookie(response: Response, visit: Visit, value: str) -> Response:
         max_age=None if value else 0,
         secure=has_tls(visit.request),
         httponly=True,
-        samesite="strict",
+        # With "strict", a link from another console would look logged out. No GET changes anything.
+        samesite="lax",
     )
     return response

@@ -24,9 +24,11 @@ CHARTS_SHOWN = 30
 
 KINDS = {
     "denials": ("denial",),
-    "checkouts and returns": ("checkout", "return", "loan", "queued", "dequeued"),
+    "checkouts and returns": ("checkout", "return", "idle", "loan", "queued", "dequeued"),
+    "idle seats": ("idle",),
     "loans": ("loan",),
     "administration": ACTS,
+    "changes of master": ("master",),
 }
 
 

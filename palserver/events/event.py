@@ -27,6 +27,7 @@ _REASONS = {
     "NOW BORROWED": "The seat has become a borrowed one.",
     "NOW A LEASE": "The loan was returned, and its program goes on with the seat.",
     "SILENT": "The client stopped asking.",
+    "IDLE": "Its user was idle for longer than TIMEOUT in the options file allows.",
     "GIVEN UP": "The client gave up.",
 }
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
@@ -68,7 +69,7 @@ class Query:
 def event_of(usage: UsageEvent, at_us: int) -> Event:
     """Return what is kept of something that happened to a checkout."""
     checkout, holder, details = usage.checkout, usage.holder, usage.details
-    kind = _KINDS.get(usage.word) or usage.word.lower()
+    kind = "idle" if usage.reason == "IDLE" else _KINDS.get(usage.word) or usage.word.lower()
     detail = str(details.get("cause") or _REASONS.get(usage.reason, usage.reason))
     if isinstance(checkout, Grant) and checkout.borrowed_until:
         until = utc_text(checkout.borrowed_until)[:16].replace("T", " ")
@@ -86,8 +87,9 @@ def event_of(usage: UsageEvent, at_us: int) -> Event:
 
 
 def newest(events: Iterable[Mapping[str, Any]], limit: int) -> list[Mapping[str, Any]]:
-    """Merge what several servers have found."""
-    return sorted(events, key=lambda event: -event["at_us"])[:limit]
+    """Merge what several servers have found. Clones of one machine have the same early events."""
+    once = {tuple(map(event.get, Event._fields)): event for event in reversed(list(events))}
+    return sorted(once.values(), key=lambda event: -event["at_us"])[:limit]
 
 
 def local_time(at_s: float) -> str:

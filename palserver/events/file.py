@@ -6,7 +6,7 @@ import errno
 import shutil
 import sqlite3
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -14,7 +14,7 @@ from typing import Any
 from palclient.errors import ConfigError
 from palclient.platforms.files import create_private_database
 from palclient.text.excerpt import printable
-from palserver.events.event import Event, Query
+from palserver.events.event import LAST_US, Event, Query
 
 NAME = "events.db"
 SCHEMA_VERSION = 1
@@ -43,7 +43,9 @@ PRAGMA user_version = {SCHEMA_VERSION};
 """
 
 # A loop of checkouts, or of denials, must not wash out the loans and the administrator's acts.
-_SORT = "CASE WHEN kind IN ('checkout', 'return', 'queued', 'dequeued') THEN '' ELSE kind END"
+_SORT = """
+CASE WHEN kind IN ('checkout', 'return', 'idle', 'queued', 'dequeued') THEN '' ELSE kind END
+"""
 _LARGEST = f"""
 SELECT {_SORT} AS sort, count(*) FROM events GROUP BY sort
 ORDER BY sum(40 + length(feature) + length(user) + length(host) + length(detail)) DESC LIMIT 1
@@ -148,6 +150,14 @@ def read_events(folder: Path, query: Query) -> list[dict[str, Any]]:
             f"Cannot read {path}: {getattr(error, 'strerror', error)}.",
             advice="Run this as the user of the server, and with its --state-dir.",
         ) from error
+
+
+def first_event_us(folder: Path) -> int:
+    """Return the time of the oldest event; `LAST_US` if none can be read."""
+    place = f"{(folder / NAME).absolute().as_uri()}?mode=rw"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(place, uri=True)) as db:
+        return int(db.execute("SELECT min(at_us) FROM events").fetchone()[0] or LAST_US)
+    return LAST_US
 
 
 def _pattern_of(char: str) -> str:

@@ -493,6 +493,10 @@ class LicenseService:
         ids = tuple(dict.fromkeys(request.ids))
         returnable = self._returnable(ids)
         records, usage = self._release(returnable, now)
+        if request.idle:
+            # Not as the reason of the release, which would keep the seats from lingering.
+            idle = request.idle | {SUITE_PREFIX + each for each in request.idle}
+            usage = [replace(e, reason="IDLE") if e.checkout.id in idle else e for e in usage]
         for checkout_id in returnable:
             seat, dead = self._table.holding(checkout_id), self._table.dead(checkout_id)
             results[checkout_id] = seat is not None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from palserver.model.license_lines import LicensedLine, count_for_version, valid_spans
 from palserver.model.problems import utc_text
@@ -20,6 +21,13 @@ class Alert:
 
     kind: str
     text: str
+
+
+class Condition(NamedTuple):
+    """How a server is: the state that its ``/healthz`` names, and the texts of its alerts."""
+
+    health: str
+    warnings: Sequence[str]
 
 
 def some_of(names: Sequence[str]) -> str:

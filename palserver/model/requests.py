@@ -48,10 +48,14 @@ class Renew:
 
 @fast_dataclass
 class Return:
-    """``POST /v1/returns``, or (``single``) ``DELETE /v1/checkouts/{id}``, whose reply differs."""
+    """``POST /v1/returns``, or (``single``) ``DELETE /v1/checkouts/{id}``, whose reply differs.
+
+    ``idle`` has the ids that the client returns because of TIMEOUT.
+    """
 
     ids: tuple[str, ...]
     single: bool = False
+    idle: frozenset[str] = frozenset()
 
 
 @fast_dataclass

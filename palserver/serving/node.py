@@ -18,7 +18,7 @@ from palserver.history.recorder import Change, Recorder
 from palserver.licensing.service import deny
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.addresses import named
-from palserver.model.alerts import Alert, has_valid_line
+from palserver.model.alerts import Alert, Condition, has_valid_line
 from palserver.model.clock_trust import JUMP_S, ClockTrust
 from palserver.model.digests import digest_configuration, digests_by_part
 from palserver.model.license_lines import describe_seats
@@ -151,6 +151,7 @@ class Node:
         self.settle_history()
         self.history.begin_term(term.table.records())
         self.has_served.set()
+        self._note_term(term)
         log.info("CONNECTED, master is %s", host_of(self.files.server))
         self._follow_store()
         try:
@@ -161,6 +162,9 @@ class Node:
             self.list_repeats()
             self.settle_history(is_last=True)
             self._master = None
+
+    def _note_term(self, term: Term) -> None:
+        """Note a change of master as an event. A single server has none."""
 
     def _follow_store(self) -> None:
         now, master = clock.elapsed_s(), self.master
@@ -251,6 +255,8 @@ class Node:
         """Return `state`, or why a server in that state grants nothing."""
         if not has_valid_line(self.files.lines, clock.wall_s()):
             return "unlicensed"
+        if clock.wall_s() >= self.files.certificate_until_s:
+            return "certificate_expired"
         return "read_only" if self.master and self.master.is_read_only else self.state()
 
     def held(self) -> Iterable[SeatRecord]:
@@ -278,6 +284,13 @@ class Node:
             *(alert for alerts in self.notices.values() for alert in alerts),
             *self.files.alerts_at(clock.wall_s()),
         ]
+
+    def conditions(self) -> dict[str, Condition]:
+        """Return how this server is, and each other one that it hears; by ``port@host``."""
+        return {self.name: Condition(self.health(), [alert.text for alert in self.alerts()])}
+
+    async def share_condition(self) -> None:
+        """Tell the other servers how this one is, until cancelled. A single server has none."""
 
     def _status(self) -> dict[str, object]:
         view = self.store.view()

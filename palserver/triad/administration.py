@@ -10,7 +10,8 @@ from typing import Any
 
 from palclient.errors import ConfigError, PalError
 from palserver import clock
-from palserver.events.event import newest
+from palserver.events.event import LAST_US, local_time, newest
+from palserver.events.file import first_event_us
 from palserver.history.file import RETENTION, read_rows
 from palserver.history.tally import Row, local_day
 from palserver.serving.administration import Administration
@@ -71,10 +72,37 @@ class TriadAdministration(Administration):
         outcomes = await self._ask_others("events", arguments)
         results = [own, *(each["result"] for each in outcomes.values() if "result" in each)]
         missing = [f"The events of {name} are missing. {why}" for name, why in _failures(outcomes)]
-        return {
-            "events": newest([e for each in results for e in each["events"]], arguments["limit"]),
-            "missing": [*missing, *(text for each in results for text in each["missing"])],
-        }
+        missing += [text for each in results for text in each["missing"]]
+        events = newest([e for each in results for e in each["events"]], arguments["limit"])
+        # A full page says nothing about the time before its oldest event.
+        is_full = events and len(events) == arguments["limit"]
+        since_us = events[-1]["at_us"] if is_full else arguments.get("since_us", 0)
+        own_first_us = await asyncio.to_thread(first_event_us, self._node.settings.state_dir)
+        first_us = {self._node.name: own_first_us}
+        for name, outcome in outcomes.items():
+            # A server without a result is named above already.
+            first_us[name] = (
+                outcome["result"].get("first_us", LAST_US) if "result" in outcome else 0
+            )
+        return {"events": events, "missing": [*missing, *self._lost_events(since_us, first_us)]}
+
+    def _lost_events(self, since_us: int, first_us: Mapping[str, int]) -> Iterator[str]:
+        """Name the former masters whose state folders are gone.
+
+        ``first_us`` has the oldest event of each server. It shows that only the history of a
+        machine was replaced, by whose id etcd knows the masters.
+        """
+        roster, lost = self._node.store.roster, dict[str, float]()
+        present = {each.history for each in (roster.own, *roster.peers)}
+        for history, (name, ended_s) in roster.head.meta.masters.items():
+            until_s = ended_s or clock.wall_s()
+            if history not in present and since_us < until_s * 1e6 < first_us.get(name, LAST_US):
+                lost[name] = max(until_s, lost.get(name, 0.0))
+        for name, until_s in lost.items():
+            yield (
+                f"The events of {name} are missing up to {local_time(until_s)}: that machine was"
+                " replaced. If its state folder survives, `palserver events --state-dir` reads it."
+            )
 
     async def _add_histories(
         self, own: dict[str, Any], arguments: Mapping[str, Any]
@@ -175,6 +203,9 @@ class TriadAdministration(Administration):
         result = dict(await super().execute(command, arguments))
         if command == "reread":
             result["digests"] = self._node.store.own.digests
+        elif command == "events":
+            folder = self._node.settings.state_dir
+            result["first_us"] = await asyncio.to_thread(first_event_us, folder)
         elif command == "history":
             result["id"] = self._history_id()
             folder = self._node.settings.state_dir

@@ -9,8 +9,10 @@ from contextlib import suppress
 from dataclasses import replace
 
 from palserver import clock
+from palserver.events.event import Event
 from palserver.licensing.served_lines import licensed_lines
 from palserver.model import timing
+from palserver.model.alerts import Condition
 from palserver.model.digests import digest_configuration, with_access_keys
 from palserver.model.requests import ClientCall
 from palserver.model.seats import SeatRecord
@@ -19,7 +21,9 @@ from palserver.serving.node import Node
 from palserver.site.files import Files
 from palserver.site.settings import Settings
 from palserver.state.debug_log import DebugLog
+from palserver.store.base import Term
 from palserver.triad import configuration
+from palserver.triad.conditions import heard_conditions, tell_condition
 from palserver.triad.gateway import end_task
 from palserver.triad.growth import grow, open_copy
 from palserver.triad.history_copies import HistoryCopies
@@ -28,6 +32,8 @@ from palserver.triad.store import EtcdStore
 
 LAST_COPY_S = 1.0
 """How long the copy of the history may hold up a stop, and so a handover."""
+
+TELL_S = 1.0
 
 log = logging.getLogger("palserver")
 
@@ -66,7 +72,7 @@ class TriadNode(Node):
         self.history.file.create()
         store.own = replace(store.own, history=self.history.file.id)
         self.copies = HistoryCopies(store.etcd, self.history.file, settings.state_dir, self.name)
-        self._term = 0
+        self._term, self._last_master = 0, ""
         store.on_change = self.follow_roster
         store.clocks.own = self.trust.own
 
@@ -131,6 +137,28 @@ class TriadNode(Node):
         if not working.cancelled():
             working.result()
 
+    def conditions(self) -> dict[str, Condition]:
+        """See `Node`."""
+        return heard_conditions(self.store) | super().conditions()
+
+    async def share_condition(self) -> None:
+        """See `Node`."""
+        while True:
+            await tell_condition(self.store, self.conditions()[self.name])
+            await asyncio.sleep(TELL_S)
+
+    def _note_term(self, term: Term) -> None:
+        detail = f"{self.name} has become master"
+        if self._last_master == self.name:
+            detail += " again"
+        elif self._last_master:
+            detail += f" in place of {self._last_master}"
+        detail += f" (term {term.number})."
+        absent = [self.names.get(each, each) for each in self.store.roster.absent]
+        detail += "".join(f" {name} is down, or cut off from etcd." for name in absent)
+        self.events.note([Event(0, "master", detail=detail)])
+        self._last_master = self.name
+
     def follow_clock(self) -> None:
         """See `Node`. The clocks of the other servers count too."""
         clocks, peers = self.store.clocks, self.store.roster.peers
@@ -160,6 +188,9 @@ class TriadNode(Node):
             # A restored etcd, which may lack days of the history, begins with a new term too.
             self._term = roster.head.mark.term
             self.copies.note()
+        if not self.store.is_master():
+            masters = roster.head.meta.masters.values()
+            self._last_master = next((name for name, until_s in masters if not until_s), "")
         self._log_links()
         self._follow_store()
 

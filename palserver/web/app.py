@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Generator
 from time import perf_counter
+from types import coroutine
+from typing import Any
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.exposition import choose_encoder
@@ -21,8 +23,8 @@ from palserver.web.scheduler import Scheduler
 from palserver.web.shares import Rank
 from palserver.web.whole import send_reply
 
-PAGE_COST_LIMIT_S = 0.02
-"""A page that takes longer has waited for something, and that costs nothing."""
+WAIT_COST_LIMIT_S = 0.02
+"""While a page waits, a thread may work for it. Of a longer wait, the rest costs nothing."""
 
 
 def new_app(node: Node, scheduler: Scheduler, execute: Execute) -> ASGIApp:
@@ -61,9 +63,28 @@ def in_turn(app: ASGIApp, rank: Rank, node: Node, scheduler: Scheduler) -> ASGIA
         account = scheduler.shares.account(rank, scope["client"][0])
         if await scheduler.take_turn(account):
             began = perf_counter()
-            await app(scope, receive, send)
-            account.note_cost(min(perf_counter() - began, PAGE_COST_LIMIT_S))
+            worked_s = await _time_on_loop(app(scope, receive, send))
+            waited_s = perf_counter() - began - worked_s
+            account.note_cost(worked_s + min(waited_s, WAIT_COST_LIMIT_S))
         else:
             await send_reply(send, encoded(node, OVERLOADED))
 
     return wait_and_answer
+
+
+@coroutine
+def _time_on_loop(work: Awaitable[None]) -> Generator[Any, None, float]:
+    """Await ``work``, and return the seconds for which it has kept the event loop from others."""
+    steps, worked_s = work.__await__(), 0.0
+    thrown: BaseException | None = None
+    while True:
+        began = perf_counter()
+        try:
+            awaited = steps.throw(thrown) if thrown else next(steps)
+        except StopIteration:
+            return worked_s + perf_counter() - began
+        worked_s, thrown = worked_s + perf_counter() - began, None
+        try:
+            yield awaited
+        except BaseException as error:  # noqa: BLE001 - the work gets it, such as a cancellation
+            thrown = error

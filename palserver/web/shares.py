@@ -195,7 +195,8 @@ class Shares(Generic[Ticket]):
             cost_s = account.cost_s + self._storing_s * (account.rank is Rank.CHECKOUT)
             owed_s = cost_s * STRETCH * (len(self._waiting[account.rank]) or 1)
             free_at = max(account.free_at, now - CREDIT_S) + owed_s
-            account.free_at = min(free_at, now + DEBT_LIMIT_S)
+            # The limit must not forgive a single long request, or a loop on it exceeds its share.
+            account.free_at = min(free_at, now + max(DEBT_LIMIT_S, cost_s * STRETCH))
         return account.cost_s / (RENEWAL_SLICES if account.rank <= Rank.STATUS else 1)
 
     def _is_held_back(self, account: Account[Ticket], now: float) -> bool:

@@ -239,6 +239,13 @@ def _ids(body: bytes) -> tuple[str, ...]:
     return tuple(map(_checkout_id, ids))
 
 
+def _read_return(body: bytes) -> Return:
+    ids, idle = _ids(body), read_object(body).get("idle")
+    # Earlier releases ignored this member, so no value of it may keep seats from coming back.
+    named = [each for each in idle if isinstance(each, str)] if isinstance(idle, list) else ()
+    return Return(ids=ids, idle=frozenset(named))
+
+
 def _after(query: str) -> int | None:
     """Decode ``after=N``. Ignore other parameters."""
     for parameter in query.split("&"):
@@ -265,6 +272,6 @@ _RESOURCES: dict[tuple[str, bool], dict[str, Callable[[str, bytes, str], Request
     },
     ("borrows", True): {"PUT": _read_borrow},
     ("renewals", False): {"POST": lambda _id, body, _address: Renew(ids=_ids(body))},
-    ("returns", False): {"POST": lambda _id, body, _address: Return(ids=_ids(body))},
+    ("returns", False): {"POST": lambda _id, body, _address: _read_return(body)},
 }
 """The decoders, by resource and whether an id follows it, then by method."""

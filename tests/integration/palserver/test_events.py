@@ -8,6 +8,7 @@ from contextlib import closing
 
 import pytest
 
+from palclient import Client
 from tests.children import wait_until
 from tests.servers import DAY_S, new_id
 from tests.systems import needs_linux
@@ -147,3 +148,19 @@ def test_a_denial_can_cite_a_file_whose_name_is_not_utf8(server):
     assert server.start("--license", order).take(feature="G", version="2.0").status == 403
     assert "ro.lic, line 1" in events(server, "--denied")[0]["detail"]
     assert server.take().status == 201
+
+
+def test_a_seat_that_goes_back_by_timeout_is_an_event_of_its_own(server):
+    server.options.write_text("TIMEOUT F 1\n")
+    server.start()
+    with Client(server.servername) as client:
+        client.checkout("F").checkin()
+        lease = client.checkout("F")
+        lease.touch()
+        wait_until(lambda: server.pool()["in_use"] == 0, "the seat is back")
+    found = events(server)
+    assert [each["kind"] for each in found] == ["checkout", "return", "checkout", "idle"]
+    assert "TIMEOUT" in found[-1]["detail"]
+    held = server.take().body["id"]
+    odd = server.ask("POST", "/v1/returns", {"ids": [held], "idle": [{}, 7]})
+    assert (odd.body["results"], events(server)[-1]["kind"]) == ({held: True}, "return")

@@ -41,7 +41,7 @@ def test_nobody_logs_in_until_a_password_is_set(server):
     answer = visitor.log_in(PASSWORD.replace("ö", "o\u0308"), next="/console/events?user=ann")
     assert (answer.status, answer.headers["location"]) == (303, "/console/events?user=ann")
     assert "HttpOnly" in answer.headers["set-cookie"]
-    assert "SameSite=strict" in answer.headers["set-cookie"]
+    assert "SameSite=lax" in answer.headers["set-cookie"]
     assert {visitor.get(f"/console/{name}").status for name in CLOSED} == {200}
     assert visitor.get("/console/login", next="//example.org").headers["location"] == "/"
     stored = b"".join(each.read_bytes() for each in server.state.glob("[ped]*"))
@@ -161,3 +161,17 @@ def test_the_waits_grow_and_many_addresses_do_not_lock_out_the_server_itself(mon
     assert list(filter(None, waits)) == [15, 30, 60, 120, 240, 480, 900, 900, 900]
     assert sum(not throttle.admit(f"2001:db8::{n}") for n in range(100)) == 30
     assert throttle.admit(DIRECT) == 0
+
+
+def test_two_tunnels_on_localhost_have_a_cookie_each(server):
+    """Both servers may have the same port, and a browser keeps one cookie for each name."""
+    set_password(server)
+    server.start()
+    tunnels = [Visitor(server, Host=f"localhost:{port}") for port in (27001, 27002)]
+    for each in tunnels:
+        each.log_in()
+    jar = dict(each.headers["Cookie"].split("=", 1) for each in tunnels)
+    assert len(jar) == 2
+    for each in tunnels:
+        each.headers["Cookie"] = "; ".join(map("=".join, jar.items()))
+    assert [each.is_in for each in tunnels] == [True, True]

@@ -196,3 +196,12 @@ def test_what_the_store_spends_on_a_checkout_counts_towards_the_share():
 
     assert begun(0.001, has_rival=True) < begun(0.0, has_rival=True) / 5
     assert begun(0.001, has_rival=False) == 10_000
+
+
+@pytest.mark.parametrize("cost_s", [0.05, 0.2, 0.4])
+def test_a_loop_on_a_long_page_keeps_to_its_share(cost_s):
+    """The console of a license with thousands of features, on a slow machine."""
+    server = Server()
+    loop = server.add(Rank.REPORT, "loop", 4, cost_s=cost_s)
+    server.add(Rank.CHECKOUT, "good", pause_s=0.05)
+    assert 0.1 * 30 < server.run(20).run(30).busy_s[loop] < 0.3 * 30

@@ -68,6 +68,8 @@ def _read(request: protocol.Request) -> tuple[str, str, Checkout | Renew | Retur
             return "PUT", f"/v1/borrows/{asked.id}", replace(_checkout(asked), for_s=for_s)
         case RenewRequest():
             return "POST", "/v1/renewals", Renew(ids=request.ids)
+        case ReturnRequest() if idle := request.idle.intersection(request.ids):
+            return "POST", "/v1/returns", Return(ids=request.ids, idle=idle)
         case ReturnRequest(ids=(only,)):
             return "DELETE", f"/v1/checkouts/{only}", Return(ids=request.ids, single=True)
         case ReturnRequest():

@@ -1,0 +1,45 @@
+"""Each server keeps its health and its warnings in etcd, so that any console can show them."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+
+from palserver.model.alerts import Condition
+from palserver.triad.etcd import EtcdError
+from palserver.triad.session import LIVE
+from palserver.triad.store import EtcdStore
+
+CONDITIONS = LIVE + "conditions/"
+
+WARNINGS_LIMIT, TEXT_LIMIT = 20, 1_000
+"""Each server reads these keys whenever it renews its lease, so they must stay small."""
+
+
+async def tell_condition(store: EtcdStore, own: Condition) -> None:
+    """Write this server's condition, unless etcd has it. The key ends with the server's lease."""
+    session, key = store.session, CONDITIONS + store.own.server
+    warnings = [text[:TEXT_LIMIT] for text in own.warnings[:WARNINGS_LIMIT]]
+    if more := len(own.warnings) - len(warnings):
+        warnings.append(f"Its own console has {more} more warnings.")
+    value = json.dumps({"health": own.health, "warnings": warnings}).encode()
+    found = session.entries.get(key)
+    is_told = found is not None and (found.value, found.lease) == (value, session.lease)
+    if session.lease and store.view().quorum and not (is_told or session.has_twin):
+        # The store warns of a failing etcd, and the next call tries again.
+        with suppress(EtcdError):
+            await store.etcd.transact([store.etcd.put(key, value, session.lease)])
+
+
+def heard_conditions(store: EtcdStore) -> dict[str, Condition]:
+    """Return the condition of each other server that this one hears, by its ``port@host``."""
+    heard = {}
+    for peer in store.roster.peers if store.view().quorum else ():
+        if entry := store.session.entries.get(CONDITIONS + peer.server):
+            with suppress(ValueError, TypeError, KeyError):
+                told = json.loads(entry.value)
+                heard[peer.name] = Condition(told["health"], list(map(str, told["warnings"])))
+        elif not peer.served_digests:
+            older = "It runs an older palserver, whose warnings only `palclient status` shows."
+            heard[peer.name] = Condition("", [older])
+    return heard
