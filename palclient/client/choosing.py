@@ -185,7 +185,10 @@ class _Choice:
         wanted = (request.feature, request.version, sources.keys)
         try:
             if source is Source.TRIAL:
-                found = begin_use(self._choose_trial_file(), *wanted, only="trial")
+                assert sources.trial_file is not None
+                found = begin_use(
+                    sources.trial_file, *wanted, only="trial", beside=sources.license_file
+                )
             else:
                 assert sources.license_file is not None
                 found = begin_use(
@@ -195,22 +198,6 @@ class _Choice:
             self.refusals[source] = copy(refusal)
             return False
         return self.use_local(found, source)
-
-    def _choose_trial_file(self) -> str:
-        """Return the file with the better trial; ``trial_file`` if neither has a usable one."""
-        from palclient.client.local_license import find_license
-
-        sources, request = self.origin.sources, self.request
-        assert sources.trial_file is not None
-        ranks = {sources.trial_file: (False, -inf)}
-        for path in (sources.trial_file, sources.license_file) if sources.license_file else ():
-            with suppress(LocalLicenseRefused):
-                found = find_license(
-                    path, request.feature, request.version, sources.keys, only="trial"
-                )
-                # A running trial is used up first: an extension beside it would lose days.
-                ranks[path] = (not found.is_unused_trial, found.ends_at)
-        return max(ranks, key=ranks.__getitem__)
 
     def explain_trial(self, source: Source) -> PalError | None:
         """Return why the servers gave no seat, if that is the reason for this source."""

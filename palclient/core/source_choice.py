@@ -92,7 +92,9 @@ def choose_source(terms: Terms, tried: Collection[Source], answer: Answer | None
         (Source.QUEUE, terms.may_wait and answer is Answer.FULL),
         (Source.TRIAL, may_try and answer in _ALLOW_TRIAL),
     )
-    return next((source for source, is_open in ranking if is_open and source not in tried), None)
+    # Not a generator: Python ignores a KeyboardInterrupt that comes while it closes one.
+    left = [source for source, is_open in ranking if is_open and source not in tried]
+    return left[0] if left else None
 
 
 def read_answer(error: PalError | None) -> Answer | None:
