@@ -18,6 +18,7 @@ from palclient.client.arguments import (
     check_timeout,
 )
 from palclient.client.client_base import STATUS_S, BaseClient
+from palclient.client.default_clients import list_default_sessions
 from palclient.client.lease_view import BaseLease
 from palclient.client.returns import CHECKIN_S
 from palclient.core.flow import Flow, Step
@@ -139,7 +140,8 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         """Return the borrowed seats of a feature before they end. See `Client.return_borrowed`."""
         timeout_s = self._defaults.limit_s(timeout)
         session = self._shared.open()
-        flow = session.return_borrowed_flow(feature, self._defaults.retry, timeout_s)
+        others = list_default_sessions()
+        flow = session.return_borrowed_flow(feature, self._defaults.retry, timeout_s, others)
         return await run(flow, session.transport, session.runs)
 
     async def aclose(self, *, timeout: float = CHECKIN_S) -> None:

@@ -15,7 +15,6 @@ from __future__ import annotations
 import os
 import platform
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -35,14 +34,15 @@ from palclient.errors import ConfigError, explain
 from palclient.file_in_use import open_when_free
 from palclient.folders import find_borrowed_directory
 from palclient.licenses.machine import read_uuid_ids
-from palclient.platforms.files import make_private_directory, try_lock
+from palclient.platforms.files import make_private_directory, try_lock, wait_for_shared_lock
 from palclient.platforms.machine import read_machine_id, read_user_id
 
 # Our own limit: a real file has a few thousand bytes, mostly the license.
 MAX_BYTES = 4 * 1024 * 1024
 # Our own limit, far above real use; further files are ignored.
 MAX_FILES = 1000
-JOIN_TRIES, JOIN_PAUSE_S = 50, 0.01
+# Programs that start together meet one that is between `take` and `share`, and wait this long.
+JOIN_S = 0.5
 GONE = "it was returned"
 
 
@@ -75,13 +75,13 @@ class _FileLock:
         self.file: BinaryIO | None = None
 
     def acquire(self, *, shared: bool = False) -> bool:
-        """Give up what is held, and try to get the lock. Does not wait."""
+        """Give up what is held, and try to get the lock. Waits only for a shared one."""
         self.release()
         try:
             file = open(self.path, "a+b", buffering=0)  # noqa: SIM115 - open while it is held
         except OSError:
             return True  # a directory that cannot be written
-        if try_lock(file, shared=shared) is False:
+        if (wait_for_shared_lock(file, JOIN_S) if shared else try_lock(file)) is False:
             file.close()
             return False
         self.file = file
@@ -209,19 +209,13 @@ class StoredSeat:
 
     def join(self, group: str) -> bool:
         """Use the seat beside the programs that have admitted this group; False if none have."""
-        if not group:
-            return False
-        # Programs that start together meet one that is between `take` and `share`.
-        for _ in range(JOIN_TRIES):
-            if self._acquire(self._use, shared=True):
-                self.group = group
-                if (file := self._use.file) is None:
-                    return True
-                file.seek(0)
-                if file.read(len(group) + 1) == group.encode():
-                    return True
-                break
-            time.sleep(JOIN_PAUSE_S)
+        if group and self._acquire(self._use, shared=True):
+            self.group = group
+            if (file := self._use.file) is None:
+                return True
+            file.seek(0)
+            if file.read(len(group) + 1) == group.encode():
+                return True
         self._use.release()
         return False
 

@@ -18,6 +18,7 @@ from palclient.client.arguments import (
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.default_clients import (
     get_default,
+    list_default_sessions,
 )
 from palclient.client.lease import Lease
 from palclient.client.lease_view import BaseLease
@@ -162,13 +163,15 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     ) -> tuple[BorrowedSeat, ...]:
         """Return the borrowed seats of a feature before they end.
 
-        A lease of this client that uses them goes on, as with `Lease.return_borrowed`. Blocks for
-        at most ``timeout`` seconds. Raises ConfigError if there is none or another program uses it,
-        TriadUnavailable if no master answers: then the seats stay borrowed.
+        A lease of this client or of ``palclient.checkout`` that uses them goes on, as with
+        `Lease.return_borrowed`. Blocks for at most ``timeout`` seconds. Raises ConfigError if there
+        is none or another lease uses it, TriadUnavailable if no master answers: then the seats stay
+        borrowed.
         """
         timeout_s = self._defaults.limit_s(timeout)
         session = self._shared.open()
-        flow = session.return_borrowed_flow(feature, self._defaults.retry, timeout_s)
+        others = list_default_sessions()
+        flow = session.return_borrowed_flow(feature, self._defaults.retry, timeout_s, others)
         return run(flow, session.transport, session.runs)
 
     def close(self, *, timeout: float = CHECKIN_S) -> None:

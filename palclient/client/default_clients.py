@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from palclient.client.arguments import check_keys, check_license_file
 from palclient.client.client_base import BaseClient
 from palclient.client.current_key import CurrentKey
+from palclient.client.session import Session
 from palclient.config import (
     VARIABLES,
     Config,
@@ -114,6 +115,12 @@ def find_default(
     if config is not known:
         config.report_ignored()
     return client, name
+
+
+def list_default_sessions() -> list[Session]:
+    """Return the sessions of these clients, which the application itself cannot reach."""
+    clients = tuple(_default_clients.values())
+    return [session for each in clients for session in each._shared.list_sessions()]  # noqa: SLF001
 
 
 def _new_view(shared: Kind, search: dict[str, Any], folder: str) -> Kind:

@@ -16,7 +16,7 @@ they say.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -33,6 +33,7 @@ from palclient.client.loan_requests import (
     explain_failure,
     explain_no_loan,
     explain_other_triad,
+    run_in,
 )
 from palclient.core.borrowing import Borrowed, BorrowRequest, LoanNotes, SeatFile
 from palclient.core.flow import Flow
@@ -238,9 +239,13 @@ def _ask_for_loan(
 
 
 def return_flow(
-    session: BorrowingSession, feature: str, policy: RetryPolicy, timeout_s: float
+    session: BorrowingSession,
+    feature: str,
+    policy: RetryPolicy,
+    timeout_s: float,
+    users: Sequence[BorrowingSession],
 ) -> Flow[tuple[BorrowedSeat, ...]]:
-    """Return the borrowed seats of a feature before they end. A lease goes on with its seats.
+    """Return the borrowed seats of a feature. A lease of one of the ``users`` goes on with them.
 
     Raises:
         ConfigError: There is none, or it is in use, or is of another computer, user or triad.
@@ -257,11 +262,18 @@ def return_flow(
     for stored in found:
         returned.append(borrowing.describe(session.verifier, stored))
         servers = LoanServers(session, policy, timeout_s)
-        users = [use for use in _list_uses(session.leases) if use.stored.path == stored.path]
-        if users and not borrowing.has_ended(stored):
-            yield from _return_used(servers, users[0].record)
-        else:
+        uses = [
+            (user, use.record)
+            for user in users
+            for use in _list_uses(user.leases)
+            if use.stored.path == stored.path
+        ]
+        if not uses or borrowing.has_ended(stored):
             yield from _return_unused(servers, stored)
+            continue
+        user, record = uses[0]
+        flow = return_lease_flow(user, record, policy, timeout_s)
+        yield from flow if user is session else run_in(user, flow)
     return tuple(returned)
 
 

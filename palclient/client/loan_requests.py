@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from palclient import logs
+from palclient.client.arguments import make_closed_error
 from palclient.client.borrowing import BorrowingSession
 from palclient.core import error_messages
 from palclient.core.borrowing import SeatFile
@@ -88,14 +89,8 @@ class LoanServers:
 
         ``end`` is also called when the client closes, or has had no lease for some seconds.
         """
-        if self.session.is_foreign:
-            return
-        flow = self._repeat(attempt, end)
-        next(flow)  # a generator that is closed before its first step runs no ``finally``
-        try:
-            self.session.renewal_thread.submit(flow)
-        except PalError:
-            flow.close()
+        if not self.session.is_foreign:
+            _submit(self.session, self._repeat(attempt, end))
 
     def _repeat(
         self, attempt: Callable[[LoanServers], Flow[None]], end: Callable[[], None]
@@ -115,6 +110,39 @@ class LoanServers:
                     pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
             finally:
                 end()
+
+
+def run_in(session: BorrowingSession, flow: Flow[None]) -> Flow[None]:
+    """Run a flow of another session, which needs that session's transport, and wait for its end.
+
+    The flow's own deadline limits the wait.
+    """
+    ends: list[Exception | None] = []
+
+    def report_end() -> Flow[None]:
+        try:
+            yield Step()
+            yield from flow
+            ends.append(None)
+        except Exception as error:  # noqa: BLE001 - the caller raises it
+            ends.append(error)
+        finally:
+            ends.append(make_closed_error())
+
+    _submit(session, report_end())
+    while not ends:
+        yield from sleep(now := monotonic(), now + POLL_S)
+    if ends[0] is not None:
+        raise ends[0]
+
+
+def _submit(session: BorrowingSession, flow: Flow[None]) -> None:
+    """Have the renewal thread run a flow whose first step is empty, or else close the flow."""
+    next(flow)  # a generator that is closed before its first step runs no ``finally``
+    try:
+        session.renewal_thread.submit(flow)
+    except PalError:
+        flow.close()
 
 
 def explain_failure(request: Request, ended: Served | Unanswered) -> PalError:

@@ -480,13 +480,14 @@ class Session:
         return self._explain_errors(borrow_flow(self, arguments, policy, for_s, record))
 
     def return_borrowed_flow(
-        self, feature: str, policy: RetryPolicy, timeout_s: float
+        self, feature: str, policy: RetryPolicy, timeout_s: float, others: Sequence[Session] = ()
     ) -> Flow[tuple[BorrowedSeat, ...]]:
-        """Return the borrowed seats of a feature before they end."""
+        """Return the borrowed seats of a feature, also if a lease of ``others`` uses them."""
         from palclient.client.loan_changes import return_flow
 
         self._listeners.bind()
-        return self._explain_errors(return_flow(self, feature, policy, timeout_s))
+        users = [*self.family, *others]
+        return self._explain_errors(return_flow(self, feature, policy, timeout_s, users))
 
     def return_loan_flow(self, record: LeaseRecord, timeout_s: float) -> Flow[None]:
         """Return the loan of a lease, which goes on with its seats."""

@@ -65,6 +65,11 @@ class SharedSession:
             session.config_error = copy(error)
             return session
 
+    def list_sessions(self) -> list[Session]:
+        """Return the sessions that are open in this process; opens none."""
+        session = self._session
+        return [] if session is None or session.is_foreign else list(session.family)
+
     def when_open(self, call: Callable[[Session], None]) -> None:
         """Pass the session to ``call``: now, or on the thread that opens it. Does not block."""
         # Appended first: a concurrent ``open`` finds the call, or its session is seen here.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
+import time
 from contextlib import suppress
 from typing import BinaryIO
 
@@ -118,6 +119,14 @@ def try_lock(file: BinaryIO, *, shared: bool = False) -> bool | None:
     except OSError as error:
         return False if error.errno in {errno.EACCES, errno.EAGAIN, errno.EDEADLK} else None
     return True
+
+
+def wait_for_shared_lock(file: BinaryIO, wait_s: float) -> bool | None:
+    """Repeat `try_lock` for a shared lock, for ``wait_s`` seconds at most."""
+    deadline = time.monotonic() + wait_s
+    while (is_locked := try_lock(file, shared=True)) is False and time.monotonic() < deadline:
+        time.sleep(0.01)
+    return is_locked
 
 
 def swap_file(new: str, target: str, backup: str, *, keep_access_list: bool) -> None:

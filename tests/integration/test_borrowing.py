@@ -200,7 +200,7 @@ def test_a_seat_that_is_taken_while_the_client_closes_is_free_again(
 
         if when == "before":
             client.close()
-        lease = session._use_borrowed(request, new_lease, [])
+        lease = session.start_borrowed(request, new_lease, [])
     assert lease is None
     assert session.leases.borrowed == {}
     with Client(triad.servername) as client:
@@ -247,6 +247,18 @@ def test_the_answer_to_another_request_with_the_same_nonce_is_none(triad: FakeTr
             with pytest.raises(NoServerReachable, match="does not match this answer and request"):
                 call()
         office.return_borrowed("X")
+
+
+def test_a_signed_loan_is_extended_and_handed_back_to_its_lease(triad: FakeTriad) -> None:
+    """B9, K2: the file has the signed answer for the new id."""
+    keys = triad.publisher_keys
+    with Client(triad.servername, publisher_keys=keys) as client, client.checkout("X") as lease:
+        lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+        longer = lease.borrow(for_s=2 * DAY_S, timeout=LIMIT_S)
+        assert (longer.problem, client.borrowed()) == ("", (longer,))
+        lease.return_borrowed(timeout=LIMIT_S)
+        assert (lease.valid, lease.is_borrowed, in_use(triad)) == (True, False, 1)
+    assert in_use(triad) == 0
 
 
 def test_an_event_loop_borrows_too(triad: FakeTriad) -> None:

@@ -5,7 +5,9 @@ import logging
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from itertools import count
 from pathlib import Path
 from unittest.mock import patch
@@ -22,6 +24,7 @@ from palclient import (
     Lost,
     SeatsTaken,
     TriadUnavailable,
+    checkout,
 )
 from palclient.client import borrowed_files
 from palclient.values import replace
@@ -369,6 +372,19 @@ def test_a_program_returns_its_loan_to_an_older_server(pool, version, kind, capl
     assert ("older than 0.4.0" in caplog.text) == (kind == "ONE")
 
 
+def test_any_client_returns_the_loan_of_a_lease_that_has_no_client_of_its_own(pool):
+    pool = pool()
+    with checkout(pool.feature, servers=pool.server.servername, timeout=LIMIT_S) as lease:
+        lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+        with (
+            patch("palclient.core.borrowing.SeatFile.is_from", return_value=False),
+            pytest.raises(ConfigError, match="another triad"),
+        ):
+            pool.program().return_borrowed(pool.feature)
+        pool.program().return_borrowed(pool.feature)
+        assert (lease.valid, lease.is_borrowed, pool.seats()) == (True, False, (1, 0))
+
+
 def test_a_lease_keeps_only_its_own_seats_of_a_larger_loan(pool):
     pool = pool("THREE")
     pool.program().borrow(pool.feature, for_s=DAY_S, count=3)
@@ -503,6 +519,15 @@ def test_a_second_window_shares_the_loan_and_keeps_it_from_being_returned(pool):
     second.return_borrowed(timeout=LIMIT_S)
     assert not pool.checkout(pool.program(pid=6)).is_borrowed
     assert pool.seats() == (1, 0)
+
+
+def test_windows_that_open_together_all_share_the_loan(pool):
+    pool = pool("UH")
+    pool.program().borrow(pool.feature, for_s=DAY_S)
+    clients = [pool.program(pid=pid, servers=DEAD) for pid in range(6)]
+    with ThreadPoolExecutor(len(clients)) as threads:
+        leases = list(threads.map(partial(pool.checkout, offline="prefer"), clients))
+    assert all(lease.is_borrowed for lease in leases)
 
 
 def test_only_programs_of_the_same_group_share_and_they_take_no_free_seat(pool):
