@@ -34,6 +34,7 @@ AREAS = {
         0.2,
         [
             "palclient/licenses/line_choice.py",
+            "palclient/licenses/rivals.py",
             "palclient/licenses/file/packages.py",
             "palclient/licenses/file/supersede.py",
             "palclient/licenses/options/names.py",
@@ -42,6 +43,7 @@ AREAS = {
             "tests/palclient/licenses",
             "tests/palserver/licensing",
             "tests/palserver/test_renewals.py",
+            "tests/palserver/test_rival_orders.py",
         ],
     ),
     "login": (
