@@ -150,3 +150,17 @@ def test_while_the_store_is_far_behind_only_checkouts_of_one_seat_are_granted():
     master = Master(TEN)
     master.unconfirmed_records = lambda: 10**6
     assert [master.take("1", count=2), master.take("2")] == ["overloaded", 201]
+
+
+def test_the_report_shows_the_valid_lines_of_a_pool_or_else_the_ended_ones():
+    master = Master("INCREMENT A acme 2 1-jan-2030 1\nINCREMENT A acme 1 2-jan-2030 1")
+    for shown in (("2", 2), ("1", 1), ("2", 0)):
+        (pool,) = master.service.pools(master.now)
+        assert (pool["version"], pool["total"], pool["vendor"]) == (*shown, "acme")
+        master.wait(DAY_S)
+
+
+def test_a_denial_names_the_first_day_of_a_line_that_has_not_started():
+    master = Master("FEATURE A acme 1 permanent 1 START=17-feb-2030")
+    assert master.take("1") == "not-started"
+    assert "starts on 2030-02-17 in UTC" in master.body["detail"]
