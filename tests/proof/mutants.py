@@ -104,7 +104,7 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     given = parser.parse_args()
     shutil.rmtree(COPY, ignore_errors=True)
-    for name in ("palclient", "palserver", "fakeserver", "tests"):
+    for name in ("palclient", "palserver", "fakeserver", "tests", "docs"):
         shutil.copytree(ROOT / name, COPY / name)
     shutil.copy(ROOT / "pyproject.toml", COPY)
     os.chdir(COPY)
