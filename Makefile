@@ -29,6 +29,8 @@ help:
 	@echo '               with the newest ones, and with the other Pythons of this machine'
 	@echo 'make test-dialogs'
 	@echo '               work the license dialogs of Tk and Qt on a virtual screen, which it installs'
+	@echo 'make test-dialogs-windows'
+	@echo '               freeze the Tk and Qt examples for Windows, and work them under Wine (5 min)'
 	@echo 'make test-desktop, test-frozen'
 	@echo '               test programs with windows (Qt, Tk), and frozen ones (PyInstaller, ...)'
 	@echo 'make test-page use the console and the page of the fake triad in Chromium'
@@ -287,6 +289,8 @@ lock: $(READY) $(UV)
 	    pyproject.toml requirements/bundle.in -o requirements/bundle.txt
 	$(subst --universal,--python-platform x86_64-pc-windows-msvc,$(RESOLVE)) $(UPGRADE) \
 	    --all-extras pyproject.toml requirements/wine.in -o requirements/wine.txt
+	$(subst --universal,--python-platform x86_64-pc-windows-msvc,$(RESOLVE)) $(UPGRADE) \
+	    requirements/wine-qt.in -o requirements/wine-qt.txt
 	@echo 'Done. Check the changes, then run make test.'
 
 $(UV): requirements/lock.txt
@@ -339,7 +343,7 @@ $(DESKTOP)/.ready: requirements/dev.txt requirements/desktop.txt pyproject.toml
 	@$(DESKTOP)/bin/python -m $(PIP_INSTALL) --require-hashes -r requirements/desktop.txt
 	@touch $@
 
-.PHONY: desktop-tools test-dialogs
+.PHONY: desktop-tools test-dialogs test-dialogs-windows
 
 desktop-tools: $(DESKTOP)/.ready
 	@PYTHON=$(DESKTOP)/bin/python sh tools/install_desktop.sh
@@ -347,6 +351,12 @@ desktop-tools: $(DESKTOP)/.ready
 # PICTURES=folder saves a picture of each state; that needs ImageMagick.
 test-dialogs: desktop-tools
 	REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest -n 2 tests/desktop
+
+# In a Wine of its own, since the test changes its screen and restarts it.
+test-dialogs-windows: export WINE_HOME = $(CURDIR)/$(VENV)-wine-dialogs
+test-dialogs-windows: desktop-tools
+	@PYTHON='$(PYTHON)' tools/wine.sh setup qt
+	TEST_WINE=1 REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest tests/frozen/test_windows.py
 
 test-desktop: test-dialogs
 	$(DESKTOP)/bin/python -m pytest tests/examples tests/integration/test_loop_kinds.py

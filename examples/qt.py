@@ -1,44 +1,71 @@
-"""A Qt editor that holds a seat while it is in use, and is read-only without one.
+"""Sketch, a whole product in Qt: trial, purchase, pool, loan and idle seat.
 
-Run it as ``python examples/qt.py [SERVERNAME [PUBLISHER_KEY]]``. A real program leaves out
-``servers``, and has its publisher's key as a constant.
+Run it as ``python examples/qt.py [SERVERNAME [PUBLISHER_KEY]]``, with "" for no server. A real
+program leaves out ``servers``, and has its publisher's key as a constant.
 """
 
 import sys
+from pathlib import Path
 
-from PySide6.QtCore import QEvent
-from PySide6.QtWidgets import QApplication, QPlainTextEdit
+from activation import activate
+from platformdirs import user_data_path
+from PySide6.QtCore import QEvent, QObject
+from PySide6.QtWidgets import QApplication, QMainWindow, QPlainTextEdit
 
-from palclient import Lease, install_signal_handlers
-from palclient.qt import LeaseMonitor, acquire
+from palclient import Lease, Product, install_signal_handlers
+from palclient.qt import LeaseMonitor, acquire, show_license
+
+SKETCH = Product(
+    name="Sketch",
+    buy_url="https://shop.example/buy?computer={computer_id}",
+    support="help@shop.example",
+    activate=activate,
+)
 
 
-class Editor(QPlainTextEdit):
+class Editor(QMainWindow):
     """A text that can be changed while its lease is valid."""
 
     lease: Lease | None = None
 
-    def start(self, servers: str | None = None, *keys: str) -> bool:
-        """Get a seat; return False if the user gives up."""
+    def start(self, servers: str = "", *keys: str) -> bool:
+        """Get a license; return False if the user gives up."""
+        self.text = QPlainTextEdit()
+        self.setCentralWidget(self.text)
         self.show_state()
         self.show()
-        self.lease = acquire(self, "RISK_IND80", servers=servers, publisher_keys=keys)
-        if self.lease is not None:
-            monitor = LeaseMonitor(self.lease, self)
-            monitor.held.connect(self.show_state)
-            monitor.lost.connect(self.show_state)
-        return self.lease is not None
+        self.lease = lease = acquire(
+            self,
+            "SKETCH",
+            product=SKETCH,
+            app="Sketch",
+            servers=servers or None,
+            publisher_keys=keys,
+            license_file=user_data_path("Sketch", appauthor=False) / "license.lic"
+            if keys
+            else None,
+            trial_file=Path(__file__).with_name("trial.lic") if keys else None,
+        )
+        if lease is None:
+            return False
+        menu = self.menuBar().addMenu("&Help")
+        menu.addAction("&License...", lambda: show_license(self, lease, product=SKETCH))
+        monitor = LeaseMonitor(lease, self)
+        monitor.held.connect(self.show_state)
+        monitor.lost.connect(self.show_state)
+        self.text.installEventFilter(self)
+        return True
 
     def show_state(self) -> None:
         """Allow or forbid changes, and say why."""
-        self.setReadOnly(not (self.lease and self.lease.valid))
-        self.setWindowTitle("Editor (no license)" if self.isReadOnly() else "Editor")
+        self.text.setReadOnly(not (self.lease and self.lease.valid))
+        self.setWindowTitle("Sketch (no license)" if self.text.isReadOnly() else "Sketch")
 
-    def event(self, event: QEvent) -> bool:
+    def eventFilter(self, _watched: QObject, event: QEvent) -> bool:  # noqa: N802 - Qt's name
         """Tell the lease that the user is active."""
-        if self.lease and event.type() in (QEvent.Type.KeyPress, QEvent.Type.WindowActivate):
+        if self.lease and event.type() in (QEvent.Type.KeyPress, QEvent.Type.FocusIn):
             self.lease.touch()
-        return super().event(event)
+        return False
 
 
 if __name__ == "__main__":

@@ -1,29 +1,55 @@
-"""A Tk editor that holds a seat while it is in use, and is read-only without one.
+"""Sketch, a whole product in Tk: trial, purchase, pool, loan and idle seat.
 
-Run it as ``python examples/tk.py [SERVERNAME [PUBLISHER_KEY]]``. A real program leaves out
-``servers``, and has its publisher's key as a constant.
+Run it as ``python examples/tk.py [SERVERNAME [PUBLISHER_KEY]]``, with "" for no server. A real
+program leaves out ``servers``, and has its publisher's key as a constant.
 """
 
 import sys
 import tkinter as tk
+from pathlib import Path
+from tkinter import ttk
 
-from palclient import install_signal_handlers
-from palclient.tk import acquire
+from activation import activate
+from platformdirs import user_data_path
+
+from palclient import Product, install_signal_handlers
+from palclient.tk import acquire, show_license
+
+SKETCH = Product(
+    name="Sketch",
+    buy_url="https://shop.example/buy?computer={computer_id}",
+    support="help@shop.example",
+    activate=activate,
+)
 
 
-def main(servers: str | None = None, *keys: str) -> None:
+def main(servers: str = "", *keys: str) -> None:
     """Run until the window is closed."""
     install_signal_handlers()
     root = tk.Tk()
+    if sys.platform == "linux":
+        ttk.Style().theme_use("clam")
     text = tk.Text(root, state="disabled")
     text.pack(expand=True, fill="both")
-    lease = acquire(root, "RISK_IND80", servers=servers, publisher_keys=keys)
+    lease = acquire(
+        root,
+        "SKETCH",
+        product=SKETCH,
+        app="Sketch",
+        servers=servers or None,
+        publisher_keys=keys,
+        license_file=user_data_path("Sketch", appauthor=False) / "license.lic" if keys else None,
+        trial_file=Path(__file__).with_name("trial.lic") if keys else None,
+    )
     if lease is None:
         return
+    root["menu"] = bar = tk.Menu(root)
+    bar.add_cascade(label="Help", menu=(menu := tk.Menu(bar, tearoff=False)))
+    menu.add_command(label="License...", command=lambda: show_license(root, lease, product=SKETCH))
 
     def follow() -> None:
         text.configure(state="normal" if lease.valid else "disabled")
-        root.title("Editor" if lease.valid else "Editor (no license)")
+        root.title("Sketch" if lease.valid else "Sketch (no license)")
         root.after(100, follow)
 
     for activity in ("<Key>", "<Button>"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass, field
 
 from palclient.errors import ConfigError
 from palclient.values import as_int, quoted
@@ -15,7 +15,7 @@ def is_link(text: str) -> bool:
     return re.fullmatch(r"(?i:https://|mailto:)[^\s/]\S*", text) is not None and text.isprintable()
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Product:
     """A program as its users know it, for ``acquire`` and ``show_license``.
 
@@ -33,8 +33,7 @@ class Product:
         ConfigError: A member is invalid.
     """
 
-    name: str
-    _: KW_ONLY
+    name: str = field(kw_only=False)
     buy_url: str | None = None
     support: str | None = None
     activate: Callable[[str, str], str | bytes] | None = None
@@ -60,3 +59,11 @@ class Product:
             if not is_right:
                 given = quoted(getattr(self, member))
                 raise ConfigError(f"The {member} of a Product must be {rule}, got {given}.")
+
+
+def find_support_link(product: Product) -> str:
+    """Return the address that opens the product's support; empty if that is only a text."""
+    support = (product.support or "").strip()
+    if re.fullmatch(r"[\w.+-]+@[\w.-]+", support):
+        return f"mailto:{support}"
+    return support if is_link(support) else ""

@@ -8,11 +8,18 @@ from typing import Any
 
 from palclient.client.lease import Lease
 from palclient.dialog.loop import run_dialog
+from palclient.dialog.states import Acquisition
 from palclient.dialog.tk_view import TkView
+from palclient.product import Product
 
 
 def acquire(
-    parent: tk.Misc | None, feature: str, *, title: str | None = None, **arguments: Any
+    parent: tk.Misc | None,
+    feature: str,
+    *,
+    title: str | None = None,
+    product: Product | None = None,
+    **arguments: Any,
 ) -> Lease | None:
     """Check out ``feature``, with a dialog if that takes over half a second or needs the user.
 
@@ -23,6 +30,8 @@ def acquire(
         parent: A widget of the window that the dialog belongs to, or None.
         feature: The name in the license file.
         title: The title of the dialog.
+        product: Adds the name of the program, buying, activation by key, whom to ask, and a daily
+            reminder in the last days of a trial or a local license.
         **arguments: Those of ``palclient.checkout``, but ``offline`` defaults to ``"prefer"``, and
             ``wait`` to None: the user stays in the queue until a seat is free or they cancel.
 
@@ -32,4 +41,29 @@ def acquire(
     Raises:
         ConfigError: An argument is invalid. All other errors are shown to the user.
     """
-    return run_dialog(partial(TkView, parent), feature, title, arguments)
+    return run_dialog(partial(TkView, parent), Acquisition(feature, title, arguments, product))
+
+
+def show_license(
+    parent: tk.Misc | None,
+    lease: Lease,
+    *,
+    title: str | None = None,
+    product: Product | None = None,
+) -> None:
+    """Show the license of a lease, valid or not, and let the user change it: "Help, License".
+
+    The user can buy, enter a license, name a server, and borrow or return a seat. That takes effect
+    on ``lease``; after a failure it keeps its present license. Call it on the thread of the
+    windows. It returns when the user closes the window, and runs the event loop meanwhile.
+
+    Args:
+        parent: A widget of the window that the dialog belongs to, or None.
+        lease: From ``acquire``, or from any blocking checkout.
+        title: The title of the dialog.
+        product: As for ``acquire``.
+
+    Raises:
+        ConfigError: An argument is invalid. All other errors are shown to the user.
+    """
+    run_dialog(partial(TkView, parent), Acquisition.of_lease(lease, title, product))

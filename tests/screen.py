@@ -22,11 +22,12 @@ def need(module, *programs):
 
 
 @contextmanager
-def virtual_screen():
+def virtual_screen(scale=1):
     """Yield the environment of a new screen, which has no window manager."""
     need(None, "Xvfb")
     reader, writer = os.pipe()
-    command = ["Xvfb", "-displayfd", str(writer), "-nolisten", "tcp", "-noreset", "-dpi", "96"]
+    command = ["Xvfb", "-displayfd", str(writer), "-nolisten", "tcp", "-noreset"]
+    command += ["-dpi", str(96 * scale), "-screen", "0", f"{1280 * scale}x{1024 * scale}x24"]
     server = subprocess.Popen(command, pass_fds=[writer], stderr=subprocess.DEVNULL)
     os.close(writer)
     try:

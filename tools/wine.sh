@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Python for Windows, from conda-forge, under Wine. For Linux on x86-64.
 #
-#   tools/wine.sh setup                 install what is missing
+#   tools/wine.sh setup                 install what is missing; `setup qt` adds PySide6
+#   tools/wine.sh screen                restart Wine with its windows on DISPLAY, at WINE_DPI
 #   tools/wine.sh python -m pytest ...  run a Windows program on the sources of this checkout
 #
 # WINE_HOME is the folder of the installation; several checkouts can share one.
@@ -89,6 +90,27 @@ install_packages() {
     wanted >"$home/installed"
 }
 
+install_qt() {
+    "${PYTHON:-python3}" -m pip install --no-input --disable-pip-version-check -qq --no-compile \
+        --platform win_amd64 --python-version 3.11 --only-binary :all: --no-deps \
+        --target "$packages" --require-hashes -r "$root/requirements/wine-qt.txt"
+}
+
+# Wine reads these settings when it starts. This ends all programs of the installation.
+set_screen() {
+    local fonts='HKLM\Software\Microsoft\Windows NT\CurrentVersion\FontSubstitutes'
+    wineserver --kill || true # fails if it does not run
+    wine reg add 'HKCU\Software\Wine\Drivers' /v Graphics /d x11,null /f
+    # A virtual screen has no window manager that would give a window the keyboard.
+    wine reg add 'HKCU\Software\Wine\X11 Driver' /v Managed /d N /f
+    wine reg add 'HKCU\Control Panel\Desktop' /v LogPixels /t REG_DWORD /d "${WINE_DPI:-96}" /f
+    # Without the fonts of Windows, Qt would take one with serifs.
+    wine reg add "$fonts" /v 'MS Shell Dlg 2' /d 'DejaVu Sans' /f
+    wine reg add 'HKCU\Software\Wine\Fonts\Replacements' /v Tahoma /d 'DejaVu Sans' /f
+    wineserver --kill || true
+    wineserver --wait
+} </dev/null >/dev/null 2>&1
+
 wanted() {
     cat "$root/requirements/wine.txt" "$root/pyproject.toml" | cksum
 }
@@ -97,6 +119,9 @@ if [[ ${1:?Name a program, or say: setup} == setup ]]; then
     command -v wine >/dev/null || install_wine
     [[ -e $home/created ]] || install_python
     wanted | cmp --silent - "$home/installed" || install_packages
+    [[ ${2:-} != qt || -e $packages/PySide6 ]] || install_qt
+elif [[ $1 == screen ]]; then
+    set_screen
 else
     [[ -e $home/installed ]] || fail "Run this first: $0 setup"
     run "$@"

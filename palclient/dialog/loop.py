@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
-from typing import Any, Protocol
+from collections.abc import Callable
+from typing import Protocol
 
 from palclient.client.lease import Lease
-from palclient.dialog.states import Acquisition, Action, Page
+from palclient.dialog.page import Action, Page
+from palclient.dialog.states import Acquisition
 from palclient.runtime.signals import postpone_interruptions
 
 TICK_MS = 20
@@ -24,8 +25,8 @@ class View(Protocol):
     def draw(self, title: str, page: Page) -> None:
         """Show this page."""
 
-    def read_server(self) -> str:
-        """Return the text in the field for the server."""
+    def read_field(self) -> str:
+        """Return the text or the choice in the field."""
 
     def ask_for_file(self, title: str) -> str:
         """Let the user choose a file; return its path, or nothing."""
@@ -33,18 +34,19 @@ class View(Protocol):
     def copy(self, text: str) -> None:
         """Put a text on the clipboard."""
 
+    def paste(self) -> str:
+        """Return the text on the clipboard, or nothing."""
+
     def close(self) -> None:
         """Destroy the window, on this thread."""
 
 
-def run_dialog(
-    new_view: Callable[[], View], feature: str, title: str | None, arguments: Mapping[str, Any]
-) -> Lease | None:
-    """Get a lease, with the view if that takes time or needs the user.
+def run_dialog(new_view: Callable[[], View], acquisition: Acquisition) -> Lease | None:
+    """Run the dialog to its end, with the view if that takes time or needs the user.
 
     The loop is ours and not the toolkit's, which would swallow exceptions such as that of Ctrl-C.
     """
-    with Acquisition(feature, title, arguments) as acquisition:
+    with acquisition:
         view = new_view()
         try:
             shown = None
@@ -68,6 +70,6 @@ def _press(view: View, acquisition: Acquisition, action: Action) -> None:
     if action is Action.CHOOSE_FILE:
         text = view.ask_for_file(action.label.rstrip(".\N{HORIZONTAL ELLIPSIS}"))
     else:
-        text = view.read_server() if action is Action.CONNECT else ""
+        text = view.paste() if action is Action.PASTE else view.read_field()
     if copied := acquisition.press(action, text):
         view.copy(copied)

@@ -12,13 +12,18 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Any
 
-from palclient.dialog.states import Action, Page
+from palclient.dialog.page import Action, Page, choose_problem_color
 from palclient.errors import ConfigError
 
 WIDTH_CHARS, TABLE_ROWS = 58, 5
-PROBLEM_COLORS = {"light": "#c62828", "dark": "#ff8a80"}
 _ICONS = {"information": "Information", "warning": "Warning", "error": "Critical"}
 _applications: list[object] = []
+# PySide6 refuses a second application with "Please destroy the ... singleton", and names the class
+# of the first. That one has to stay, since a program may go on to use it.
+_OWN_APPLICATION = (
+    "QApplication of the license dialog (create yours before acquire, or take this one from the"
+    " method instance() of QApplication)"
+)
 
 
 def _find_binding() -> tuple[Any, Any]:
@@ -32,7 +37,7 @@ def _find_binding() -> tuple[Any, Any]:
     core, widgets = next((each for each in found if each[0].QCoreApplication.instance()), found[0])
     application = core.QCoreApplication.instance()
     if application is None:
-        _applications.append(widgets.QApplication(sys.argv))
+        _applications.append(type(_OWN_APPLICATION, (widgets.QApplication,), {})(sys.argv))
     elif not isinstance(application, widgets.QApplication):
         raise ConfigError(
             f"The license dialog needs a QApplication, not a {type(application).__name__}."
@@ -71,9 +76,9 @@ class QtView:
             self._window.dialog.setWindowTitle(title)
         self._window.draw(page)
 
-    def read_server(self) -> str:
+    def read_field(self) -> str:
         """See ``View``."""
-        return str(self._window.server.text()) if self._window else ""
+        return self._window.read_field() if self._window else ""
 
     def ask_for_file(self, title: str) -> str:
         """See ``View``."""
@@ -86,6 +91,10 @@ class QtView:
     def copy(self, text: str) -> None:
         """See ``View``."""
         self._widgets.QApplication.clipboard().setText(text)
+
+    def paste(self) -> str:
+        """See ``View``."""
+        return str(self._widgets.QApplication.clipboard().text())
 
     def close(self) -> None:
         """See ``View``."""
@@ -124,6 +133,7 @@ class _Window:
         grid.addWidget(self._icon, 0, 0, self._qt.AlignmentFlag.AlignTop)
         body = widgets.QVBoxLayout()
         body.setSpacing(gap)
+        self._gap = gap
         grid.addLayout(body, 0, 1)
         self._add_parts(body)
         self._footer = widgets.QHBoxLayout()
@@ -132,6 +142,7 @@ class _Window:
         grid.addLayout(self._footer, 1, 0, 1, 2)
         self._footer.addStretch()
         self._buttons: dict[Action, Any] = {}
+        self._in_rows: list[Any] = []
 
     def _add_parts(self, body: Any) -> None:
         widgets = self._widgets
@@ -142,10 +153,18 @@ class _Window:
         if large.pointSizeF() > 0:
             large.setPointSizeF(large.pointSizeF() * 1.2)
         self._heading.setFont(large)
-        is_dark = self.dialog.palette().window().color().lightness() < 128
-        self._problem.setStyleSheet(f"color: {PROBLEM_COLORS['dark' if is_dark else 'light']}")
-        self._server_label, self.server = self._make_label(wraps=False), widgets.QLineEdit()
-        self._form = self._make_row(self._server_label, self.server)
+        if color := choose_problem_color(self.dialog.palette().window().color().getRgb()[:3]):
+            self._problem.setStyleSheet(f"color: {color}")
+        self._field_label = self._make_label(wraps=False)
+        self._entry, self._choice = widgets.QLineEdit(), widgets.QComboBox()
+        self._form = self._make_row(self._field_label, self._entry, self._choice)
+        self._form.layout().setStretchFactor(self._choice, 1)
+        self._offers = self._make_row()
+        self._offers.layout().addStretch()
+        self._facts, self._contacts = self._make_grid(), self._make_grid()
+        self._line = widgets.QFrame()
+        self._line.setFrameShape(widgets.QFrame.Shape.HLine)
+        self._line.setFrameShadow(widgets.QFrame.Shadow.Sunken)
         self._table = table = widgets.QTreeWidget()
         table.setColumnCount(3)
         table.setRootIsDecorated(False)
@@ -156,12 +175,18 @@ class _Window:
         self._bar.setRange(0, 0)
         self._bar.setTextVisible(False)
         self._bar.setFixedHeight(self.dialog.fontMetrics().height() * 2 // 3)
-        self._computer_id = self._make_label(wraps=False)
-        self._computer = self._make_row(self._computer_id)
-        self._computer.layout().addStretch()
-        parts = (self._heading, self._text, self._form, table, self._bar, self._status, self._note)
-        for part in (*parts, self._computer, self._problem):
+        parts = (self._heading, self._text, self._facts, self._form, self._offers, table, self._bar)
+        for part in (*parts, self._status, self._note, self._problem, self._line, self._contacts):
             body.addWidget(part)
+
+    def _make_grid(self) -> Any:
+        rows = self._widgets.QWidget()
+        grid = self._widgets.QGridLayout(rows)
+        grid.setContentsMargins(0, 0, 0, 0)
+        grid.setHorizontalSpacing(self._gap)
+        grid.setVerticalSpacing(self._gap // 2)
+        grid.setColumnStretch(1, 1)
+        return rows
 
     def _make_label(self, *, wraps: bool = True) -> Any:
         label = self._widgets.QLabel()
@@ -175,6 +200,7 @@ class _Window:
         row = self._widgets.QWidget()
         layout = self._widgets.QHBoxLayout(row)
         layout.setContentsMargins(0, 0, 0, 0)
+        layout.setSpacing(self._gap // 2)
         for part in parts:
             layout.addWidget(part)
         return row
@@ -187,24 +213,28 @@ class _Window:
         for label, text in (
             (self._heading, page.heading),
             (self._text, page.text),
-            (self._server_label, page.server_label),
             (self._status, page.status),
             (self._note, page.note),
-            (self._computer_id, page.computer_id),
             (self._problem, page.problem),
         ):
             label.setText(text)
             label.setVisible(bool(text))
-        self.server.setAccessibleName(page.server_label)
-        self._form.setVisible(page.server is not None)
-        self._table.setVisible(bool(page.holders))
-        self._bar.setVisible(page.is_busy)
-        self._computer.setVisible(bool(page.file_actions))
+        for part, content in (
+            (self._facts, page.facts),
+            (self._form, page.field),
+            (self._offers, page.offers),
+            (self._table, page.holders),
+            (self._bar, page.is_busy),
+            (self._line, page.contacts),
+            (self._contacts, page.contacts),
+        ):
+            part.setVisible(bool(content))
         if old is None or old.holders != page.holders:
             self._fill_table(page)
-        if old is None or (old.turn, old.server) != (page.turn, page.server):
-            self.server.setText(page.server or "")
-            self.server.selectAll()
+        if old is None or (old.facts, old.contacts) != (page.facts, page.contacts):
+            self._fill_rows(page)
+        if old is None or (old.turn, old.field) != (page.turn, page.field):
+            self._fill_field(page, is_new=old is None or old.turn != page.turn)
         if old is None or (old.turn, old.buttons) != (page.turn, page.buttons):
             self._make_buttons(page)
             self._set_focus(page)
@@ -212,6 +242,39 @@ class _Window:
             self.dialog.show()
             self.dialog.activateWindow()
             self._set_focus(page)
+
+    def read_field(self) -> str:
+        return str(self._choice.currentText() if self._entry.isHidden() else self._entry.text())
+
+    def _fill_rows(self, page: Page) -> None:
+        while self._in_rows:
+            _remove(self._in_rows.pop())
+        for part, rows in ((self._facts, page.facts), (self._contacts, page.contacts)):
+            for number, row in enumerate(rows):
+                label, value = self._make_label(wraps=False), self._make_label(wraps=False)
+                label.setText(row.label)
+                value.setText(row.value)
+                value.setWordWrap(True)
+                value.setTextInteractionFlags(self._qt.TextInteractionFlag.TextSelectableByMouse)
+                part.layout().addWidget(label, number, 0)
+                part.layout().addWidget(value, number, 1)
+                self._in_rows += label, value
+
+    def _fill_field(self, page: Page, *, is_new: bool) -> None:
+        if (field := page.field) is None:
+            return
+        self._field_label.setText(field.label)
+        self._entry.setVisible(not field.choices)
+        self._choice.setVisible(bool(field.choices))
+        (self._choice if field.choices else self._entry).setAccessibleName(field.label)
+        chosen = self._choice.currentText()
+        self._choice.clear()
+        self._choice.addItems(list(field.choices))
+        self._choice.setCurrentText(field.text if is_new or chosen not in field.choices else chosen)
+        modes = self._widgets.QLineEdit.EchoMode
+        self._entry.setEchoMode(modes.Password if field.is_secret else modes.Normal)
+        self._entry.setText(field.text)
+        self._entry.selectAll()
 
     def _fill_table(self, page: Page) -> None:
         bar = self._table.verticalScrollBar()
@@ -224,16 +287,21 @@ class _Window:
 
     def _make_buttons(self, page: Page) -> None:
         for button in self._buttons.values():
-            button.hide()
-            button.deleteLater()
+            _remove(button)
         self._buttons = {action: self._make_button(action) for action in page.buttons}
-        for action in page.file_actions:
-            self._computer.layout().addWidget(self._buttons[action])
+        if page.field is not None and page.field.action is not None:
+            self._form.layout().addWidget(self._buttons[page.field.action])
+        for action in reversed(page.offers):
+            self._offers.layout().insertWidget(0, self._buttons[action])
+        for number, row in enumerate(page.contacts):
+            if row.action is not None:
+                self._contacts.layout().addWidget(self._buttons[row.action], number, 2)
         for action in reversed(page.aids):
             self._footer.insertWidget(0, self._buttons[action])
         for action in page.answers:
             self._footer.addWidget(self._buttons[action])
-        for first, second in pairwise((self.server, self._table, *self._buttons.values())):
+        inputs = (self._entry, self._choice, self._table)
+        for first, second in pairwise((*inputs, *self._buttons.values())):
             self.dialog.setTabOrder(first, second)
         if page.default is not None:
             self._buttons[page.default].setDefault(True)
@@ -247,11 +315,16 @@ class _Window:
 
     def _set_focus(self, page: Page) -> None:
         """Start on the field or the default button. Never on Cancel: the user may be typing."""
-        if page.server is not None:
-            self.server.setFocus()
+        if page.starts_in_field:
+            self._entry.setFocus()
         else:
             (self.dialog if page.default is None else self._buttons[page.default]).setFocus()
 
     def _cancel(self) -> None:
         assert self._page is not None
         self._pressed.append(self._page.cancel)
+
+
+def _remove(widget: Any) -> None:
+    widget.hide()
+    widget.deleteLater()

@@ -1,21 +1,30 @@
-"""The states of the license dialog, and its texts.
+"""The states of the license dialog, for ``acquire`` and for ``show_license``.
 
 A view calls `Acquisition.advance` many times a second, draws the `Page` that it gets, and reports
-the user's choices with `Acquisition.press`. Nothing here blocks or refers to a window, so no other
-thread ever holds an object of a toolkit.
+the user's choices with `Acquisition.press`. Nothing here waits for a server or refers to a window,
+so no other thread ever holds an object of a toolkit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
-from enum import Enum, auto
 from functools import partial
-from typing import Any, Self
+from pathlib import Path
+from typing import Any, Self, TypeVar
+from urllib.parse import quote
 
 from palclient.client.lease import Lease
-from palclient.dialog.work import Surroundings, Work
+from palclient.config import TypedServers
+from palclient.dialog import desktop, running
+from palclient.dialog.page import Action as Action
+from palclient.dialog.page import Page as Page
+from palclient.dialog.page import State as State
+from palclient.dialog.pages import Situation, compose, wants_access_key
+from palclient.dialog.server_field import Finding, read_key, read_typed, tidy
+from palclient.dialog.standing import Kind, Standing, format_end, read_standing, tell
+from palclient.dialog.work import ShopUnreachable, Surroundings, Work
 from palclient.errors import (
     CheckoutDenied,
     ClientClosed,
@@ -29,137 +38,98 @@ from palclient.events import Waiting
 from palclient.formats.servername import parse_servername
 from palclient.models import SeatHolder, ServerName
 from palclient.platforms.clock import monotonic
+from palclient.product import Product, find_support_link
 from palclient.runtime.background import BackgroundCall
 from palclient.text.excerpt import printable
-from palclient.translation import mark, translate
-from palclient.values import Value, replace
+from palclient.translation import translate
+from palclient.values import replace
 
 # A seat that comes sooner needs no window.
 QUIET_S = 0.5
 RETRY_S = 3.0
 # The usage report can be large, and everybody in the queue asks for it.
 HOLDERS_S = 15.0
-MAX_HOLDERS, MAX_NAME = 200, 60
+WATCH_S = 0.25
+# The publisher's function may have no limit of its own.
+ACTIVATION_S = 60.0
 NEVER = float("inf")
 
-
-class State(Enum):
-    """What the dialog shows."""
-
-    CONNECTING = auto()
-    SERVER = auto()  #: the form for the name of the server
-    NO_LICENSE = auto()  #: ``license_file`` is not usable, and no server is set
-    NO_ANSWER = auto()  #: the attempts go on
-    QUEUED = auto()
-    TAKEN = auto()  #: all seats are taken, and ``wait`` is over
-    REFUSED = auto()
-    NOT_SAVED = auto()  #: the seat is held, but the typed server will be forgotten
-
-
-class Action(Enum):
-    """A button, with its English label."""
-
-    CONNECT = mark("Connect")
-    RETRY = mark("Try again")
-    WAIT = mark("Wait for a license")
-    CHANGE_SERVER = mark("Change server...")
-    USE_SERVER = mark("Use a server...")
-    COPY_DETAILS = mark("Copy details")
-    CHOOSE_FILE = mark("Choose license file...")
-    COPY_ID = mark("Copy ID")
-    CONTINUE = mark("Continue")
-    CANCEL = mark("Cancel")
-
-    @property
-    def label(self) -> str:
-        """The text on the button."""
-        return translate(self.value)
-
-
-class Page(Value):
-    """All that a view draws, from the top down. It leaves out what is empty or None.
-
-    Attributes:
-        icon: ``information``, ``warning`` or ``error``.
-        server: The first text of the field for the server.
-        holders: The rows of a table with the headings ``columns``.
-        is_busy: Whether a progress bar moves above ``status``.
-        note: Why the license file of this computer is not used.
-        computer_id: A line with the ID of this computer, beside the buttons ``file_actions``.
-        problem: What is wrong with the user's last input.
-        aids: The buttons on the left.
-        default: The button that Enter presses; on the right, with ``cancel``.
-        cancel: The button that Escape and closing the window press.
-        turn: Changes when the field and the focus are to be set anew.
-    """
-
-    state: State
-    icon: str = "information"
-    heading: str
-    text: str = ""
-    server_label: str = ""
-    server: str | None = None
-    columns: tuple[str, ...] = ()
-    holders: tuple[tuple[str, ...], ...] = ()
-    is_busy: bool = False
-    status: str = ""
-    note: str = ""
-    computer_id: str = ""
-    file_actions: tuple[Action, ...] = ()
-    problem: str = ""
-    aids: tuple[Action, ...] = ()
-    default: Action | None = None
-    cancel: Action = Action.CANCEL
-    turn: object = None
-
-    @property
-    def answers(self) -> tuple[Action, ...]:
-        """The buttons on the right."""
-        return tuple(dict.fromkeys(filter(None, (self.default, self.cancel))))
-
-    @property
-    def buttons(self) -> tuple[Action, ...]:
-        """All buttons, in the order of the Tab key."""
-        return (*self.file_actions, *self.aids, *self.answers)
+Result = TypeVar("Result")
+# What the user can do while a task runs.
+_ALWAYS = (Action.CANCEL, Action.CLOSE, Action.CONTINUE, Action.COPY_DETAILS, Action.COPY_ID)
 
 
 class Acquisition:
-    """One call of ``acquire``, from the first attempt to the lease or the user's giving up.
+    """One showing of the dialog.
 
-    The end of its ``with`` block stops all work, and returns a seat that `take_lease` has not
-    handed over.
+    For ``acquire`` it lasts from the first attempt to the lease or the user's giving up. With
+    ``lease``, for ``show_license``, each attempt refreshes that lease instead of checking out.
+
+    The end of its ``with`` block stops all attempts, and returns a seat that it has checked out and
+    that `take_lease` has not handed over. An activation or a loan that is under way goes on.
     """
 
-    def __init__(self, feature: str, title: str | None, arguments: Mapping[str, Any]) -> None:
-        self.title = translate("License") if title is None else title
-        self.is_done = False
+    def __init__(
+        self,
+        feature: str,
+        title: str | None,
+        arguments: Mapping[str, Any],
+        product: Product | None = None,
+        lease: Lease | None = None,
+    ) -> None:
+        if not isinstance(given := product, Product | None):
+            raise ConfigError(f"product must be a Product, not {type(given).__name__}.")
         self._work = Work(feature, arguments)
+        self._product = product or Product(feature, remind_days=0)
+        usual_title = translate("License") if product is None else product.name
+        self.title = usual_title if title is None else title
+        self.is_done = False
         self._show_at = monotonic() + QUIET_S
         self._state, self._turn = State.CONNECTING, 0
-        self._page: Page | None = None
-        self._lease: Lease | None = None
+        self._composed: tuple[Situation, Page] | None = None
+        self._lease, self._owns_lease = lease, lease is None
+        self._standing: Standing | None = None
+        self._may_remind = self._product.remind_days > 0
+        self._can_go_back = False
+        # Why there is no seat, and why the user's last request failed.
         self._error: PalError | None = None
-        self._file_error: PalError | None = None
-        self._installing: BackgroundCall[None] | None = None
-        self._typed: ServerName | None = None
+        self._task_error: PalError | None = None
+        self._problem = self._notice = self._task = ""
+        self._typed: TypedServers | None = None
+        self._is_examined = False
         self._draft: str | None = None
-        self._problem = self._notice = ""
+        # What was last put back into the field, with the settings that its text does not show.
+        self._offered: TypedServers | None = None
+        # The single servers of which the user has heard that they are part of a triad.
+        self._triads_told: set[ServerName] = set()
         self._place: Waiting | None = None
         self._holders: tuple[SeatHolder, ...] = ()
         self._seen = Surroundings()
+        self._site_has_feature: bool | None = None
         self._attempt: BackgroundCall[Lease] | None = None
-        self._listing: BackgroundCall[tuple[SeatHolder, ...]] | None = None
-        self._looking: BackgroundCall[Surroundings] | None = None
+        # The other calls that run, by their purpose, each with what takes its result.
+        self._calls: dict[str, tuple[BackgroundCall[Any], Callable[[Any], None]]] = {}
         self._look_at = self._show_at - QUIET_S / 2
-        self._retry_at = self._list_at = NEVER
+        self._retry_at = self._list_at = self._watch_at = self._give_up_at = NEVER
+
+    @classmethod
+    def of_lease(cls, lease: Lease, title: str | None, product: Product | None) -> Self:
+        """Return the dialog of ``show_license``. Raises ConfigError."""
+        if not isinstance(given := lease, Lease):
+            raise ConfigError(f"lease must be a Lease, not {type(given).__name__}.")
+        return cls(lease.feature, title, running.recall_arguments(lease), product, lease)
 
     def __enter__(self) -> Self:
-        self._try()
+        if self._lease is None:
+            self._try()
+        else:
+            self._show_lease()
         return self
 
     def __exit__(self, *_error: object) -> None:
         self._stop()
-        if self._lease is not None:
+        self._cancel("site")
+        if self._lease is not None and self._owns_lease:
             self._lease.checkin(wait=False)
 
     def take_lease(self) -> Lease | None:
@@ -172,133 +142,220 @@ class Acquisition:
         now = monotonic()
         if self._attempt is not None and self._attempt.is_done:
             self._end_attempt(self._attempt)
-        if self._installing is not None and self._installing.is_done:
-            self._end_installing(self._installing)
+        for purpose, (call, take) in tuple(self._calls.items()):
+            if call.is_done and self._calls.get(purpose) == (call, take):
+                del self._calls[purpose]
+                self._end_call(purpose, call, take)
+        if now >= self._give_up_at:
+            self._cancel("task")
+            self._fail_task(ShopUnreachable(f"activate has not returned in {ACTIVATION_S:g} s."))
         if now >= self._retry_at:
             self._try()
-        self._follow_queue(now)
+        if now >= self._list_at:
+            self._list_at = NEVER
+            self._start(
+                "holders", partial(self._work.list_holders, self._typed), self._take_holders
+            )
         if now >= self._look_at:
-            self._look_at, self._looking = NEVER, BackgroundCall(self._work.look_around)
-        if self._looking is not None and self._looking.is_done:
-            self._seen, self._looking, self._page = self._looking.take(), None, None
-        if self.is_done or now < self._show_at:
-            return None
-        self._page = self._page or self._compose()
-        return self._page
+            self._look_at = NEVER
+            self._start("look", partial(self._work.look_around, self._lease), self._take_look)
+        if now >= self._watch_at:
+            self._watch()
+        if self._work.places:
+            self._place = self._work.places.pop()
+        return None if self.is_done or now < self._show_at else self._compose()
 
     def press(self, action: Action, text: str = "") -> str:
         """Do what the user chose, and return what the view has to put on the clipboard, if any.
 
-        ``text`` is the content of the field for the server, or the path of the chosen file.
+        ``text`` is the content of the field, the path of the chosen file, or the pasted text.
         """
-        self._problem, self._notice, self._page = "", "", None
+        if "task" in self._calls and action not in _ALWAYS:
+            return ""
+        self._problem = self._notice = ""
         match action:
-            case Action.CANCEL | Action.CONTINUE:
+            case Action.CANCEL | Action.CLOSE | Action.CONTINUE:
                 self.is_done = True
             case Action.COPY_DETAILS:
-                self._notice = translate("The details are copied. Paste them into your message.")
-                return self._work.describe((self._error, self._file_error), self._typed, self._seen)
+                return self._tell_details()
             case Action.COPY_ID:
                 self._notice = translate("The ID is copied. Paste it into your order.")
                 return self._seen.computer_id
-            case Action.CHOOSE_FILE if text:
-                self._installing = BackgroundCall(partial(self._work.install_license, text))
-            case Action.CHANGE_SERVER | Action.USE_SERVER:
+            case Action.BUY | Action.RENEW:
+                own = quote(self._seen.computer_id, safe="")
+                self._open((self._product.buy_url or "").replace("{computer_id}", own))
+            case Action.CONTACT:
+                self._open(find_support_link(self._product))
+            case Action.CHOOSE_FILE | Action.PASTE | Action.ACTIVATE:
+                self._enter_license(action, text)
+            case Action.BORROW | Action.EXTEND | Action.RETURN:
+                self._change_loan(action, text)
+            case _:
+                self._steer(action, text)
+        return ""
+
+    def _steer(self, action: Action, text: str) -> None:
+        """Handle the buttons that lead to another page."""
+        match action:
+            case Action.CHANGE_SERVER | Action.USE_SERVER | Action.ENTER_LICENSE:
                 self._stop()
-                self._enter(State.SERVER)
+                self._enter(State.OWN_LICENSE if action is Action.ENTER_LICENSE else State.SERVER)
+                self._can_go_back = True
             case Action.CONNECT:
                 self._connect(text)
+            case Action.USE_ACCESS_KEY:
+                self._use_access_key(text)
+            case Action.BACK if self._standing is not None:
+                self._show_lease()
+            case Action.BACK:
+                if self._state is State.SERVER:
+                    self._typed = self._draft = None
+                self._start_again()
             case Action.RETRY:
                 self._start_again()
             case Action.WAIT:
                 self._join_queue(self._work.wait_s or NEVER)
-        return ""
 
-    # ----------------------------------------------------------------------------- changes of state
+    # ----------------------------------------------------------------------- calls on other threads
+
+    def _start(
+        self, purpose: str, call: Callable[[], Result], take: Callable[[Result], None]
+    ) -> None:
+        self._cancel(purpose)
+        self._calls[purpose] = BackgroundCall(call), take
+
+    def _cancel(self, *purposes: str) -> None:
+        for purpose in purposes:
+            if purpose in self._calls:
+                self._calls.pop(purpose)[0].cancel()
+
+    def _end_call(
+        self, purpose: str, call: BackgroundCall[Any], take: Callable[[Any], None]
+    ) -> None:
+        try:
+            result = call.take()
+        except PalError as error:
+            if purpose == "task":
+                self._fail_task(error)
+            elif purpose == "examination":
+                self._fail(error)
+            elif purpose == "holders":
+                # Without the list the user can still wait.
+                self._take_holders(self._holders)
+            return
+        if purpose == "task":
+            self._task, self._task_error, self._give_up_at = "", None, NEVER
+        take(result)
+
+    def _start_task(
+        self, words: str, call: Callable[[], Result], take: Callable[[Result], None]
+    ) -> None:
+        """Start what the user has asked for; the page stays, and says ``words`` meanwhile."""
+        self._task = words
+        self._start("task", call, take)
+
+    def _fail_task(self, error: PalError) -> None:
+        self._task, self._task_error, self._give_up_at = "", error, NEVER
+        self._problem = tell(error, self._product.name)
+
+    def _take_holders(self, holders: tuple[SeatHolder, ...]) -> None:
+        self._holders, self._list_at = holders, monotonic() + HOLDERS_S
+
+    def _take_look(self, seen: Surroundings) -> None:
+        self._seen = seen
+        if self._standing is None:
+            return
+        self._show_at = 0.0
+        if seen.lease_servers or self._site_has_feature:
+            self._site_has_feature = True
+        elif seen.has_no_server:
+            self._site_has_feature = False
+        else:
+            self._site_has_feature = None
+            self._start("site", self._work.ask_site, partial(setattr, self, "_site_has_feature"))
+
+    # ------------------------------------------------------------------------------------- attempts
 
     def _enter(self, state: State) -> None:
         if state is not self._state:
             self._state, self._turn, self._notice = state, self._turn + 1, ""
-        self._page = None
+        self._can_go_back = self._standing is not None and state is not State.LEASE
 
     def _stop(self) -> None:
-        for call in (self._attempt, self._listing):
-            if call is not None:
-                call.cancel()
-        self._attempt = self._listing = None
-        self._retry_at = self._list_at = NEVER
+        if self._attempt is not None:
+            self._attempt.cancel()
+        self._cancel("examination", "holders")
+        self._attempt, self._retry_at, self._list_at = None, NEVER, NEVER
 
     def _try(self, wait_s: float = 0.0) -> None:
         """Start an attempt. The first never waits: only a denial tells why there is no seat."""
         self._stop()
-        check_out = partial(self._work.check_out, self._typed, wait_s)
-        self._attempt = BackgroundCall(check_out, lambda lease: lease.checkin(wait=False))
+        if self._typed is not None and not self._is_examined:
+            self._start("examination", partial(self._work.examine, self._typed), self._take_finding)
+        else:
+            self._ask_for_seat(wait_s)
+
+    def _ask_for_seat(self, wait_s: float) -> None:
+        if self._lease is None:
+            check_out = partial(self._work.check_out, self._typed, wait_s)
+            self._attempt = BackgroundCall(check_out, lambda lease: lease.checkin(wait=False))
+        else:
+            refresh = partial(self._work.refresh, self._lease, self._typed, wait_s)
+            self._attempt = BackgroundCall(refresh)
 
     def _start_again(self) -> None:
         self._error, self._holders = None, ()
         self._enter(State.CONNECTING)
         self._try()
 
-    def _connect(self, text: str) -> None:
-        try:
-            typed = parse_servername(text)
-        except ServerNameError as error:
-            self._correct(error)
-        else:
-            # Saving the server in force would hide the administrator's next change of it.
-            self._typed = None if str(typed) == self._seen.servers else typed
-            self._draft = None
-            self._start_again()
-
-    def _correct(self, error: ServerNameError) -> None:
-        """Offer a wrong SERVERNAME back to the user, corrected if that is possible."""
-        self._draft = error.suggestion or printable(self._work.hide_keys(error.value))
-        self._turn += 1
-        if not error.suggestion:
-            self._problem = translate(
-                "This is not the name of a license server. Write it as in the example."
-            )
-        elif ";" in error.value:
-            self._problem = translate(
-                "Servers are separated by commas, not semicolons. Check the corrected list."
-            )
-        else:
-            self._problem = translate("The name had a mistake. Check the corrected name.")
-
     def _join_queue(self, wait_s: float) -> None:
         self._place = None
         self._work.places.clear()
         self._enter(State.QUEUED)
-        self._try(wait_s)
+        self._stop()
+        self._ask_for_seat(wait_s)
         self._list_at = 0.0
 
     def _end_attempt(self, attempt: BackgroundCall[Lease]) -> None:
         self._attempt = None
         try:
-            self._lease = attempt.take()
+            lease = self._lease = attempt.take()
         except ClientClosed:
             # A signal is ending the program.
             self.is_done = True
+            return
         except PalError as error:
-            self._error = error
             self._fail(error)
-        else:
-            self._stop()
-            self._error, self._problem = self._work.save_error, ""
-            self.is_done |= self._error is None
+            return
+        self._stop()
+        unsaved = self._work.save_error
+        if self._standing is not None:
+            self._show_lease()
+            if unsaved is not None:
+                self._fail_task(unsaved)
+        elif unsaved is not None:
+            self._error, self._problem = unsaved, ""
             self._enter(State.NOT_SAVED)
-
-    def _end_installing(self, installing: BackgroundCall[None]) -> None:
-        self._installing = self._file_error = None
-        try:
-            installing.take()
-        except PalError as error:
-            self._file_error, self._problem, self._page = error, error.user_message, None
+        elif self._may_remind and lease.is_local:
+            is_due = partial(self._work.is_reminder_due, lease, self._product)
+            self._start_task("", is_due, self._remind)
         else:
-            if self._lease is None:
-                self._start_again()
+            self.is_done = True
+
+    def _remind(self, is_due: bool) -> None:  # noqa: FBT001 - the result of a call
+        if is_due:
+            self._show_lease()
+        else:
+            self.is_done = True
 
     def _fail(self, error: PalError) -> None:
+        self._error = error
+        if isinstance(error, SeatsTaken):
+            self._cancel("site")
+            self._site_has_feature = True
+        if self._lease is not None and self._lease.valid and not wants_access_key(error):
+            self._keep_present(error)
+            return
         if isinstance(error, SeatsTaken):
             if self._state is not State.QUEUED and self._work.wait_s > 0:
                 self._join_queue(self._work.wait_s)
@@ -318,177 +375,211 @@ class Acquisition:
         else:
             self._enter(State.REFUSED)
 
-    def _follow_queue(self, now: float) -> None:
-        """Keep the place in the queue and the list of holders current."""
-        if self._work.places and (place := self._work.places.pop()) != self._place:
-            self._place, self._page = place, None
-        if self._listing is not None and self._listing.is_done:
-            # Without the list the user can still wait.
-            with suppress(PalError):
-                self._holders, self._page = self._listing.take(), None
-            self._listing, self._list_at = None, now + HOLDERS_S
-        if self._listing is None and now >= self._list_at:
-            self._listing = BackgroundCall(partial(self._work.list_holders, self._typed))
+    def _keep_present(self, error: PalError) -> None:
+        """Tell why an attempt has failed, while the program still has a license."""
+        typed, unsaved = self._typed, self._work.save_error
+        self._show_lease()
+        if typed is not None and isinstance(error, SeatsTaken) and self._seen.can_save:
+            self._notice = translate(
+                "The server is saved, but all its licenses are in use. The program goes on with"
+                " the present license."
+            )
+            if unsaved is not None:
+                self._notice = ""
+                self._fail_task(unsaved)
+            return
+        if typed is not None:
+            self._draft, self._offered = str(typed.servername), typed
+            self._enter(State.SERVER)
+        self._fail_task(error)
 
-    # ---------------------------------------------------------------------------------------- pages
+    # --------------------------------------------------------------------- the field for the server
+
+    def _connect(self, text: str) -> None:
+        try:
+            typed = read_typed(text)
+        except ServerNameError as error:
+            self._correct(error)
+            return
+        except ConfigError:
+            self._refuse_key()
+            return
+        # A name that was offered back keeps the demand for TLS, and the key, that came with it.
+        if self._offered and typed == TypedServers(servername=self._offered.servername):
+            typed = self._offered
+        self._typed, self._is_examined, self._draft = typed, False, None
+        self._start_again()
+
+    def _correct(self, error: ServerNameError) -> None:
+        """Offer a wrong SERVERNAME back to the user, corrected if that is possible."""
+        self._draft = error.suggestion or printable(self._work.hide_keys(tidy(error.value)))
+        self._turn += 1
+        if not error.suggestion:
+            self._problem = translate(
+                "This is not the name of a license server. Write it as in the example."
+            )
+        elif ";" in error.value:
+            self._problem = translate(
+                "Servers are separated by commas, not semicolons. Check the corrected list."
+            )
+        else:
+            self._problem = translate("The name had a mistake. Check the corrected name.")
+
+    def _take_finding(self, finding: Finding) -> None:
+        self._typed, self._is_examined = finding.typed, finding.has_answered
+        name = finding.typed.servername
+        # Who enters the one server again means it: it may be a load balancer.
+        if finding.triad is None or name in self._triads_told:
+            self._ask_for_seat(0.0)
+            return
+        self._triads_told.add(name)
+        self._offered = replace(finding.typed, servername=finding.triad)
+        self._enter(State.SERVER)
+        self._typed, self._draft, self._can_go_back = None, str(finding.triad), True
+        self._notice = translate(
+            "This server is one of three, which are now in the field. With all three you get a"
+            " license also while one is down."
+        )
+
+    def _use_access_key(self, text: str) -> None:
+        key = None
+        with suppress(ConfigError):
+            key = read_key(text)
+        if key is None:
+            self._refuse_key()
+        elif self._typed is not None:
+            self._typed = replace(self._typed, access_key=key)
+            self._start_again()
+        elif self._seen.servers:
+            in_force = parse_servername(self._seen.servers)
+            self._typed, self._is_examined = (
+                TypedServers(servername=in_force, access_key=key),
+                False,
+            )
+            self._triads_told.add(in_force)
+            self._start_again()
+
+    def _refuse_key(self) -> None:
+        self._problem = translate(
+            "An access key is one word. Copy it again, as your administrator sent it."
+        )
+
+    # --------------------------------------------------------------------- local licenses and loans
+
+    def _enter_license(self, action: Action, text: str) -> None:
+        checking, install = translate("Checking the license"), self._work.install_license
+        if action is Action.CHOOSE_FILE:
+            if text:
+                self._start_task(checking, partial(install, Path(text)), self._use_installed)
+        elif action is Action.PASTE:
+            if "SIGN" in text.upper():
+                self._start_task(checking, partial(install, text), self._use_installed)
+            else:
+                self._problem = translate(
+                    "The clipboard has no license. Copy the whole text of your license first."
+                )
+        elif key := tidy(text):
+            self._work.secrets.append(key)
+            activate = partial(self._work.activate, self._product, key)
+            self._start_task(translate("Asking your supplier"), activate, self._use_installed)
+            self._give_up_at = monotonic() + ACTIVATION_S
+        else:
+            self._problem = translate("Enter the key that you got from your supplier.")
+
+    def _use_installed(self, _: None) -> None:
+        self._may_remind, self._typed = False, None
+        if self._lease is None:
+            self._start_again()
+        elif self._standing is not None:
+            self._show_lease()
+            refresh = partial(self._work.refresh, self._lease, None, 0.0)
+            self._start_task(translate("Checking the license"), refresh, self._confirm_license)
+
+    def _confirm_license(self, _: Lease) -> None:
+        self._show_lease()
+        self._notice = translate("The license is installed.")
+
+    def _change_loan(self, action: Action, text: str) -> None:
+        if (lease := self._lease) is None or self._standing is None:
+            return
+        asking = translate("Asking the license server")
+        if action is Action.RETURN:
+            self._start_task(asking, lease.return_borrowed, self._confirm_loan)
+        elif ends := [each for each in self._standing.loan_ends if format_end(each) == text]:
+            self._start_task(asking, partial(self._work.borrow, lease, ends[0]), self._confirm_loan)
+        else:
+            self._problem = translate("Choose a day from the list.")
+
+    def _confirm_loan(self, until: datetime | None) -> None:
+        self._show_lease()
+        if until is None:
+            self._notice = translate(
+                "The license is returned. The program needs the network again."
+            )
+        else:
+            self._notice = translate("The license is borrowed until {day}.", day=format_end(until))
+
+    def _show_lease(self) -> None:
+        assert self._lease is not None
+        self._stop()
+        self._error = self._typed = self._draft = None
+        self._standing = read_standing(self._lease, self._product.name)
+        self._look_at, self._watch_at = 0.0, monotonic() + WATCH_S
+        self._enter(State.LEASE)
+        self._turn += 1
+
+    def _watch(self) -> None:
+        """Follow what the lease does by itself."""
+        assert self._lease is not None
+        assert self._standing is not None
+        old, new = self._standing, read_standing(self._lease, self._product.name)
+        self._standing, self._watch_at = new, monotonic() + WATCH_S
+        if (old.kind, old.last_day) == (new.kind, new.last_day):
+            return
+        self._look_at = 0.0
+        if self._state is State.LEASE:
+            self._notice = ""
+        elif old.kind is Kind.LOST and self._typed is None and not self._compose().starts_in_field:
+            self._show_lease()
+
+    # -------------------------------------------------------------------- links, details and pages
+
+    def _open(self, link: str) -> None:
+        def tell_result(is_open: bool) -> None:  # noqa: FBT001 - the result of a call
+            if not is_open:
+                self._problem = translate("This address could not be opened: {link}", link=link)
+
+        self._start("link", partial(desktop.open_link, link), tell_result)
+
+    def _tell_details(self) -> str:
+        errors = (self._error, self._task_error)
+        details = self._work.describe(errors, self._typed, self._seen, self._lease)
+        self._notice = translate("The details are copied. Paste them into your message.")
+        if path := desktop.save_details(details):
+            self._notice += "\n" + translate("They are also in {path}", path=path)
+        return details
 
     def _compose(self) -> Page:
-        match self._state:
-            case State.CONNECTING | State.NO_ANSWER:
-                page = self._compose_connecting()
-            case State.SERVER:
-                page = self._compose_form()
-            case State.QUEUED | State.TAKEN:
-                page = self._compose_taken()
-            case _:
-                page = self._compose_error()
-        if self._work.license_file is not None and self._lease is None:
-            page = self._offer_file(page)
-        status = self._notice or page.status
-        return replace(page, problem=self._problem, status=status, turn=self._turn)
-
-    def _offer_file(self, page: Page) -> Page:
-        """Add the ID of this computer, and the choice of a license file."""
-        refusal = None if self._error is None else self._error.local_license
-        own = self._seen.computer_id
-        page = replace(
-            page,
-            computer_id=own and translate("Computer ID: {id}", id=own),
-            file_actions=(Action.COPY_ID, Action.CHOOSE_FILE),
-        )
-        if self._state is not State.NO_LICENSE:
-            # Most users of a server have no file, and need not hear of that.
-            is_news = refusal is not None and refusal.cause not in ("missing", "no-line")
-            return replace(page, note=refusal.user_message if refusal and is_news else "")
-        has_ended = refusal is not None and refusal.cause == "trial-ended"
-        return replace(
-            page,
-            icon="information",
-            heading=translate("Your trial has ended")
-            if has_ended
-            else translate("You need a license"),
-            file_actions=(Action.COPY_ID,),
-            aids=(Action.USE_SERVER, Action.COPY_DETAILS),
-            default=Action.CHOOSE_FILE,
-        )
-
-    @property
-    def _servers(self) -> str:
-        return str(self._typed or self._seen.servers)
-
-    def _compose_connecting(self) -> Page:
-        servers = self._servers.replace(",", ", ")
-        page = Page(
+        cancel = Action.CANCEL if self._lease is None else Action.CONTINUE
+        situation = Situation(
             state=self._state,
-            heading=translate("Getting a license"),
-            text=translate("Waiting for the license server to answer."),
-            is_busy=True,
-            status=servers and translate("Connecting to {servers}", servers=servers),
-            aids=(Action.CHANGE_SERVER, Action.COPY_DETAILS),
+            product=self._product,
+            has_file=self._work.license_file is not None,
+            seen=self._seen,
+            servers=str(self._typed.servername) if self._typed else self._seen.servers,
+            draft=self._draft,
+            error=self._error,
+            place=self._place,
+            holders=self._holders,
+            standing=self._standing,
+            site_has_feature=self._site_has_feature,
+            can_go_back=self._can_go_back,
+            cancel=cancel if self._owns_lease else Action.CLOSE,
+            task=self._task,
+            notice=self._notice,
+            problem=self._problem,
+            turn=self._turn,
         )
-        if self._error is None:
-            return page
-        return replace(
-            page,
-            icon="warning",
-            heading=translate("The license server is not available"),
-            text=self._error.user_message,
-            status=servers and translate("Still trying {servers}", servers=servers),
-            default=Action.RETRY,
-        )
-
-    def _compose_form(self) -> Page:
-        text = translate(
-            "Your administrator knows its name, such as 27000@lic1. If there are three servers,"
-            " separate them with commas."
-        )
-        for_now = translate(
-            "The server of this computer is set elsewhere. What you enter here is not saved."
-        )
-        return Page(
-            state=self._state,
-            heading=translate("Enter your license server"),
-            text=text,
-            server_label=translate("License server:"),
-            server=self._servers if self._draft is None else self._draft,
-            status="" if self._seen.can_save else for_now,
-            aids=(Action.COPY_DETAILS,),
-            default=Action.CONNECT,
-        )
-
-    def _compose_taken(self) -> Page:
-        assert isinstance(self._error, SeatsTaken)
-        page = Page(
-            state=self._state,
-            heading=translate("No license is free"),
-            text=self._error.user_message,
-            columns=(translate("User"), translate("Computer"), translate("Since")),
-            holders=_tabulate(self._holders),
-            aids=(Action.CHANGE_SERVER, Action.COPY_DETAILS),
-        )
-        if self._state is State.TAKEN:
-            return replace(page, default=Action.WAIT)
-        if self._error.reason == "seats-taken":
-            text = translate(
-                "All licenses for {feature} are in use. The program continues as soon as one is"
-                " free for you.",
-                feature=self._work.feature,
-            )
-            page = replace(page, text=text)
-        status = translate("Waiting for a license")
-        if (place := self._place) is not None:
-            status = translate(
-                "You are number {place} of {all} in the queue.", place=place.position, all=place.of
-            )
-        return replace(page, is_busy=True, status=status)
-
-    def _compose_error(self) -> Page:
-        assert self._error is not None
-        if self._state is State.NOT_SAVED:
-            return Page(
-                state=self._state,
-                icon="warning",
-                heading=translate("You have a license, but will be asked again"),
-                text=self._error.user_message,
-                aids=(Action.COPY_DETAILS,),
-                default=Action.CONTINUE,
-                cancel=Action.CONTINUE,
-            )
-        return Page(
-            state=self._state,
-            icon="error",
-            heading=translate("You cannot get a license"),
-            text=self._error.user_message,
-            aids=(Action.CHANGE_SERVER, Action.COPY_DETAILS),
-            default=Action.RETRY,
-        )
-
-
-def _tabulate(holders: tuple[SeatHolder, ...]) -> tuple[tuple[str, ...], ...]:
-    rows = [
-        (
-            printable(each.holder.user, limit=MAX_NAME),
-            printable(each.holder.host, limit=MAX_NAME),
-            _describe_time(each),
-        )
-        for each in holders[:MAX_HOLDERS]
-    ]
-    if (more := len(holders) - MAX_HOLDERS) > 0:
-        rows.append((translate("and {number} more", number=more), "", ""))
-    return tuple(rows)
-
-
-def _describe_time(holder: SeatHolder) -> str:
-    since = _format_time(holder.since)
-    return translate("{time}, borrowed", time=since) if holder.borrowed_until else since
-
-
-def _format_time(text: str) -> str:
-    """Return a time of the usage report as the user's clock shows it."""
-    try:
-        moment = datetime.fromisoformat(text).astimezone()
-    except (ValueError, OverflowError, OSError):
-        return printable(text, limit=MAX_NAME)
-    if moment.date() == datetime.now().astimezone().date():
-        return translate("today, {time}", time=f"{moment:%H:%M}")
-    return f"{moment:%Y-%m-%d %H:%M}"
+        if self._composed is None or self._composed[0] != situation:
+            self._composed = situation, compose(situation)
+        return self._composed[1]

@@ -1,21 +1,22 @@
 """The license dialog in Tk.
 
-It uses no ``Variable`` and no ``Font`` of its own: their finalizers call Tcl, from whichever thread
-collects the garbage.
+It uses no ``Variable``, ``Font`` or ``PhotoImage`` of its own: their finalizers call Tcl, from
+whichever thread collects the garbage.
 """
 
 from __future__ import annotations
 
+import sys
 import tkinter as tk
 from collections import deque
 from contextlib import suppress
 from functools import partial
 from tkinter import filedialog, font, ttk
 
-from palclient.dialog.states import Action, Page
+from palclient.dialog.icons import draw_icon
+from palclient.dialog.page import Action, Page, Row, choose_problem_color
 
-WIDTH_CHARS, TABLE_ROWS = 56, 5
-PROBLEM_COLOR = "#c62828"
+WIDTH_CHARS, TABLE_ROWS = 58, 5
 # Tcl aborts the process if an interpreter is freed on another thread, as the garbage collector may
 # do. So those that were made here stay until the end.
 _interpreters: list[object] = []
@@ -65,9 +66,9 @@ class TkView:
             self._window = _Window(self._owner, title, self.pressed)
         self._window.draw(page)
 
-    def read_server(self) -> str:
+    def read_field(self) -> str:
         """See ``View``."""
-        return self._window.server.get() if self._window else ""
+        return self._window.field.get() if self._window else ""
 
     def ask_for_file(self, title: str) -> str:
         """See ``View``."""
@@ -80,6 +81,16 @@ class TkView:
         """See ``View``."""
         self._owner.clipboard_clear()
         self._owner.clipboard_append(text)
+        if sys.platform == "win32":
+            from palclient.platforms.windows.clipboard import keep_text
+
+            keep_text()
+
+    def paste(self) -> str:
+        """See ``View``."""
+        with suppress(tk.TclError):  # it has no text
+            return self._owner.clipboard_get()
+        return ""
 
     def close(self) -> None:
         """See ``View``."""
@@ -129,7 +140,10 @@ class _Window:
         frame.pack(fill="both", expand=True)
         frame.columnconfigure(1, weight=1, minsize=self._width)
         self._icon = ttk.Label(frame)
-        self._icon.grid(row=0, column=0, rowspan=2, sticky="n", padx=(0, self._gap * 3 // 2))
+        self._image = f"palclient{id(self)}"
+        background = ttk.Style(frame).lookup("TLabel", "background") or top["background"]
+        self._shade = tuple(value >> 8 for value in frame.winfo_rgb(background))
+        self._icon.grid(row=0, column=0, rowspan=9, sticky="n", padx=(0, self._gap * 3 // 2))
         large = (usual.actual("family"), round(usual.actual("size") * 1.2), "bold")
         self._heading = ttk.Label(frame, font=large, wraplength=self._width)
         self._heading.grid(row=0, column=1, sticky="ew")
@@ -137,14 +151,27 @@ class _Window:
         self._footer = ttk.Frame(frame)
         self._footer.grid(row=99, column=0, columnspan=2, sticky="ew", pady=(self._gap * 2, 0))
         self._buttons: dict[Action, ttk.Button] = {}
+        self._in_rows: list[ttk.Label] = []
 
     def _add_parts(self, frame: ttk.Frame) -> None:
         """Create what lies between the heading and the buttons, in the order of the Tab key."""
         self._text = ttk.Label(frame, wraplength=self._width)
+        self._facts = ttk.Frame(frame)
         self._form = ttk.Frame(frame)
-        self._server_label, self.server = ttk.Label(self._form), ttk.Entry(self._form)
-        self._server_label.pack(side="left", padx=(0, self._gap))
-        self.server.pack(side="left", fill="x", expand=True, ipady=2)
+        self._form.columnconfigure(1, weight=1)
+        self._field_label = ttk.Label(self._form)
+        self._field_label.grid(row=0, column=0, padx=(0, self._gap))
+        self._entry, self._choice = (
+            ttk.Entry(self._form),
+            ttk.Combobox(self._form, state="readonly"),
+        )
+        for each in (self._entry, self._choice):
+            each.grid(row=0, column=1, sticky="ew", ipady=self._gap // 4)
+        # The arrow of Tk 8.6 does not grow with the font.
+        ttk.Style(frame).configure("Palclient.TCombobox", arrowsize=self._gap * 4 // 3)
+        self._choice.configure(style="Palclient.TCombobox")
+        self.field = self._entry
+        self._offers = ttk.Frame(frame)
         self._list = ttk.Frame(frame)
         self._table = ttk.Treeview(
             self._list, columns=(0, 1, 2), show="headings", height=TABLE_ROWS
@@ -161,20 +188,24 @@ class _Window:
         self._bar = ttk.Progressbar(frame, mode="indeterminate")
         self._status = ttk.Label(frame, wraplength=self._width)
         self._note = ttk.Label(frame, wraplength=self._width)
-        self._computer = ttk.Frame(frame)
-        self._computer_id = ttk.Label(self._computer)
-        self._computer_id.pack(side="left")
-        self._problem = ttk.Label(frame, wraplength=self._width, foreground=PROBLEM_COLOR)
-        parts = (self._text, self._form, self._list, self._bar, self._status, self._note)
-        for row, part in enumerate((*parts, self._computer, self._problem), start=1):
+        self._problem = ttk.Label(frame, wraplength=self._width)
+        self._problem.configure(foreground=choose_problem_color(self._shade))
+        self._line, self._contacts = ttk.Separator(frame), ttk.Frame(frame)
+        for rows in (self._facts, self._contacts):
+            rows.columnconfigure(1, weight=1)
+        parts = (self._text, self._facts, self._form, self._offers, self._list, self._bar)
+        below = (self._status, self._note, self._problem, self._line, self._contacts)
+        for row, part in enumerate((*parts, *below), start=1):
             part.grid(row=row, column=1, sticky="new", pady=(self._gap, 0))
 
     def draw(self, page: Page) -> None:
         old, self._page = self._page, page
-        self._icon.configure(image=f"::tk::icons::{page.icon}")
+        if old is None or old.icon != page.icon:
+            self.top.tk.call("image", "create", "photo", self._image)
+            pixels = draw_icon(page.icon, self._gap * 10 // 3, self._shade)
+            self.top.tk.call(self._image, "put", pixels)
+            self._icon.configure(image=self._image)
         self._heading.configure(text=page.heading)
-        self._server_label.configure(text=page.server_label)
-        self._computer_id.configure(text=page.computer_id)
         for label, text in (
             (self._text, page.text),
             (self._status, page.status),
@@ -183,16 +214,22 @@ class _Window:
         ):
             label.configure(text=text)
             _show(label, is_shown=bool(text))
-        _show(self._form, is_shown=page.server is not None)
-        _show(self._list, is_shown=bool(page.holders))
-        _show(self._bar, is_shown=page.is_busy)
-        _show(self._computer, is_shown=bool(page.file_actions))
+        for part, content in (
+            (self._facts, page.facts),
+            (self._form, page.field),
+            (self._offers, page.offers),
+            (self._list, page.holders),
+            (self._bar, page.is_busy),
+            (self._line, page.contacts),
+            (self._contacts, page.contacts),
+        ):
+            _show(part, is_shown=bool(content))
         if old is None or old.holders != page.holders:
             self._fill_table(page)
-        if old is None or (old.turn, old.server) != (page.turn, page.server):
-            self.server.delete(0, "end")
-            self.server.insert(0, page.server or "")
-            self.server.selection_range(0, "end")
+        if old is None or (old.facts, old.contacts) != (page.facts, page.contacts):
+            self._fill_rows(page)
+        if old is None or (old.turn, old.field) != (page.turn, page.field):
+            self._fill_field(page, is_new=old is None or old.turn != page.turn)
         if old is None or (old.turn, old.buttons) != (page.turn, page.buttons):
             self._make_buttons(page)
             # Until a widget is laid out it cannot have the focus, and keys would be lost.
@@ -200,6 +237,40 @@ class _Window:
             self._find_focus().focus_set()
         if old is None:
             self._appear()
+
+    def _fill_rows(self, page: Page) -> None:
+        while self._in_rows:
+            self._in_rows.pop().destroy()
+        for frame, rows in ((self._facts, page.facts), (self._contacts, page.contacts)):
+            for number, row in enumerate(rows):
+                self._add_row(frame, number, row)
+
+    def _add_row(self, frame: ttk.Frame, number: int, row: Row) -> None:
+        label = ttk.Label(frame, text=row.label)
+        value = ttk.Label(
+            frame, text=row.value, wraplength=self._width * (5 if row.action else 7) // 10
+        )
+        top = "" if row.action else "n"
+        label.grid(row=number, column=0, sticky=f"{top}w", padx=(0, self._gap), pady=self._gap // 5)
+        value.grid(row=number, column=1, sticky="w", pady=self._gap // 5)
+        self._in_rows += label, value
+
+    def _fill_field(self, page: Page, *, is_new: bool) -> None:
+        if (field := page.field) is None:
+            return
+        self._field_label.configure(text=field.label)
+        self.field = self._choice if field.choices else self._entry
+        for each in (self._entry, self._choice):
+            _show(each, is_shown=each is self.field)
+        if field.choices:
+            self._choice.configure(values=field.choices)
+            if is_new or self._choice.get() not in field.choices:
+                self._choice.set(field.text)
+        else:
+            self._entry.configure(show="\N{BULLET}" if field.is_secret else "")
+            self._entry.delete(0, "end")
+            self._entry.insert(0, field.text)
+            self._entry.selection_range(0, "end")
 
     def _fill_table(self, page: Page) -> None:
         scrolled = self._table.yview()[0]
@@ -216,26 +287,35 @@ class _Window:
     def _make_buttons(self, page: Page) -> None:
         for button in self._buttons.values():
             button.destroy()
-        self._buttons = {
-            action: ttk.Button(
-                self._computer if action in page.file_actions else self._footer,
+        self._buttons, half = {}, self._gap // 2
+
+        def add(frame: ttk.Frame, action: Action) -> ttk.Button:
+            self._buttons[action] = ttk.Button(
+                frame,
                 text=action.label,
                 default="active" if action is page.default else "normal",
                 command=partial(self._pressed.append, action),
             )
-            for action in page.buttons
-        }
-        half = self._gap // 2
+            return self._buttons[action]
+
+        if page.field is not None and page.field.action is not None:
+            add(self._form, page.field.action).grid(row=0, column=2, padx=(half, 0))
+        for action in page.offers:
+            add(self._offers, action).pack(side="left", padx=(0, half))
+        for number, row in enumerate(page.contacts):
+            if row.action is not None:
+                add(self._contacts, row.action).grid(row=number, column=2, sticky="ew", pady=1)
         for action in page.aids:
-            self._buttons[action].pack(side="left", padx=(0, half))
-        for action in reversed((*page.file_actions, *page.answers)):
-            self._buttons[action].pack(side="right", padx=(half, 0))
+            add(self._footer, action).pack(side="left", padx=(0, half))
+        # Created from left to right for the Tab key, and packed from the right edge.
+        for button in reversed([add(self._footer, action) for action in page.answers]):
+            button.pack(side="right", padx=(half, 0))
 
     def _find_focus(self) -> tk.Misc:
         """Return the widget that a page starts on. Never Cancel: the user may be typing."""
         assert self._page is not None
-        if self._page.server is not None:
-            return self.server
+        if self._page.starts_in_field:
+            return self.field
         return self.top if self._page.default is None else self._buttons[self._page.default]
 
     def _appear(self) -> None:
@@ -273,11 +353,14 @@ class _Window:
         assert self._page is not None
         if isinstance(event.widget, ttk.Button):
             event.widget.invoke()
+        elif event.widget is self._choice and self._page.field and self._page.field.action:
+            self._pressed.append(self._page.field.action)
         elif self._page.default is not None:
             self._pressed.append(self._page.default)
 
     def close(self) -> None:
         self.top.destroy()
+        self._owner.tk.call("image", "delete", self._image)
         if self._old_focus:
             self._owner.tk.call("focus", self._old_focus)
         if self._old_grab:

@@ -8,7 +8,7 @@ import sys
 from collections import deque
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -24,35 +24,61 @@ from palclient.client.arguments import (
 )
 from palclient.client.client import default_client
 from palclient.client.lease import Lease
-from palclient.config import TypedServers, check_search, find_servername
+from palclient.config import Config, TypedServers, check_search, find_servername
 from palclient.core.retry import RetryPolicy
-from palclient.errors import CheckoutDenied, ConfigError, PalError
+from palclient.dialog import running
+from palclient.dialog.local_terms import Terms, claim_reminder, read_terms
+from palclient.dialog.server_field import Finding, examine
+from palclient.dialog.standing import DAY_S
+from palclient.errors import ActivationRefused, CheckoutDenied, ConfigError, PalError, SeatsTaken
 from palclient.events import Event, Waiting
 from palclient.formats.access_key import ACCESS_KEY_VARIABLE, hide_access_key, parse_access_key
-from palclient.models import SeatHolder, ServerName
+from palclient.licenses.versions import version_key
+from palclient.models import FeatureUsage, SeatHolder, ServerName
+from palclient.product import Product
 from palclient.text.excerpt import printable
-from palclient.values import Value
+from palclient.translation import mark
+from palclient.values import Value, replace
 
-# The arguments of ``checkout`` that choose its client, and those that make its request.
-_OF_CLIENT = ("servers", "ini", "app", "ini_names", "publisher_keys", "access_key", "license_file")
+# The arguments of ``checkout`` that find its servers, choose its client, and make its request.
+_OF_SEARCH = ("servers", "ini", "app", "ini_names")
+_OF_CLIENT = (*_OF_SEARCH, "publisher_keys", "access_key", "license_file", "trial_file")
 _OF_REQUEST = ("feature", "version", "count", "timeout", "wait", "reacquire", "offline", "ttl")
+
+
+class ShopUnreachable(PalError):
+    """The publisher's ``activate`` has failed, or has not returned in time."""
+
+    _for_user = mark(
+        "Your supplier could not be reached. Check your internet connection, and try again."
+    )
 
 
 class Surroundings(Value):
     """What the dialog tells of this computer.
 
-    ``servers`` is the SERVERNAME in force and ``source`` its place; both are empty if there is
-    none. ``can_save``: a server that the user types will also count at the next start.
+    Attributes:
+        servers: The SERVERNAME in force; empty if there is none.
+        source: The place that sets it.
+        lease_servers: The servers that the seat of the running lease is from.
+        has_no_server: Nothing sets a SERVERNAME, not even a wrong one.
+        can_save: A server that the user types will also count at the next start.
+        is_id_weak: ``computer_id`` may change.
+        terms: Those of the running lease, if that is local.
     """
 
     servers: str = ""
     source: str = ""
+    lease_servers: str = ""
+    has_no_server: bool = False
     can_save: bool = True
     computer_id: str = ""
+    is_id_weak: bool = False
+    terms: Terms | None = None
 
 
 class Work:
-    """The arguments of one ``acquire``, and the calls that are made with them.
+    """The arguments of one checkout, and the calls that are made with them.
 
     Raises TypeError and ConfigError for mistakes of the programmer, which no user could repair.
     """
@@ -82,100 +108,91 @@ class Work:
         self.places: deque[Waiting] = deque(maxlen=1)
         # Why the typed server, which works, was not saved.
         self.save_error: ConfigError | None = None
+        # The keys that the user has typed, which errors may quote.
+        self.secrets: list[str] = []
 
-    def check_out(self, typed: ServerName | None, wait_s: float) -> Lease:
+    # -------------------------------------------------------------------------------------- servers
+
+    def examine(self, typed: TypedServers) -> Finding:
+        """Ask typed servers about themselves. Raises ConfigError."""
+        typed = replace(typed, is_alone=self._arguments["servers"] is not None)
+        return examine(typed, self._find_config)
+
+    def check_out(self, typed: TypedServers | None, wait_s: float) -> Lease:
         """Check out, from ``typed`` if it is given; save that once it has proved to be right."""
         own = {"wait": wait_s, "on_event": self._hear}
+        self.save_error = None
         try:
             lease = checkout(**(self._choose_servers(typed) | own))
         except CheckoutDenied as error:
             # A server that does not know the feature is probably that of another product.
-            if error.reason != "feature-unknown":
+            if error.reason == "unauthorized" and typed is not None:
+                self._save(replace(typed, access_key=None))
+            elif error.reason != "feature-unknown":
                 self._save(typed)
             raise
         if not lease.is_borrowed and not lease.is_local:
             self._save(typed)
         return lease
 
-    def list_holders(self, typed: ServerName | None) -> tuple[SeatHolder, ...]:
+    def refresh(self, lease: Lease, typed: TypedServers | None, wait_s: float) -> Lease:
+        """Let a running lease choose its source again, or move it to ``typed`` and save that."""
+        self.save_error = None
+        try:
+            running.refresh(lease, typed, wait_s)
+        except SeatsTaken:
+            # After any other denial the next start would lack the license that works today.
+            self._save(typed)
+            raise
+        self._save(typed)
+        return lease
+
+    def list_holders(self, typed: TypedServers | None) -> tuple[SeatHolder, ...]:
         """Return who has seats of the feature, the earliest first. Raises PalError."""
-        every = self._choose_servers(typed)
-        client = default_client(**{key: every[key] for key in _OF_CLIENT})
-        pools = [pool for pool in client.usage() if pool.feature == self.feature]
+        pools = self._list_pools(typed)
         holders = [each for pool in pools for each in (*pool.holders, *pool.lingering)]
         return tuple(sorted(holders, key=lambda each: each.since))
 
-    def install_license(self, chosen: str) -> None:
-        """Check a file, and copy it to ``license_file``. Raises PalError."""
-        from palclient.client.install import install_for
+    def ask_site(self) -> bool | None:
+        """Return whether the servers in force have the feature; None if they do not tell."""
+        try:
+            pools = self._list_pools(None)
+        except PalError:
+            return None
+        wanted = version_key(self._arguments["version"])
+        return any(not pool.version or version_key(pool.version) >= wanted for pool in pools)
 
-        assert self.license_file is not None
-        version = self._arguments["version"]
-        install_for(Path(chosen), self.license_file, self._keys, self.feature, version)
+    def _list_pools(self, typed: TypedServers | None) -> list[FeatureUsage]:
+        every = self._choose_servers(typed)
+        client = default_client(**{key: every[key] for key in _OF_CLIENT})
+        return [pool for pool in client.usage() if pool.feature == self.feature]
 
-    def look_around(self) -> Surroundings:
-        """Read the configuration and the ID of this computer."""
-        from palclient.licenses.computer import computer_id
-        from palclient.user_settings import find_user_file
+    def _choose_servers(self, typed: TypedServers | None) -> dict[str, Any]:
+        if typed is None:
+            return dict(self._arguments)
+        # As an argument, too: shared clients are told apart by that.
+        key = typed.access_key or self._arguments["access_key"]
+        return self._arguments | {"servers": typed, "access_key": key}
 
-        servers, source, can_save = "", "", False
-        with suppress(ConfigError):
-            places = {key: self._arguments[key] for key in ("servers", "ini", "app", "ini_names")}
-            config = find_servername(**places)
-            servers, source = str(config.servername), config.source
-        with suppress(ConfigError):
-            can_save = self._is_searched and bool(find_user_file(self._app, self._names))
-        return Surroundings(
-            servers=servers,
-            source=source,
-            can_save=can_save,
-            computer_id=computer_id(),
-        )
-
-    def describe(
-        self, errors: Iterable[PalError | None], typed: ServerName | None, seen: Surroundings
-    ) -> str:
-        """Return the details for support, in English and without the access key. Does not block."""
-        holder = self._holder
-        facts = {
-            "Time": datetime.now().astimezone().isoformat(" ", "seconds"),
-            "Program": f"{holder.app}, with palclient {__version__} on {sys.platform}",
-            "User": f"{holder.user} on {holder.host}",
-            "Computer ID": seen.computer_id,
-            "Feature": f"{self.feature}, version {self._arguments['version']}",
-            "Servers": f"{typed} (typed)" if typed else seen.servers,
-            "Set by": "" if typed else seen.source,
-        }
-        lines = [f"{name}: {value}" for name, value in facts.items() if value]
-        problems = [f"{type(error).__name__}: {error}" for error in errors if error is not None]
-        lines += problems or ["No answer has come yet."]
-        return printable(self.hide_keys("\n".join(lines)), keep="\n")
-
-    def hide_keys(self, text: str) -> str:
-        """Remove access keys: one that was pasted into SERVERNAME is quoted by the error."""
-        for key in (self._arguments["access_key"], os.environ.get(ACCESS_KEY_VARIABLE)):
-            if isinstance(key, str) and key.strip():
-                text = text.replace(key.strip(), "***")
-        return hide_access_key(text)
+    def _find_config(self, typed: TypedServers | None = None) -> Config:
+        every = self._choose_servers(typed)
+        return find_servername(**{key: every[key] for key in _OF_SEARCH})
 
     @property
     def _is_searched(self) -> bool:
         return self._arguments["servers"] is None and self._arguments["ini"] is None
 
-    def _choose_servers(self, typed: ServerName | None) -> dict[str, Any]:
-        if typed is None:
-            return dict(self._arguments)
-        has_file = self._arguments["servers"] is None
-        return self._arguments | {"servers": TypedServers(servername=typed) if has_file else typed}
-
-    def _save(self, typed: ServerName | None) -> None:
+    def _save(self, typed: TypedServers | None) -> None:
         if typed is None or not self._is_searched:
             return
-        from palclient.user_settings import save_servername
+        from palclient.user_settings import save_typed
 
-        self.save_error = None
+        # Saving the server in force would hide the administrator's next change of it.
+        with suppress(ConfigError):
+            if typed == TypedServers(servername=self._find_config().servername):
+                return
         try:
-            save_servername(typed, app=self._app, ini_names=self._names)
+            save_typed(typed, self._app, self._names)
         except ConfigError as error:
             # Of a source that outranks the file, the form has told the user.
             self.save_error = None if error.reason == "outranked" else error
@@ -185,3 +202,117 @@ class Work:
             self.places.append(event)
         if (listener := self._arguments["on_event"]) is not None:
             listener(event)
+
+    # --------------------------------------------------------------------- local licenses and loans
+
+    def install_license(self, source: Path | str | bytes) -> None:
+        """Check a file or a text, and add it to ``license_file``. Raises PalError."""
+        from palclient.client.install import install_for
+
+        assert self.license_file is not None
+        if isinstance(source, str):
+            source = source.encode(errors="replace")
+        install_for(source, self.license_file, self._keys, self.feature, self._arguments["version"])
+
+    def activate(self, product: Product, key: str) -> None:
+        """Get the license of a key from the publisher's shop, and install it. Raises PalError."""
+        from palclient.licenses.computer import computer_id
+
+        assert product.activate is not None
+        try:
+            text: object = product.activate(key, computer_id())
+        except ActivationRefused:
+            raise
+        except Exception as error:
+            raise ShopUnreachable(f"activate raised {type(error).__name__}: {error}") from error
+        if not isinstance(text, str | bytes):
+            raise ShopUnreachable(f"activate returned {type(text).__name__}, not a license.")
+        self.install_license(text)
+
+    def borrow(self, lease: Lease, until: datetime) -> datetime:
+        """Borrow the seat of a lease, or extend its loan; return the end. Raises PalError."""
+        return lease.borrow(for_s=max(1.0, (until - datetime.now(UTC)).total_seconds())).until
+
+    def is_reminder_due(self, lease: Lease, product: Product) -> bool:
+        """Return whether to remind the user now that the lease ends, and note that."""
+        terms, last_day = self._read_terms(lease), lease.license_expires
+        if last_day is None or (terms is not None and terms.outlasts(last_day)):
+            return False
+        return lease.expires_in() <= product.remind_days * DAY_S and claim_reminder(product.name)
+
+    def _read_terms(self, lease: Lease | None) -> Terms | None:
+        if lease is None or not lease.is_local or self.license_file is None:
+            return None
+        version, last_day = self._arguments["version"], lease.license_expires
+        return read_terms(self.license_file, self.feature, version, self._keys, last_day)
+
+    # -------------------------------------------------------------------------------- this computer
+
+    def look_around(self, lease: Lease | None) -> Surroundings:
+        """Read the configuration, the ID of this computer, and the terms of a local license."""
+        from palclient.licenses.computer import computer_id, explain_weak_id
+        from palclient.user_settings import find_user_file
+
+        seen = Surroundings(
+            computer_id=computer_id(),
+            is_id_weak=bool(explain_weak_id()),
+            terms=self._read_terms(lease),
+            can_save=False,
+        )
+        if lease is not None and not lease.is_local:
+            seen = replace(seen, lease_servers=running.name_servers(lease))
+        try:
+            config = self._find_config()
+        except ConfigError as error:
+            seen = replace(seen, has_no_server=error.reason == "no-server")
+        else:
+            seen = replace(seen, servers=str(config.servername), source=config.source)
+        with suppress(ConfigError):
+            can_save = self._is_searched and bool(find_user_file(self._app, self._names))
+            seen = replace(seen, can_save=can_save)
+        return seen
+
+    def describe(
+        self,
+        errors: Iterable[PalError | None],
+        typed: TypedServers | None,
+        seen: Surroundings,
+        lease: Lease | None,
+    ) -> str:
+        """Return the details for support, in English and without any key. Does not block."""
+        holder = self._holder
+        facts = {
+            "Time": datetime.now().astimezone().isoformat(" ", "seconds"),
+            "Program": f"{holder.app}, with palclient {__version__} on {sys.platform}",
+            "User": f"{holder.user} on {holder.host}",
+            "Computer ID": seen.computer_id,
+            "Feature": f"{self.feature}, version {self._arguments['version']}",
+            "License": lease and _describe_lease(lease),
+            "License file": self.license_file,
+            "Servers": f"{typed.servername} (typed)" if typed else seen.servers,
+            "Set by": "" if typed else seen.source,
+        }
+        lines = [f"{name}: {value}" for name, value in facts.items() if value]
+        problems = [f"{type(error).__name__}: {error}" for error in errors if error is not None]
+        lines += problems or ["No answer has come yet."] * (lease is None)
+        return printable(self.hide_keys("\n".join(lines)), keep="\n")
+
+    def hide_keys(self, text: str) -> str:
+        """Remove keys: one that was pasted into SERVERNAME is quoted by the error."""
+        known = (self._arguments["access_key"], os.environ.get(ACCESS_KEY_VARIABLE), *self.secrets)
+        for key in known:
+            if isinstance(key, str) and key.strip():
+                text = text.replace(key.strip(), "***")
+        return hide_access_key(text)
+
+
+def _describe_lease(lease: Lease) -> str:
+    source = "trial" if lease.is_trial else "local" if lease.is_local else "from a server"
+    if lease.borrowed_until is not None:
+        source = f"borrowed until {lease.borrowed_until.isoformat(' ', 'seconds')}"
+    text = f"{source}, last day {lease.license_expires or 'none'}, {lease.state.value}"
+    try:
+        lease.ensure_held()
+    except PalError as error:
+        text += f"\n{error}"
+    return text

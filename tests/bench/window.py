@@ -89,7 +89,7 @@ def _episode() -> dict[str, float]:
     """Return the longest gap of each phase, in seconds."""
     from fakeserver import FakeTriad
 
-    with FakeTriad(features={"RISK_IND80": 1}) as triad:
+    with FakeTriad(features={"SKETCH": 1}) as triad:
         triad.wait_until_serving()
         with subprocess.Popen(
             [sys.executable, "-c", PROGRAM, triad.servername],

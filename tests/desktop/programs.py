@@ -2,7 +2,8 @@
 
 A program prints what its widgets show whenever that changes, from a timer of its event loop. Its
 argument is JSON: the arguments of ``acquire``, and ``parent``, which may be "shown", "hidden" or
-"none". It executes each line of its input, and ends with the input.
+"none". It executes each line of its input, and ends with the input. With ``port`` it talks
+through a connection instead, as a program without a console must.
 """
 
 import json
@@ -10,15 +11,23 @@ import os
 import subprocess
 from pathlib import Path
 
-from tests.children import LIMIT_S, Child
+from tests.children import LIMIT_S, Child, wait_until
 
 COMMON = """
 import json, os, sys, threading
 arguments = json.loads(sys.argv[1])
 parent_kind, lines, last = arguments.pop("parent", "shown"), [], None
 
+hear = lambda: os.read(0, 4096)
+if "port" in arguments:
+    import socket
+    link = socket.create_connection(("127.0.0.1", arguments.pop("port")))
+    hear = lambda: link.recv(4096)
+    print = lambda *words, **_: link.sendall(" ".join(words).encode() + b"\\n")
+    print("console", str(sys.stdout))
+
 def read():
-    while data := os.read(0, 4096):
+    while data := hear():
         lines.append(data.decode())
     lines.append("")
 
@@ -38,13 +47,14 @@ def finish(lease):
     reader.join()
 """
 
-TK = f"""{COMMON}
+TK_WATCHER = f"""{COMMON}
 import tkinter as tk
 from tkinter import ttk
 from palclient.tk import acquire
 
 root = tk.Tk()
 root.geometry("900x600+0+0")
+exec(arguments.pop("setup", ""))
 if parent_kind != "shown":
     root.withdraw()
 close_parent, clipboard, destroyed = root.destroy, root.clipboard_get, []
@@ -80,10 +90,13 @@ def look():
         )
 
 look()
+"""
+
+TK = f"""{TK_WATCHER}
 finish(acquire(None if parent_kind == "none" else root, **arguments))
 """
 
-QT = f"""{COMMON}
+QT_WATCHER = f"""{COMMON}
 from BINDING import QtCore, QtWidgets
 from palclient.qt import acquire
 
@@ -102,6 +115,8 @@ def text(widget):
         return " | ".join(row.text(at) for row in rows for at in range(3))
     if isinstance(widget, QtWidgets.QLineEdit):
         return f"[{{widget.text()}}]"
+    if isinstance(widget, QtWidgets.QComboBox):
+        return f"[{{widget.currentText()}}]"
     if isinstance(widget, QtWidgets.QLabel) and widget.text():
         assert widget.textFormat() == QtCore.Qt.TextFormat.PlainText
     return widget.text() if isinstance(widget, QtWidgets.QLabel | QtWidgets.QPushButton) else ""
@@ -115,17 +130,20 @@ def look():
             title=top.windowTitle(),
             texts=list(filter(None, map(text, parts))),
             focus=text(focus) if focus and focus.window() is top else None,
-            place=top.geometry().getRect(),
+            place=[round(each * top.devicePixelRatio()) for each in top.geometry().getRect()],
         )
 
+timer = QtCore.QTimer()
+timer.timeout.connect(look)
+timer.start(10)
+"""
+
+QT = f"""{QT_WATCHER}
 def start():
     lease = acquire(None if parent_kind == "none" else window, **arguments)
     # The end of the dialog has not ended the application.
     QtCore.QTimer.singleShot(50, lambda: (finish(lease), application.quit()))
 
-timer = QtCore.QTimer()
-timer.timeout.connect(look)
-timer.start(10)
 if parent_kind == "shown":
     finish(acquire(window, **arguments))
 else:
@@ -139,12 +157,46 @@ PROGRAMS = {
     "PyQt6": QT.replace("BINDING", "PyQt6"),
 }
 
+# The examples, which must be on the path. Their arguments are ``shop`` and ``key``.
+_SHOP = """
+import activation, webbrowser
+activation.activate.__defaults__ = (arguments["shop"],)
+webbrowser.open = lambda link: print("opened", link, flush=True) or True
+"""
+EXAMPLES = {
+    "Tk": f"""{TK_WATCHER}{_SHOP}
+import tk as example
+tk.Tk = lambda: root
+show = lambda: root.after(0, lambda: root.children["!menu"].children["!menu"].invoke(0))
+end = root.destroy
+def wait():
+    root.after(10, wait)
+    tell(texts=[]) if not dialogs() else None
+wait()
+example.main("", arguments["key"])
+""",
+    "PySide6": f"""{QT_WATCHER.replace("BINDING", "PySide6")}{_SHOP}
+import qt
+window.hide()
+editor = qt.Editor()
+editor.setGeometry(0, 0, 900, 600)
+item = lambda: editor.findChild(QtWidgets.QMenuBar).findChildren(QtWidgets.QMenu)[-1].actions()[0]
+show, end = lambda: QtCore.QTimer.singleShot(0, item().trigger), application.quit
+timer.timeout.connect(lambda: dialogs() or tell(texts=[]))
+if editor.start("", arguments["key"]):
+    application.exec()
+""",
+}
+
 
 class User:
     """Sits in front of a program."""
 
-    def __init__(self, child: Child, toolkit, environment):
-        self.child, self._toolkit, self._environment = child, toolkit, os.environ | environment
+    def __init__(self, child: Child, toolkit, environment, name=None):
+        self.child, self.toolkit, self._environment = child, toolkit, os.environ | environment
+        self._name = name or toolkit
+        # Without a window manager, Tk loses the keyboard when a window shrinks away from the mouse.
+        self._run("xdotool", "mousemove", "9999", "9999")
         self.shown = {"texts": [], "focus": None}
 
     def _read(self):
@@ -173,7 +225,7 @@ class User:
 
     def chooses(self, label):
         """Go to a button with Tab, and press the space bar."""
-        for _ in range(10):
+        for _ in range(15):
             if (before := self.shown["focus"]) == label:
                 self.presses("space")
                 return
@@ -199,6 +251,16 @@ class User:
         self.child.send_line("print('pasted', json.dumps(clipboard()), flush=True)")
         return json.loads(self.child.wait_for("pasted").partition(" ")[2])
 
+    def waits_for(self, expression, value):
+        """Wait until an expression has this value in the program."""
+
+        def has_it():
+            self.child.send_line(f"print('value', str({expression}), flush=True)")
+            return self.child.wait_for("value ") == f"value {value}"
+
+        wait_until(has_it, f"{expression} is {value}")
+        self.shown = {"texts": [], "focus": None}
+
     def gets(self):
         """Return the feature of the lease that ``acquire`` returned, or None."""
         ended = json.loads(self.child.wait_for('"result"'))
@@ -211,5 +273,5 @@ class User:
             self._run("sleep", "0.7")
             self.child.send_line("print('now', json.dumps(last), flush=True)")
             x, y, width, height = json.loads(self.child.wait_for("now {")[4:])["place"]
-            path = Path(folder, f"{self._toolkit}-{name}.png")
+            path = Path(folder, f"{self._name}-{name}.png")
             self._run("import", "-window", "root", "-crop", f"{width}x{height}+{x}+{y}", path)

@@ -5,11 +5,13 @@ saves a picture of each state.
 """
 
 import signal
+from pathlib import Path
 
 import pytest
 
 from palclient import checkout
-from tests.children import wait_until
+from tests.children import Child, wait_until
+from tests.screen import need
 from tests.servers import new_id
 
 pytestmark = pytest.mark.slow
@@ -166,10 +168,72 @@ def test_after_a_trial_the_user_chooses_the_license_file(start, server, local_li
     user.chooses("Use a server...")
     user.sees("Enter your license server")
     user.types(server.servername)
-    user.sees("not available", "trial of F has ended")
+    user.sees("not available", "Choose license file")
     user.photographs("trial-no-answer")
     user.chooses("Choose license file...")
     user.picks(bought)
     assert user.gets() == "F"
-    assert local_license.path.read_bytes() == bought.read_bytes()
+    assert bought.read_text() in local_license.path.read_text()
     end(user)
+
+
+def test_the_details_outlast_the_program(start):
+    user = start(servers="a;b")
+    user.sees("Enter your license server")
+    user.chooses("Copy details")
+    user.sees("They are also in ")
+    path = "\n".join(user.shown["texts"]).partition("They are also in ")[2].splitlines()[0]
+    copied = user.pastes()
+    user.chooses("Cancel")
+    assert user.gets() is None
+    end(user)
+    assert "ServerNameError" in copied
+    assert Path(path).read_text().strip() == copied
+
+
+def test_a_license_is_pasted_from_the_clipboard(start, local_license, toolkit):
+    text = local_license.write("F").read_text()
+    local_license.path.unlink()
+    user = start(**local_license.arguments)
+    user.sees("You need a license")
+    user.chooses("Paste license")
+    user.sees("clipboard has no license")
+    copy = "root.clipboard_append" if toolkit == "Tk" else "application.clipboard().setText"
+    user.child.send_line(f"{copy}({text!r}); print('copied', flush=True)")
+    user.child.wait_for("copied")
+    user.chooses("Paste license")
+    assert user.gets() == "F"
+    end(user)
+
+
+@pytest.mark.parametrize("toolkit", ["Tk"])
+def test_tk_shows_a_problem_readably_on_a_dark_desktop(start):
+    dark = "ttk.Style().configure('.', background='#33393b', foreground='white')"
+    user = start(servers="a;b;c", setup=dark)
+    user.sees("not semicolons")
+    user.photographs("dark")
+    label = "next(each for each in walk(dialogs()[0]) if 'not semicolons' in text(each))"
+    user.waits_for(f"{label}['foreground']", "#ff9e96")
+
+
+OWN_APPLICATION = """
+import os
+from BINDING import QtWidgets
+from palclient.qt import acquire
+lease = acquire(None, "F", servers=os.sys.argv[1])
+assert QtWidgets.QApplication.instance() is not None
+QtWidgets.QWidget().show()
+print("usable", flush=True)
+if "BINDING" == "PySide6":
+    QtWidgets.QApplication([])
+"""
+
+
+@pytest.mark.parametrize("toolkit", ["PySide6", "PyQt6"])
+def test_an_application_that_comes_too_late_is_told_what_to_do(toolkit, server, home):
+    need(toolkit)
+    program = OWN_APPLICATION.replace("BINDING", toolkit)
+    with Child(program, server.start().servername, environment=home) as child:
+        child.wait_for("usable")
+        assert child.end() == (toolkit == "PySide6")
+    assert ("create yours before acquire" in child.complained) == (toolkit == "PySide6")

@@ -3,11 +3,13 @@
 import os
 import re
 import subprocess
+import sys
 
 import pytest
 
 from tests.children import ROOT
 from tests.screen import need
+from tools.markdown import blocks
 
 pytestmark = pytest.mark.slow
 
@@ -53,3 +55,14 @@ def test_no_text_of_the_dialog_stays_english(start, server, catalogs, toolkit):
         assert [text for text in texts if text[0] + text[-1] not in ("«»", "[]")] == []
         if typed:
             user.types(typed)
+
+
+def test_the_steps_of_the_guide_translate_a_program_that_starts_elsewhere(tmp_path):
+    need(None, "msgfmt")
+    compile_it, install = (each.text for each in blocks(ROOT / "docs/howto/adapt-the-dialog.md"))
+    (tmp_path / "de.po").write_text(MSGID.sub(r'msgid "\1"\nmsgstr "«\1»"', TEMPLATE.read_text()))
+    subprocess.run(["sh", "-ec", compile_it], cwd=tmp_path, check=True, capture_output=True)
+    show = "from palclient import PalError; print(ascii(PalError('').user_message))"
+    (program := tmp_path / "program.py").write_text(f"{install}\n{show}")
+    said = subprocess.check_output([sys.executable, program], cwd=tmp_path.parent, text=True)
+    assert said.startswith("'\\xab")

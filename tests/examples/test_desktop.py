@@ -65,10 +65,10 @@ qt.install_signal_handlers()
 editor = qt.Editor()
 
 def press():
-    application.sendEvent(editor, QKeyEvent(QEvent.KeyPress, Qt.Key_A, Qt.NoModifier, "a"))
+    application.sendEvent(editor.text, QKeyEvent(QEvent.KeyPress, Qt.Key_A, Qt.NoModifier, "a"))
 
 def look():
-    watch(editor.windowTitle(), not editor.isReadOnly(), press=press, close=editor.close)
+    watch(editor.windowTitle(), not editor.text.isReadOnly(), press=press, close=editor.close)
 
 timer = QTimer(interval=5)
 timer.timeout.connect(look)
@@ -95,8 +95,8 @@ async def main():
     window = QMainWindow()
     window.show()
     if "borrow" in sys.argv:
-        await client.borrow("RISK_IND80", for_s=1.0)
-    async with client.checkout("RISK_IND80", offline="prefer"):
+        await client.borrow("SKETCH", for_s=1.0)
+    async with client.checkout("SKETCH", offline="prefer"):
         while True:
             line = await asyncio.to_thread(sys.stdin.readline)
             if line.strip() == "cancel":
@@ -130,7 +130,7 @@ tk.main(*sys.argv[1:])
 @pytest.fixture(scope="module")
 def shared() -> Iterator[FakeTriad]:
     """Share a triad with one seat and short leases."""
-    with FakeTriad(features={"RISK_IND80": 1}, ttl_s=3, in_process=True, signed=True) as triad:
+    with FakeTriad(features={"SKETCH": 1}, ttl_s=3, in_process=True, signed=True) as triad:
         yield triad
 
 
@@ -195,16 +195,16 @@ def close(child: Child) -> None:
 def test_a_window_survives_failover_and_loss(triad: FakeTriad, start: Start) -> None:
     """The text is read-only while the seat is lost, and writable again afterwards."""
     with start() as child:
-        child.wait_for("Editor: writable")
+        child.wait_for("Sketch: writable")
         first = len(child.said)
         triad.primary.kill()
-        child.wait_for(f"Editor: writable: {triad.secondary.endpoint}")
+        child.wait_for(f"Sketch: writable: {triad.secondary.endpoint}")
         assert "read-only" not in " ".join(child.said[first:])
         for node in triad.nodes[1:]:
             node.pause()
-        child.wait_for("Editor (no license): read-only")
+        child.wait_for("Sketch (no license): read-only")
         triad.heal()
-        child.wait_for("Editor: writable")
+        child.wait_for("Sketch: writable")
 
 
 def test_an_idle_window_gives_its_seat_back_until_the_next_key(
@@ -212,15 +212,15 @@ def test_an_idle_window_gives_its_seat_back_until_the_next_key(
 ) -> None:
     """The examples call ``touch``."""
     with PalServer(tmp_path) as server:
-        server.write_license(RISK_IND80="permanent 1")
+        server.write_license(SKETCH="permanent 1")
         server.options.write_text("TIMEOUTALL 2\n")
         with start(server.start().servername) as child:
-            child.wait_for("Editor: writable")
+            child.wait_for("Sketch: writable")
             child.send_line("press")
-            child.wait_for("Editor (no license): read-only")
-            wait_until(lambda: server.pool("RISK_IND80")["in_use"] == 0, "the seat is free")
+            child.wait_for("Sketch (no license): read-only")
+            wait_until(lambda: server.pool("SKETCH")["in_use"] == 0, "the seat is free")
             child.send_line("press")
-            child.wait_for("Editor: writable")
+            child.wait_for("Sketch: writable")
 
 
 @pytest.mark.parametrize("state", ["read-only", "writable"])
@@ -256,7 +256,8 @@ def test_the_test_on_the_page_passes(tmp_path: Path) -> None:
     """docs/howto/desktop.md, "Test it"."""
     (test,) = (block for block in blocks(ROOT / "docs/howto/desktop.md") if block.kind == "py")
     (tmp_path / "test_window.py").write_text(test.text, encoding="utf-8")
-    shutil.copy(ROOT / "examples" / "qt.py", tmp_path)
+    for name in ("qt.py", "activation.py"):
+        shutil.copy(ROOT / "examples" / name, tmp_path)
     where = OFFSCREEN | {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(ROOT)])}
     with Child("pytest", "-q", str(tmp_path), module=True, environment=where) as child:
         assert child.end() == 0, child.said

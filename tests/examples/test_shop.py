@@ -4,6 +4,7 @@ import json
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 
@@ -24,9 +25,8 @@ def shop(local_license, tmp_path):
     return example.Shop(str(tmp_path / "shop.db"), local_license.key)
 
 
-@pytest.fixture
-def url(shop, monkeypatch):
-    monkeypatch.setenv("NO_PROXY", "127.0.0.1")
+@contextmanager
+def serving(shop):
     server = uvicorn.Server(uvicorn.Config(example.make_app(shop), log_config=None, ws="none"))
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = threading.Thread(target=server.run, args=([listener],))
@@ -37,6 +37,13 @@ def url(shop, monkeypatch):
         finally:
             server.should_exit = True
             thread.join(LIMIT_S)
+
+
+@pytest.fixture
+def url(shop, monkeypatch):
+    monkeypatch.setenv("NO_PROXY", "127.0.0.1")
+    with serving(shop) as address:
+        yield address
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 """The states of the license dialog without a window, against palserver."""
+# ruff: noqa: F811 - fixtures
 
 import sys
-from contextlib import ExitStack
 
 import pytest
 
@@ -16,75 +16,14 @@ from palclient import (
 )
 from palclient.dialog import states
 from palclient.dialog.states import QUIET_S, Acquisition, Action, State
-from palclient.environment import Environment
-from palclient.folders import SITE_DIRECTORY, USER_DIRECTORY
-from palclient.issuing import Feature, PublisherKey, Server, issue_license
-from palclient.licenses.machine import machine_ids
+from palclient.issuing import Feature, PublisherKey
 from tests.children import wait_until
-from tests.servers import PalServer, new_id
+from tests.dialogs import begin, environ, finish, reach, server, set_site, sign  # noqa: F401
+from tests.servers import new_id
 
 pytestmark = pytest.mark.real
 
 KEY = "the-key-of-the-site-0123"
-
-
-@pytest.fixture
-def server(tmp_path):
-    with PalServer(tmp_path / "server") as server:
-        server.write_license(F="permanent 1 BORROW=720", G="permanent 1")
-        yield server
-
-
-@pytest.fixture(autouse=True)
-def environ(tmp_path, monkeypatch):
-    """Search only the folders user and site of the test; return the variables."""
-    environment = Environment(
-        environ={},
-        application_directory=lambda: None,
-        config_directories=lambda _: (
-            (USER_DIRECTORY, str(tmp_path / "user")),
-            (SITE_DIRECTORY, str(tmp_path / "site")),
-        ),
-        registry=tuple,
-    )
-    for module in ("config", "user_settings"):
-        monkeypatch.setattr(f"palclient.{module}.get_environment", lambda: environment)
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    monkeypatch.setattr(states, "QUIET_S", 0.0)
-    monkeypatch.setattr("palclient.client.default_clients._default_configs", {})
-    monkeypatch.setattr("palclient.client.default_clients._default_clients", clients := {})
-    yield environment.environ
-    for client in clients.values():
-        client.close()
-
-
-@pytest.fixture
-def begin(server):  # noqa: ARG001 - it ends after the dialogs
-    with ExitStack() as stack:
-        yield lambda feature="F", **given: stack.enter_context(Acquisition(feature, None, given))
-
-
-def reach(dialog, state, words=""):
-    """Return the first page of this state that has these words."""
-    pages = []
-
-    def has_come():
-        pages[:] = [page := dialog.advance()]
-        assert not dialog.is_done
-        return page.state is state and words in str(page)
-
-    wait_until(has_come, f"{state} with {words!r}")
-    return pages[0]
-
-
-def finish(dialog):
-    wait_until(lambda: not dialog.advance() and dialog.is_done, "the lease")
-    return dialog.take_lease()
-
-
-def set_site(tmp_path, servername, more=""):
-    (tmp_path / "site").mkdir()
-    (tmp_path / "site/palclient.ini").write_text(f"[License]\nSERVERNAME={servername}\n{more}")
 
 
 def test_no_page_comes_in_the_first_half_second(begin, monkeypatch):
@@ -316,25 +255,20 @@ def test_a_file_that_cannot_be_copied_is_told(begin, local_license, tmp_path):
     assert "is not copied" in dialog.press(Action.COPY_DETAILS)
 
 
-def test_an_ended_trial_is_told_also_while_the_server_is_down(begin, local_license, server):
+def test_after_a_trial_nobody_is_sent_to_buy_while_the_server_is_down(begin, local_license, server):
     local_license.write_trial("F", days=1)
     checkout("F", **local_license.arguments).checkin()
     local_license.move_clock(days=2)
     dialog = begin(servers=server.servername, timeout=0.2, **local_license.arguments)
     page = reach(dialog, State.NO_ANSWER)
-    assert "trial of F has ended" in page.note
+    assert "supplier" not in page.note
     assert Action.CHOOSE_FILE in page.buttons
 
 
 def test_with_publisher_keys_the_queue_works_and_a_module_not_bought_is_refused(
-    begin, server, local_license, tmp_path
+    begin, server, local_license
 ):
-    (key := PublisherKey.generate()).save(pem := tmp_path / "server.pem")
-    own = Server(name=server.host, port=server.port, hostid=machine_ids()[0].hostid, key=key.public)
-    features = [Feature("F", seats=1)]
-    text = issue_license(local_license.key, vendor=server.vendor, servers=[own], features=features)
-    server.license.write_text(text)
-    server.start("--server-key", pem).take(taken := new_id())
+    sign(server, local_license, Feature("F", seats=1)).take(taken := new_id())
     arguments = {"servers": server.servername, **local_license.arguments}
     reach(begin("G", **arguments), State.REFUSED, "has no license for G")
     dialog = begin(**arguments)

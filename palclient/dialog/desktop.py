@@ -1,0 +1,32 @@
+"""What the license dialog asks of the user's desktop, in the same way for every toolkit."""
+
+from __future__ import annotations
+
+from palclient.errors import ConfigError
+from palclient.folders import find_state_directory
+from palclient.platforms.files import make_private_directory
+from palclient.product import is_link
+
+
+def open_link(link: str) -> bool:
+    """Open an address in the browser or the mail program; return whether that worked. Blocks."""
+    import webbrowser
+
+    try:
+        return is_link(link) and webbrowser.open(link)
+    except (webbrowser.Error, OSError):
+        return False
+
+
+def save_details(text: str) -> str:
+    """Keep the details for support in a file; return its path, or nothing if that fails.
+
+    On X11 the clipboard ends with its program, which mostly ends right after the dialog.
+    """
+    try:
+        path = find_state_directory("palclient") / "license-details.txt"
+        make_private_directory(path.parent)
+        path.write_text(f"{text}\n", encoding="utf-8")
+    except (ConfigError, OSError):
+        return ""
+    return str(path)

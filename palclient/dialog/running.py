@@ -1,0 +1,46 @@
+"""What the license window needs of a running lease beyond its public members."""
+
+# ruff: noqa: SLF001 - the same package
+from __future__ import annotations
+
+from math import inf
+from typing import Any
+
+from palclient.client.lease import Lease
+from palclient.client.origin import Origin
+from palclient.config import TypedServers
+from palclient.runtime.threads import run
+
+
+def recall_arguments(lease: Lease) -> dict[str, Any]:
+    """Return the arguments of ``checkout`` that say where a lease looks for its license."""
+    origin: Origin = lease._record.keeper
+    sources = origin.sources
+    arguments = {key: sources.search[key] for key in ("servers", "ini", "app", "ini_names")}
+    if isinstance(typed := arguments["servers"], TypedServers):
+        arguments["servers"] = typed.servername
+    return arguments | {
+        "version": lease._record.version,
+        "access_key": sources.search["access_key"],
+        "publisher_keys": [key.hex() for key in sources.keys],
+        "license_file": sources.license_file,
+        "trial_file": sources.trial_file,
+    }
+
+
+def refresh(lease: Lease, typed: TypedServers | None, wait_s: float) -> None:
+    """Do what ``lease.refresh`` does; with ``typed``, ask only those servers."""
+    session, flow = lease._begin_refresh(None, None if wait_s == inf else wait_s, typed)
+    run(flow, session.transport, session.runs)
+
+
+def name_servers(lease: Lease) -> str:
+    """Return the SERVERNAME of the servers that gave the seat; empty if none is set any more."""
+    session = lease._session
+    return "" if session.config_error else str(session.config.servername)
+
+
+def is_claimed(lease: Lease, *, is_idle: bool) -> bool:
+    """Return whether a lost lease will try by itself to get a seat again."""
+    record = lease._record
+    return record.reacquire if is_idle else lease._session.leases.is_claimed(record)

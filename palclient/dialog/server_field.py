@@ -1,0 +1,99 @@
+"""The field for the server: read what an administrator sent, and ask that server about itself."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from unicodedata import category
+
+from palclient.client.client import Client
+from palclient.config import Config, TypedServers
+from palclient.core.flow import Outcome
+from palclient.errors import ServerNameError
+from palclient.formats.access_key import INI_KEY, AccessKey, parse_access_key
+from palclient.formats.servername import parse_servername
+from palclient.models import ROLES, NodeStatus, ServerName
+from palclient.values import Value, replace
+
+
+class Finding(Value):
+    """What a typed server has told of itself.
+
+    ``typed`` now says whether TLS has to be turned on. ``triad`` has all three servers if only one
+    of them was typed.
+    """
+
+    typed: TypedServers
+    has_answered: bool
+    triad: ServerName | None = None
+
+
+def tidy(text: str) -> str:
+    """Remove the outer blanks and the invisible characters that come with a copy from a mail."""
+    return "".join(char for char in text if category(char) != "Cf").strip()
+
+
+def read_typed(text: str) -> TypedServers:
+    """Read a SERVERNAME, an ``https:`` address, or several lines of an INI file.
+
+    Raises:
+        ServerNameError: The text is none of these; it may have a suggestion.
+        ConfigError: It has an invalid access key.
+    """
+    pattern = rf"(?is)\b(SERVERNAME|TLS|{INI_KEY})[ \t]*=[ \t]*((?:,[ \t]*|\S)*)"
+    settings = {name.upper(): value for name, value in re.findall(pattern, tidy(text))}
+    if "SERVERNAME" in settings and len(settings) > 1:
+        return TypedServers(
+            servername=parse_servername(settings["SERVERNAME"]),
+            tls=settings.get("TLS", "").lower() in ("yes", "true", "on", "1"),
+            access_key=read_key(settings.get(INI_KEY, "")),
+        )
+    with_ports = re.sub(r"(?i)(https://(?:[\w.-]++|\[[\w:.]+\]))(?!:)", r"\1:443", text)
+    try:
+        return TypedServers(servername=parse_servername(with_ports))
+    except ServerNameError as error:
+        # Offered back as port@host, the address would lose its demand for TLS.
+        if error.suggestion and "https://" in text.lower():
+            return TypedServers(servername=parse_servername(error.suggestion), tls=True)
+    return TypedServers(servername=parse_servername(text))
+
+
+def read_key(text: str) -> AccessKey | None:
+    """Read an access key, alone or as its line of an INI file. Raises ConfigError."""
+    return parse_access_key(re.sub(rf"(?i)\A{INI_KEY}\s*=", "", tidy(text)), "the user's input")
+
+
+def examine(typed: TypedServers, find_config: Callable[[TypedServers], Config]) -> Finding:
+    """Find out whether the servers speak TLS, and are part of a triad. Blocks for some seconds.
+
+    Raises ConfigError if the other settings are invalid.
+    """
+    config = find_config(replace(typed, tls=False))
+
+    def ask(servername: ServerName, *, tls: bool) -> tuple[NodeStatus, ...]:
+        trust = (config.tls.ca_file or True) if tls else False
+        with Client(servername, tls=trust, proxy=config.proxy.choice) as client:
+            return client.status().nodes
+
+    tls, nodes = True, ask(typed.servername, tls=True)
+    if not (typed.tls or config.tls.wanted or any(node.reachable for node in nodes)):
+        has_certificate = any(node.outcome == Outcome.NOT_TRUSTED.value for node in nodes)
+        nodes = ask(typed.servername, tls=False)
+        # If neither works, the error has to name the certificate and not the network.
+        tls = has_certificate and not any(node.reachable for node in nodes)
+    triad = None
+    if len(nodes) == 1 and len(nodes[0].triad) == len(ROLES):
+        with suppress(ServerNameError):
+            triad = parse_servername(",".join(nodes[0].triad))
+    if triad is not None and (role := nodes[0].role) is not None:
+        place = ROLES.index(role)
+        # From here the server may be reachable only under the name that the user has typed.
+        if not ask(ServerName(endpoints=(triad.endpoints[place],)), tls=tls)[0].reachable:
+            names = [*triad.endpoints[:place], nodes[0].endpoint, *triad.endpoints[place + 1 :]]
+            triad = ServerName(endpoints=tuple(names))
+    return Finding(
+        typed=replace(typed, tls=tls and not config.tls.wanted),
+        has_answered=any(node.reachable for node in nodes),
+        triad=triad,
+    )

@@ -1,0 +1,144 @@
+"""What the license window tells of a running lease, and the days until which it can be borrowed."""
+
+from __future__ import annotations
+
+from copy import copy
+from datetime import UTC, date, datetime, time, timedelta
+from enum import Enum, auto
+from math import ceil
+
+from palclient.client.lease import Lease
+from palclient.dialog.running import is_claimed
+from palclient.errors import CheckoutDenied, LeaseLost, PalError
+from palclient.models import IDLE_REASON, LeaseState
+from palclient.translation import mark, translate
+from palclient.values import Value
+
+DAY_S = 86_400
+# What is offered if an older server does not tell its limit, and the most that a list shows.
+ASSUMED_LIMIT_S, LISTED_LIMIT_S = 30 * DAY_S, 366 * DAY_S
+_WEEKDAYS = (
+    mark("Monday"),
+    mark("Tuesday"),
+    mark("Wednesday"),
+    mark("Thursday"),
+    mark("Friday"),
+    mark("Saturday"),
+    mark("Sunday"),
+)
+
+
+class Kind(Enum):
+    """What the user has."""
+
+    TRIAL = auto()
+    LOCAL = auto()
+    SEAT = auto()
+    LOAN = auto()
+    LOST = auto()
+    RETURNED = auto()
+
+
+class Standing(Value):
+    """A lease at one moment.
+
+    Attributes:
+        days_left: Of a trial or a local license that ends; a day that has begun counts.
+        last_day: Of the license; None if it is permanent.
+        is_suspect: A renewal of the seat is late.
+        loan_ends: The ends that a loan may be given, the earliest first.
+        loss: Why the seat is lost, for the user.
+        has_run_out: It is lost because a trial or a local license has ended.
+        is_idle: It is lost because nobody used the program.
+        is_claimed: The program tries by itself to get a seat again.
+    """
+
+    kind: Kind
+    days_left: int | None = None
+    last_day: date | None = None
+    is_suspect: bool = False
+    borrowed_until: datetime | None = None
+    loan_ends: tuple[datetime, ...] = ()
+    loss: str = ""
+    has_run_out: bool = False
+    is_idle: bool = False
+    is_claimed: bool = False
+
+
+def read_standing(lease: Lease, name: str) -> Standing:
+    """Look at a lease of the product ``name``. Sends no request."""
+    state, last_day = lease.state, lease.license_expires
+    if state in (LeaseState.RETURNED, LeaseState.FOREIGN):
+        return Standing(kind=Kind.RETURNED)
+    try:
+        lease.ensure_held()
+    except LeaseLost as error:
+        is_idle = error.reason.startswith(IDLE_REASON)
+        return Standing(
+            kind=Kind.LOST,
+            loss=tell(error, name),
+            has_run_out=lease.is_local,
+            is_idle=is_idle,
+            is_claimed=is_claimed(lease, is_idle=is_idle),
+        )
+    if lease.is_local:
+        return Standing(
+            kind=Kind.TRIAL if lease.is_trial else Kind.LOCAL,
+            days_left=None if last_day is None else max(1, ceil(lease.expires_in() / DAY_S)),
+            last_day=last_day,
+        )
+    until, now = lease.borrowed_until, datetime.now(UTC)
+    return Standing(
+        kind=Kind.SEAT if until is None else Kind.LOAN,
+        last_day=last_day,
+        is_suspect=state is LeaseState.SUSPECT,
+        borrowed_until=until,
+        loan_ends=list_loan_ends(now, lease.borrow_limit_s, last_day, until),
+    )
+
+
+def list_loan_ends(
+    now: datetime, limit_s: float | None, last_day: date | None, until: datetime | None
+) -> tuple[datetime, ...]:
+    """Return the end of each day of the user's that a loan can reach, and then its latest end.
+
+    ``until`` is the end of the present loan: an extension has to add to it.
+    """
+    latest = now + timedelta(
+        0, min(ASSUMED_LIMIT_S if limit_s is None else limit_s, LISTED_LIMIT_S)
+    )
+    if last_day is not None:
+        latest = min(latest, datetime.combine(last_day, time.max, UTC))
+    # In steps of a quarter of an hour, so that the list does not change while the user reads it.
+    latest = latest.replace(minute=latest.minute // 15 * 15, second=0, microsecond=0)
+    today = now.astimezone().date()
+    days = (
+        today + timedelta(each) for each in range((latest.astimezone().date() - today).days + 1)
+    )
+    ends = (min(datetime.combine(day, time(23, 59, 59)).astimezone(), latest) for day in days)
+    return tuple(end for end in ends if end > (until or now) + timedelta(minutes=5))
+
+
+def format_end(moment: datetime) -> str:
+    """Return the end of a loan as the user's clock shows it; the end of a day as that day."""
+    # A server counts from the arrival of the request, which may be just after midnight.
+    shown = moment.astimezone()
+    is_whole_day = (shown + timedelta(minutes=1)).time() < time(0, 2)
+    shown -= timedelta(minutes=2 * is_whole_day)
+    day = f"{translate(_WEEKDAYS[shown.weekday()])}, {shown:%Y-%m-%d}"
+    return day if is_whole_day else f"{day} {shown:%H:%M}"
+
+
+def tell(error: PalError, name: str) -> str:
+    """Return the ``user_message`` of an error, with ``name`` in place of the feature."""
+    return _rename(error, name).user_message
+
+
+def _rename(error: PalError, name: str) -> PalError:
+    renamed = copy(error)
+    if isinstance(renamed, CheckoutDenied | LeaseLost):
+        renamed.feature = name
+    if error.local_license is not None:
+        renamed.local_license = copy(error.local_license)
+        renamed.local_license.feature = name
+    return renamed

@@ -1,0 +1,80 @@
+"""One user's way through an example program: from the trial by a key to a borrowed seat."""
+
+import json
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+
+from examples.shop import Shop
+from palclient.issuing import Feature
+from tests.children import wait_until
+from tests.dialogs import sign
+from tests.examples.test_shop import serving
+from tests.servers import PalServer
+
+
+@contextmanager
+def publisher(folder, local_license):
+    """Yield a shop, a site's server, and the arguments and the trial of the example."""
+    shop = Shop(str(folder / "shop.db"), local_license.key)
+    day = datetime.now(UTC).date() + timedelta(200)
+    with serving(shop) as url, PalServer(folder / "server") as server:
+        sign(server, local_license, Feature("SKETCH", seats=1, expires=day, borrow_hours=336))
+        yield SimpleNamespace(
+            shop=shop,
+            server=server,
+            trial=local_license.write_trial("SKETCH", days=5).read_bytes(),
+            arguments=lambda **more: json.dumps(
+                {"shop": url, "key": local_license.key.public, **more}
+            ),
+        )
+
+
+def travel(user, world):
+    """Work the program, which has just been started for the first time."""
+    server = world.server
+    user.sees("Trial of Sketch: 5 days left", "Buy...", "help@shop.example", "Continue")
+    user.photographs("1-reminder")
+    user.chooses("Buy...")
+    computer = user.child.wait_for("opened https://shop.example/buy?computer=")[-12:]
+    assert computer in user.shown["texts"]
+    user.presses("Escape")
+    user.waits_for(
+        "root.title()" if user.toolkit == "Tk" else "editor.lease and 'Sketch'", "Sketch"
+    )
+
+    user.child.send_line("show()")
+    user.sees("Trial of Sketch", "Buy...", "Close")
+    user.photographs("2-trial")
+    user.types("ABCD-0000")
+    user.sees("do not know this key")
+    user.photographs("3-wrong-key")
+    user.presses("Home", "shift+End", "BackSpace")
+    user.types(world.shop.sell("17", "Müller & Söhne"))
+    user.sees("licensed on this computer", "Müller & Söhne", "is installed", "Renew...")
+    user.photographs("4-licensed")
+
+    user.chooses("Use a server...")
+    user.sees("Enter your license server")
+    user.photographs("5-server")
+    user.types(server.servername)
+    user.sees("from your server", server.servername, "Borrow until")
+    user.photographs("6-seat")
+    assert server.pool("SKETCH")["in_use"] == 1
+
+    user.chooses("Borrow")
+    user.sees("You have borrowed Sketch", "Extend until")
+    user.photographs("7-loan")
+    user.chooses("Return now")
+    user.sees("is returned", "Borrow until")
+    user.chooses("Borrow")
+    user.sees("You have borrowed Sketch")
+    user.chooses("Copy details")
+    user.sees("details are copied")
+    user.photographs("8-details")
+    user.presses("Escape")
+    user.waits_for("len(dialogs())", "0")
+    user.child.send_line("end()")
+    assert user.child.end() == 0
+    assert "Error" not in user.child.complained
+    wait_until(lambda: server.pool("SKETCH")["in_use"] == 1, "the seat stays borrowed")

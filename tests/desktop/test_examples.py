@@ -1,0 +1,27 @@
+"""The examples as whole products, with the example shop and palserver."""
+
+import shutil
+
+import pytest
+
+from tests.children import ROOT, Child
+from tests.desktop.journey import publisher, travel
+from tests.desktop.programs import EXAMPLES, User
+from tests.screen import need, virtual_screen
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("scale", [1, 2])
+@pytest.mark.parametrize("kind", EXAMPLES)
+def test_from_the_trial_by_a_key_to_a_borrowed_seat(kind, scale, local_license, tmp_path):
+    need("tkinter" if kind == "Tk" else kind, "xdotool")
+    folder = shutil.copytree(ROOT / "examples", tmp_path / "program")
+    with virtual_screen(scale) as screen, publisher(tmp_path, local_license) as world:
+        (folder / "trial.lic").write_bytes(world.trial)
+        kinds = ("CONFIG_HOME", "CONFIG_DIRS", "STATE_HOME", "DATA_HOME")
+        places = {f"XDG_{each}": str(tmp_path / each) for each in kinds}
+        more = {"QT_SCALE_FACTOR": str(scale), "QT_FONT_DPI": "96", "NO_PROXY": "127.0.0.1"}
+        program = f"import sys; sys.path.insert(0, {str(folder)!r})\n{EXAMPLES[kind]}"
+        with Child(program, world.arguments(), environment=screen | places | more) as child:
+            travel(User(child, kind, screen, f"{kind}-x{scale}"), world)
