@@ -27,7 +27,8 @@ from palclient.licenses.file.signing import SigningKey, new_key, read_key, write
 from palclient.licenses.file.templates import sign_license
 from palclient.licenses.judgment import POOL_LIMIT, judge_files
 from palclient.licenses.local import TRIAL_DAYS_LIMIT, explain_not_local
-from palclient.licenses.request import Server, check_one_machine, warn_if_shared
+from palclient.licenses.machine import warn_if_shared
+from palclient.licenses.request import Server, check_one_machine
 from palclient.licenses.versions import version_key
 from palclient.text.diagnostics import Diagnostic, format_diagnostic
 from palclient.values import quoted

@@ -60,11 +60,12 @@ PURE_PACKAGES = (
 """Pure packages. Clock readings, random numbers and messages are arguments of their functions."""
 
 ACTING = (
-    # They open files: license and options files, signing keys, the network adapters of Linux.
+    # They open files: license and options files, signing keys, what identifies this computer.
     "palclient.text.source",
     "palclient.licenses.site_files",
     "palclient.licenses.file.signing",
     "palclient.licenses.machine",
+    "palclient.licenses.computer",
     # They apply the faults, which the other modules of their package describe.
     "fakeserver.faults.injector",
     "fakeserver.faults.connections",
@@ -117,7 +118,6 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
     # Parses an address without network access.
     "palclient.text.lexical": {"socket": frozenset({"AF_INET6", "inet_pton"})},
     "palclient.client.client_base": {"ssl": frozenset({"SSLContext"})},  # an annotation
-    "palclient.client.local_license": {"socket": frozenset({"gethostname"})},  # for HOSTNAME=
     # A condition wakes waiting threads.
     "palclient.client.session": {"threading": frozenset({"Condition"})},
     # The host name in the server's usage report.

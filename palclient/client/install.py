@@ -9,7 +9,6 @@ from datetime import date
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from time import monotonic, sleep
 
 from palclient.atomic_write import create_file, replace_file
 from palclient.client.arguments import check_keys, check_license_file
@@ -21,7 +20,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.local import find_issue_day
 from palclient.licenses.local_merge import list_signed, merge_licenses
-from palclient.platforms.files import make_private_directory, try_lock
+from palclient.platforms.files import make_private_directory, wait_for_lock
 
 _LOCK_LIMIT_S = 10.0
 
@@ -99,9 +98,7 @@ def _taking_turns() -> Iterator[None]:
         with suppress(OSError, ConfigError):
             make_private_directory(folder := find_state_directory("palclient") / "local")
             lock = stack.enter_context(open(folder / "install.lock", "ab"))
-            deadline = monotonic() + _LOCK_LIMIT_S
-            while try_lock(lock) is False and monotonic() < deadline:
-                sleep(0.02)
+            wait_for_lock(lock, _LOCK_LIMIT_S)
         yield
 
 

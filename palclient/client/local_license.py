@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, time
 from math import inf
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from palclient.client import borrowing
 from palclient.client.use_record import UseRecord
@@ -99,8 +99,7 @@ class LocalLicense:
             self.uses.note(min(borrowing.read_clock(), latest))
 
 
-@dataclass(frozen=True, slots=True)
-class _Objection:
+class _Objection(NamedTuple):
     """Why a line cannot be used. ``ended`` is the license, if its end is to be recorded."""
 
     cause: str

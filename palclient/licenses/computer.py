@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hmac
-import socket
 from collections.abc import Iterator
 
 from palclient.licenses.machine import machine_ids
@@ -62,7 +61,7 @@ def _digest(text: str) -> str:
 
 
 def _read_name() -> str:
-    return _without_domain(socket.gethostname().upper())
+    return _without_domain(machine.read_host_name().upper())
 
 
 def _without_domain(name: str) -> str:

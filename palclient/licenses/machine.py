@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 import uuid
+import warnings
 from pathlib import Path
 
 from palclient.platforms.machine import SHARED_ADDRESSES, read_adapters
@@ -61,6 +62,16 @@ class MachineId(Value):
 def is_shared(hostid: str) -> bool:
     """Return whether a host ID that looks like that of one machine names many."""
     return hostid.upper() in SHARED_ADDRESSES or _match_shared(hostid.upper()) is not None
+
+
+def warn_if_shared(hostid: str, *, stacklevel: int) -> None:
+    """Warn of a host ID such as that of the loopback interface, which every machine has."""
+    if is_shared(hostid):
+        warnings.warn(
+            f"The host ID {hostid} is the same on every machine, or on many, so the license would"
+            " work on all of them. Ask the customer for another one.",
+            stacklevel=stacklevel,
+        )
 
 
 def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import warnings
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 
@@ -12,7 +11,7 @@ from palclient.errors import ConfigError
 from palclient.formats.servername import parse_servername
 from palclient.licenses.file.hostid import find_id_error
 from palclient.licenses.file.wrong_formats import WORDS, find_binary_format, find_text_format
-from palclient.licenses.machine import is_shared
+from palclient.licenses.machine import warn_if_shared
 from palclient.text.decoding import BLANK_LOOKALIKES, QUOTE_LOOKALIKES, decode_whole
 from palclient.text.lexical import PORT_LIMIT
 from palclient.text.source import Source, read_chunks
@@ -91,16 +90,6 @@ def check_one_machine(hostid: object) -> None:
             f"hostid must be the host ID of one machine, got {quoted(hostid)}{why}.",
             advice="`palclient license hostid` prints it. ANY, DEMO, wildcards and lists would"
             " license other machines, too.",
-        )
-
-
-def warn_if_shared(hostid: str, *, stacklevel: int) -> None:
-    """Warn of a host ID such as that of the loopback interface, which every machine has."""
-    if is_shared(hostid):
-        warnings.warn(
-            f"The host ID {hostid} is the same on every machine, or on many, so the license would"
-            " work on all of them. Ask the customer for another one.",
-            stacklevel=stacklevel,
         )
 
 

@@ -129,6 +129,13 @@ def wait_for_shared_lock(file: BinaryIO, wait_s: float) -> bool | None:
     return is_locked
 
 
+def wait_for_lock(file: BinaryIO, limit_s: float) -> None:
+    """Repeat `try_lock` while another process has the lock, for at most ``limit_s``."""
+    deadline = time.monotonic() + limit_s
+    while try_lock(file) is False and time.monotonic() < deadline:
+        time.sleep(0.02)
+
+
 def swap_file(new: str, target: str, backup: str, *, keep_access_list: bool) -> None:
     """Put ``new`` in the place of ``target``.
 

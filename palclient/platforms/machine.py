@@ -42,6 +42,13 @@ def read_firmware_uuid() -> str:
     return ""
 
 
+def read_host_name() -> str:
+    """Return the name of this computer, with its domain if the system adds that."""
+    import socket
+
+    return socket.gethostname()
+
+
 def read_user_id() -> str:
     """Return the number of this user, or on Windows the name."""
     if sys.platform == "win32":

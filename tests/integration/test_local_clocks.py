@@ -119,13 +119,15 @@ def test_an_unsigned_trial_id_does_not_count(desk):
     assert desk.start("2090-03-01") == "trial-ended"
 
 
-def test_an_early_extension_adds_all_its_days(desk):
+@pytest.mark.parametrize("is_shipped", [False, True])
+def test_an_early_extension_adds_all_its_days(desk, is_shipped):
     desk.write(trial_days=30)
-    assert desk.start("2090-01-10 12:00") == "2090-02-09"
+    more = {"trial_file": desk.path.rename(desk.path.with_name("trial.lic"))} if is_shipped else {}
+    assert desk.start("2090-01-10 12:00", **more) == "2090-02-09"
     desk.install(trial_days=14, trial_id="more")
     for day in ("2090-01-11", "2090-02-08", "2090-02-09 12:00", "2090-02-23"):
-        assert desk.start(day) == "2090-02-23"
-    assert desk.start("2090-02-24") == "trial-ended"
+        assert desk.start(day, **more) == "2090-02-23"
+    assert desk.start("2090-02-24", **more) == "trial-ended"
 
 
 @pytest.mark.parametrize("first, then", [("old", "old new"), ("old new", "new")])
