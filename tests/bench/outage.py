@@ -96,7 +96,7 @@ async def _play(desktops, real, fail):
         ttl_s = min(each.ttl_s for each in desktops)
         await asyncio.to_thread(fail, lambda: [print(file=e.stdin, flush=True) for e in real])
         for each in desktops:
-            each.is_back = False
+            each.is_back, each.least_left_s = False, inf
         await _until(lambda: all(e.is_back or e.is_lost for e in desktops), RETURN_LIMIT_S)
         for task in tasks:
             task.cancel()
