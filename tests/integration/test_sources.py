@@ -201,17 +201,6 @@ def test_at_the_end_of_the_trial_a_full_pool_queues(local_license, site):
 
 
 @pytest.mark.real
-def test_a_lease_that_ends_in_the_queue_leaves_it(local_license, site):
-    local_license.write_trial("CAM", days=1)
-    site.take(THEIRS, feature="CAM")
-    with checkout("CAM", servers=site.servername, **local_license.arguments):
-        local_license.move_clock(days=2)
-        wait_until(lambda: site.pool("CAM")["queued"], "the queue")
-    site.give_back(THEIRS)
-    wait_until(lambda: site.take(feature="CAM").status == 201, "the seat is free")
-
-
-@pytest.mark.real
 def test_the_renewal_in_the_file_takes_over_at_midnight(local_license, site):
     last = TODAY + timedelta(days=10)
     year = local_license.write("CAM", expires=last).read_text()

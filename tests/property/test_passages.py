@@ -363,6 +363,29 @@ def test_a_computer_that_has_slept_does_not_begin_the_trial(days):
     assert (lease.valid, lease.is_trial) == (True, False)
 
 
+def run_trial_to_its_end(days):
+    """Return a lease whose trial ends in 30 s, and whose computer is back in the network."""
+    office, program = days.office, days.office.running
+    program.computer.trouble, program.computer.trouble_until = "away", office.now + 5
+    lease = office.keep(program.client.checkout("F"))
+    office.sleep(days.trial_ends_s - office.wall_s - 30)
+    return lease
+
+
+def test_a_lease_that_is_returned_in_the_queue_leaves_it(days):
+    office, site = days.office, days.office.site
+    lease = run_trial_to_its_end(days)
+    assert site.take("theirs", count=SEATS) == 201
+    office.wait(29)
+    assert (lease.valid, lease.is_trial) == (True, True)
+    office.wait(8)
+    assert not lease.valid
+    lease.checkin()
+    office.wait(1)
+    site.give("theirs")
+    assert site.take("others", count=SEATS) == 201
+
+
 def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
     office = Office(tmp_path, monkeypatch.setattr, Random(0), {"seats": 1, "borrow_hours": 1})
     days = Days(office, Random(0), tmp_path, is_shared=False)
