@@ -186,7 +186,7 @@ class Office:
             ) from state.outcome.exception()
 
         patch(borrowed_files, "try_lock", lock)
-        patch(borrowed_files, "JOIN_PAUSE_S", 0.0)
+        patch(borrowed_files, "wait_for_shared_lock", lambda file, _: lock(file, shared=True))
         patch(client_base, "_make_transport", lambda *_: Network(self))
         patch(process_exit, "register", lambda _: None)
         patch(session.Session, "close_later", lambda _: False)
