@@ -24,7 +24,7 @@ SEATS, BORROW_HOURS, IDLE_S, MOST_PROGRAMS = 2, 48, 100, 5
 SEEDS = range(int(os.environ.get("PALCLIENT_SEEDS", "6")))
 
 STEPS = Counter(start=18, exit=6, kill=4, borrow=16, return_loan=10, refresh=5, go_idle=4)
-STEPS.update(come_back=5, leave_network=5, install=3, reach_midnight=4, wait=10, calm_down=4)
+STEPS.update(come_back=5, leave_network=5, install=6, reach_midnight=6, wait=10, calm_down=4)
 """How often each happens. Any call may also lose its answer, be cancelled, or be killed."""
 
 
@@ -82,7 +82,6 @@ class Days:
                 self.was_local.add(program)
             elif program in self.was_local:
                 assert lease.valid or not has_license, "a license in the file does not take over"
-                self.seen["local to seat"] += lease.valid
                 self.was_local.remove(program)
             assert not lease.is_borrowed or lease.expires_in() <= BORROW_HOURS * 3600
         office.running = caller
@@ -234,16 +233,23 @@ class Days:
         )
 
     def install(self):
-        """Install a license for today, or a renewal for tomorrow."""
-        computer, days = self.rng.choice(self.computers[:2]), self.rng.choice([0, 1])
-        day = day_of(self.midnight_s(days) - 1)
+        """Install a license for today, a renewal for tomorrow, or both."""
+        computer = self.rng.choice(self.computers[:2])
         self.office.running = Program(computer)
-        install_license(
-            self.issue(computer_id(), starts=day, expires=day),
-            license_file=computer.folder / "license.lic",
-            publisher_keys=[self.office.key.public],
-        )
-        self.bought[computer].append((self.midnight_s(days - 1), self.midnight_s(days)))
+        for days in self.rng.choice([[0], [0], [1], [0, 1]]):
+            day = day_of(self.midnight_s(days) - 1)
+            install_license(
+                self.issue(computer_id(), starts=day, expires=day),
+                license_file=computer.folder / "license.lic",
+                publisher_keys=[self.office.key.public],
+            )
+            self.bought[computer].append((self.midnight_s(days - 1), self.midnight_s(days)))
+        for program in self.programs:
+            if program.computer is computer and self.has_license(computer):
+                self.office.running = program
+                if self.rng.random() < 0.7 and not program.lease._record.is_converting:
+                    program.lease.refresh()
+                    assert program.lease.valid, "refresh() does not find the license"
 
     def reach_midnight(self):
         """Sleep until licenses and trials are about to end, and watch them end."""
@@ -254,7 +260,11 @@ class Days:
             each.trouble_until < office.now for each in self.computers
         )
         # Nothing but these programs can take a seat before midnight.
-        is_free = office.site.in_use() + len(self.programs) <= SEATS
+        seatless = 0
+        for program in self.programs:
+            office.running = program
+            seatless += program.lease.is_local or not program.lease.valid
+        is_free = office.site.in_use() + seatless <= SEATS
         local = [each for each in self.programs if each.lease.is_local and each in self.was_local]
         office.wait(self.midnight_s(0) - office.wall_s + 0.001)
         for program in local if is_calm and is_free else ():
