@@ -13,7 +13,7 @@ from fakeserver.http.ports import bound, first_free
 from fakeserver.model.errors import FakeTriadError
 from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.machine import machine_ids
-from palserver.licensing.license_file import WRONG_HOST
+from palserver.licensing.license_check import WRONG_HOST
 from palserver.model.addresses import is_loopback
 from palserver.model.roles import Role
 

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from fakeserver.model.peer_messages import Heartbeat, Message
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.roles import Role
 from palserver.model.timing import LONG_AGO, NEVER
-from palserver.model.values import fast_dataclass
 
 RECENT_INTERVALS = 2.2
 """A message counts as recent for two heartbeat intervals, plus 10 % for transit."""

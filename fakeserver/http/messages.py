@@ -11,7 +11,7 @@ from urllib.parse import unquote
 
 import h11
 
-from palserver.model.values import fast_dataclass
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.wire import codec
 
 # A body over its limit is read and dropped up to this size, so that the connection stays open.

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import Message
 from palclient.licenses.options.reader import OptionsFile
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.requests import (  # noqa: F401 - faults of users import them from here
     Checkout,
     ClientCall,
@@ -24,7 +25,6 @@ from palserver.model.requests import (  # noqa: F401 - faults of users import th
 )
 from palserver.model.roles import Role
 from palserver.model.seats import Record, Version
-from palserver.model.values import fast_dataclass
 
 # --- events ---------------------------------------------------------------------------------------
 

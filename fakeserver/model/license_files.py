@@ -10,7 +10,7 @@ from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import SigningKey, new_key
 from palclient.text.lexical import comparable_host
-from palserver.licensing.license_file import BAD_FILE, Objection
+from palserver.licensing.license_check import BAD_FILE, Objection
 from palserver.model.node_config import DEFAULT_VENDOR
 
 MISMATCH_LINES = ("License File SERVER line order mismatch.", "Using alphabetical order")

@@ -11,10 +11,10 @@ from typing import Any, ClassVar, Literal, get_args, get_type_hints
 
 from fakeserver.model.lineage import Lineage
 from palserver.model import json_fields
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.record_codec import records_from_json, records_to_json
 from palserver.model.roles import Role
 from palserver.model.seats import Record, Version
-from palserver.model.values import fast_dataclass
 
 Kind = Literal["heartbeat", "vote", "append", "table", "transfer"]
 

@@ -236,7 +236,7 @@ class Node:
 
     def _close_service_if_deposed(self, now: float) -> None:
         """Stop serving when the term that the service was made for is over."""
-        if self._service is None or self._service.replication is self._replica.replication:
+        if self._service is None or self._service.write_log is self._replica.replication:
             return
         self._service = None
         # Never report success: the next master may not have these records (G4).

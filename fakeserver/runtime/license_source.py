@@ -58,10 +58,10 @@ def read_license(settings: Settings) -> LicenseSource:
     from fakeserver.model.license_files import places, triad_objection
     from palclient.licenses import enforcement
     from palclient.licenses.file.reader import read_license_file
-    from palserver.licensing import license_file, served_lines
+    from palserver.licensing import license_check, served_lines
 
     read = read_license_file(settings.license_file)
-    refused = triad_objection(read) or license_file.objection(read, settings.hostids)
+    refused = triad_objection(read) or license_check.objection(read, settings.hostids)
     if refused is not None:
         raise LicenseFileError(str(refused), path=refused.path, line=refused.line)
     not_served = enforcement.not_served(read)

@@ -9,24 +9,24 @@ from math import inf
 
 from palclient.licenses.versions import version_key
 from palserver.licensing.borrowing import below_lowwater, may_take_over
-from palserver.licensing.choice import Choice, Move, shortfall_s
 from palserver.licensing.eligibility import describe_fitting, eligible_seats, licensed_spans
+from palserver.licensing.free_seats import FreeSeats, Offer
 from palserver.licensing.option_rules import OptionRules
 from palserver.licensing.queue import QUEUED_PREFIX, WaitQueue
-from palserver.licensing.room import Offer, Room
+from palserver.licensing.seat_choice import Move, SeatChoice, shortfall_s
 from palserver.licensing.seat_counts import SeatCounts
 from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, group_name
 from palserver.model import timing
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import Span, count_seats, has_rivals, lines_at
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import Outcome, problem
 from palserver.model.requests import Checkout
 from palserver.model.seats import SeatRecord, Table, grant_of
-from palserver.model.values import fast_dataclass
 
 
 @fast_dataclass
-class Claim:
+class Allocation:
     """What a checkout takes of one pool.
 
     Attributes:
@@ -44,7 +44,7 @@ class Claim:
 
 
 @fast_dataclass
-class Allocation:
+class Allocator:
     """The state of a serving master at ``wall_s``. ``counts`` is None if no rule needs them."""
 
     config: NodeConfig
@@ -55,7 +55,9 @@ class Allocation:
     groups: Groups
     wall_s: float
 
-    def plan(self, request: Checkout, eligible: Mapping[str, list[Span]]) -> list[Claim] | Outcome:
+    def plan(
+        self, request: Checkout, eligible: Mapping[str, list[Span]]
+    ) -> list[Allocation] | Outcome:
         """Return the claim of the feature, and that of its suite if it needs one; or the refusal.
 
         Of several ways, the first that adds the fewest seats is taken. A way that only the rivals
@@ -65,7 +67,11 @@ class Allocation:
         if len(ways) == 1:
             return ways[0]
         possible = [
-            (all(span.line.rival for span in spans), sum(len(claim.indexes) for claim in way), way)
+            (
+                all(span.line.rival for span in spans),
+                sum(len(allocation.indexes) for allocation in way),
+                way,
+            )
             for way, spans in zip(ways, eligible.values(), strict=True)
             if isinstance(way, list)
         ]
@@ -77,14 +83,14 @@ class Allocation:
 
     def plan_conversion(
         self, request: Checkout, eligible: Mapping[str, list[Span]]
-    ) -> list[Claim] | Outcome | None:
+    ) -> list[Allocation] | Outcome | None:
         """Return the claims of a checkout that takes the place of ``request.replaces`` (B7).
 
         None if it cannot take that place, or is a lease whose group has enough seats already.
         """
         if not request.for_s:
             usual = self.plan(request, eligible)
-            if isinstance(usual, list) and not any(claim.indexes for claim in usual):
+            if isinstance(usual, list) and not any(allocation.indexes for allocation in usual):
                 return None
         of_suite = self.table.holding(SUITE_PREFIX + request.replaces)
         suite = feature_of(of_suite) if of_suite else ""
@@ -93,17 +99,17 @@ class Allocation:
         parts = self._list_parts(request, suite, eligible[suite])
         if isinstance(parts, Outcome):
             return parts
-        claims = []
+        allocations = []
         for (part, spans), prefix in zip(parts, ("", SUITE_PREFIX), strict=False):
-            claim = self._convert(part, spans, self.table.seats_of(prefix + request.replaces))
-            if not isinstance(claim, Claim):
-                return claim
-            claims.append(claim)
-        return claims
+            allocation = self._convert(part, spans, self.table.seats_of(prefix + request.replaces))
+            if not isinstance(allocation, Allocation):
+                return allocation
+            allocations.append(allocation)
+        return allocations
 
     def _convert(
         self, request: Checkout, spans: list[Span], held: list[SeatRecord]
-    ) -> Claim | Outcome | None:
+    ) -> Allocation | Outcome | None:
         """Keep the held seats that fit the request, and exchange the others for free ones."""
         feature = request.feature
         if not held or held[0].feature != feature:
@@ -127,7 +133,7 @@ class Allocation:
             request = replace(request, for_s=max(request.for_s, grant.borrowed_until - self.wall_s))
         spans = sorted(spans, key=lambda span: shortfall_s(span.line, request, self.wall_s))
         own = [seat.index for seat in held]
-        choice = Choice(
+        choice = SeatChoice(
             table=self.table, feature=feature, licensed=licensed, fitting=spans, own=own
         )
         seats = [
@@ -138,7 +144,7 @@ class Allocation:
             return None
         may_share = request.may_share and not request.for_s
         group = self._new_group(request, spans, found[0]) if may_share else ""
-        return Claim(request=request, indexes=found[0], moves=found[1], group=group)
+        return Allocation(request=request, indexes=found[0], moves=found[1], group=group)
 
     def _list_parts(
         self, request: Checkout, suite: str, spans: list[Span]
@@ -154,19 +160,21 @@ class Allocation:
             parts.append((whole, [s for s in eligible.get("", ()) if s.line.source in sources]))
         return parts
 
-    def _plan_way(self, request: Checkout, suite: str, spans: list[Span]) -> list[Claim] | Outcome:
+    def _plan_way(
+        self, request: Checkout, suite: str, spans: list[Span]
+    ) -> list[Allocation] | Outcome:
         parts = self._list_parts(request, suite, spans)
         if isinstance(parts, Outcome):
             return parts
-        claims = []
+        allocations = []
         for part in parts:
-            claim = self._claim(*part)
-            if isinstance(claim, Outcome):
-                return claim
-            claims.append(claim)
-        return claims
+            allocation = self._allocate(*part)
+            if isinstance(allocation, Outcome):
+                return allocation
+            allocations.append(allocation)
+        return allocations
 
-    def _claim(self, request: Checkout, spans: list[Span]) -> Claim | Outcome:
+    def _allocate(self, request: Checkout, spans: list[Span]) -> Allocation | Outcome:
         """Join a group that holds seats, or else take seats of its own."""
         groups: dict[str, list[Span]] = {}
         for span in spans if request.may_share and not request.for_s else ():
@@ -179,18 +187,18 @@ class Allocation:
         for group, shared in groups.items():
             if owner := self.groups.owner(group):
                 lacking = request.count - grant_of(owner).count
-                more: Claim | Outcome = Claim(request=request, indexes=[])
+                more: Allocation | Outcome = Allocation(request=request, indexes=[])
                 if lacking > 0:
                     more = self._take(replace(request, count=lacking), shared)
-                if isinstance(more, Claim):
+                if isinstance(more, Allocation):
                     return replace(more, request=request, group=group, owner=owner)
                 refused = more
-        claim = self._take(request, spans)
-        if isinstance(claim, Outcome):
-            return refused or claim
+        allocation = self._take(request, spans)
+        if isinstance(allocation, Outcome):
+            return refused or allocation
         if groups:
-            return replace(claim, group=self._new_group(request, spans, claim.indexes))
-        return claim
+            return replace(allocation, group=self._new_group(request, spans, allocation.indexes))
+        return allocation
 
     def _new_group(self, request: Checkout, spans: list[Span], indexes: list[int]) -> str:
         """Return the group that may share these seats: all their lines must allow it."""
@@ -200,7 +208,7 @@ class Allocation:
         is_alike = all(line.shared_by == lowest.shared_by for line in lines)
         return group if is_alike and self.groups.owner(group) is None else ""
 
-    def _take(self, request: Checkout, spans: list[Span]) -> Claim | Outcome:
+    def _take(self, request: Checkout, spans: list[Span]) -> Allocation | Outcome:
         """Choose the seats that linger for this holder, then free ones."""
         feature, counts = request.feature, self.counts
         licensed = self._licensed(feature)
@@ -210,19 +218,19 @@ class Allocation:
                 return refused
             lingering = counts.lingering(feature, request.holder)
             own = sorted(index for index in lingering if any(index in s.seats for s in spans))
-        room = Room(self.table, feature, licensed, counts, own)
-        offer = room.offer(request)
+        free_seats = FreeSeats(self.table, feature, licensed, counts, own)
+        offer = free_seats.offer(request)
         if offer.allowed < request.count <= offer.free:
-            return self._reserved(request, offer, licensed)
+            return self._refuse_as_reserved(request, offer, licensed)
         # A long queue means a full pool, so this loop is usually short.
-        for other in self._ahead(request) if offer.allowed >= request.count else ():
-            theirs = room.offer(other)
+        for other in self._queued_ahead(request) if offer.allowed >= request.count else ():
+            theirs = free_seats.offer(other)
             # One that RESERVE holds back does not block those behind it.
             if theirs.allowed > 0 and not theirs.allowed < other.count <= theirs.free:
-                room.promise(other, min(other.count, theirs.allowed))
-                if (offer := room.offer(request)).allowed < request.count:
+                free_seats.promise(other, min(other.count, theirs.allowed))
+                if (offer := free_seats.offer(request)).allowed < request.count:
                     break
-        choice = Choice(
+        choice = SeatChoice(
             table=self.table, feature=feature, licensed=licensed, fitting=spans, own=own
         )
         if (
@@ -230,8 +238,8 @@ class Allocation:
             and not self._exceeds_loans(request, licensed)
             and (found := choice.complete(chain(own, choice.free(offer.kept)), request.count))
         ):
-            return Claim(request=request, indexes=found[0], moves=found[1])
-        return self._taken(request, choice)
+            return Allocation(request=request, indexes=found[0], moves=found[1])
+        return self._refuse_as_taken(request, choice)
 
     def _exceeds_loans(self, request: Checkout, licensed: list[Span]) -> bool:
         """Whether rival orders would lend more seats than their lines allow.
@@ -249,21 +257,23 @@ class Allocation:
     def _licensed(self, feature: str) -> list[Span]:
         return licensed_spans(feature, self.config, self.rules, self.wall_s)
 
-    def _taken(self, request: Checkout, choice: Choice) -> Outcome:
+    def _refuse_as_taken(self, request: Checkout, choice: SeatChoice) -> Outcome:
         feature, fitting = request.feature, ""
         total, in_use = count_seats(choice.licensed), self.table.in_use(feature)
         if (that_fit := count_seats(choice.fitting, choice.licensed)) < total:
             total, fitting = that_fit, describe_fitting(request)
             free = sum(self.table.count_free(feature, span.seats) for span in choice.fitting)
-            offer = Room(self.table, feature, choice.licensed, None).offer(request)
+            offer = FreeSeats(self.table, feature, choice.licensed, None).offer(request)
             in_use = total - max(0, min(free, offer.free))
         detail = (
             f"{in_use} of {total} seats of {feature!r}{fitting} are in use,"
             f" {self.queue.length(feature)} checkouts are queued; {request.count} were requested."
         )
-        return self._later("seats-taken", detail, feature=feature, in_use=in_use, total=total)
+        return self._refuse_for_now(
+            "seats-taken", detail, feature=feature, in_use=in_use, total=total
+        )
 
-    def _reserved(self, request: Checkout, offer: Offer, licensed: list[Span]) -> Outcome:
+    def _refuse_as_reserved(self, request: Checkout, offer: Offer, licensed: list[Span]) -> Outcome:
         feature, total = request.feature, count_seats(licensed)
         line = self.counts.reservations(feature).first_keeping() if self.counts else 0
         detail = (
@@ -272,9 +282,9 @@ class Allocation:
             f" {request.count} were requested."
         )
         in_use = self.table.in_use(feature)
-        return self._later("reserved", detail, feature=feature, in_use=in_use, total=total)
+        return self._refuse_for_now("reserved", detail, feature=feature, in_use=in_use, total=total)
 
-    def _ahead(self, request: Checkout) -> Iterator[Checkout]:
+    def _queued_ahead(self, request: Checkout) -> Iterator[Checkout]:
         """Yield what the checkouts that were queued earlier ask of this pool, also as their suite.
 
         One that the options file holds back does not block those behind it.
@@ -297,10 +307,10 @@ class Allocation:
 
     def _is_blocked(self, request: Checkout, suites: list[str]) -> bool:
         """Whether the options file holds a request back, in its pool or in each of ``suites``."""
-        if self._held_back(request):
+        if self._is_held_back(request):
             return True
         return bool(suites) and all(
-            suite and self._held_back(replace(request, feature=suite, version="0"))
+            suite and self._is_held_back(replace(request, feature=suite, version="0"))
             for suite in suites
         )
 
@@ -309,7 +319,7 @@ class Allocation:
     ) -> Outcome | None:
         if not counts.is_complete and counts.rules.needs_counts_of(request.feature):
             detail = "This new master still counts who holds which seats, for its options file."
-            return self._later("overloaded", detail)
+            return self._refuse_for_now("overloaded", detail)
         return self._over_max(request, counts) or self._below_lowwater(request, licensed)
 
     def _below_lowwater(self, request: Checkout, licensed: list[Span]) -> Outcome | None:
@@ -319,14 +329,14 @@ class Allocation:
         total = count_seats(span for span in licensed if not span.line.is_overdraft)
         return below_lowwater(request, total, counts.borrowed[request.feature], counts.rules)
 
-    def _held_back(self, request: Checkout) -> bool:
+    def _is_held_back(self, request: Checkout) -> bool:
         """Whether MAX or RESERVE of the options file does not allow a checkout now."""
         feature, counts = request.feature, self.counts
         if counts is None or not counts.rules.is_counting(feature):
             return False
         if self._over_max(request, counts):
             return True
-        offer = Room(self.table, feature, self._licensed(feature), counts).offer(request)
+        offer = FreeSeats(self.table, feature, self._licensed(feature), counts).offer(request)
         return offer.allowed < request.count <= offer.free
 
     def _over_max(self, request: Checkout, counts: SeatCounts | None) -> Outcome | None:
@@ -341,10 +351,10 @@ class Allocation:
                     f"Line {limit.line} of the options file allows {limit.type} {limit.name}"
                     f" {limit.seats} seats of {feature!r}; {has} are held."
                 )
-                return self._later(
+                return self._refuse_for_now(
                     "over-max", detail, feature=feature, in_use=has, total=limit.seats
                 )
         return None
 
-    def _later(self, name: str, detail: str, **members: object) -> Outcome:
+    def _refuse_for_now(self, name: str, detail: str, **members: object) -> Outcome:
         return problem(name, detail, **members, retry_after_s=timing.poll_s(self.config.ttl_s))

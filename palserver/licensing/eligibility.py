@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from palserver.licensing.borrowing import borrow_refusal
-from palserver.licensing.choice import in_order_of_use
 from palserver.licensing.option_rules import OptionRules
+from palserver.licensing.seat_choice import in_order_of_use
 from palserver.model import license_lines
 from palserver.model.license_lines import LicensedLine, Span, count_seats
 from palserver.model.limits import SEATS_LIMIT

@@ -44,12 +44,12 @@ def find_closed(
             admitting[rule.feature].append(rule)
     for feature, lines in pools.items():
         seats = count_seats(all_spans(lines))
-        if not (cause := _bar(rules, feature, seats, _STRANGERS[0])):
+        if not (cause := _explain_no_seat(rules, feature, seats, _STRANGERS[0])):
             continue
         scopes = {None, feature, *(line.package for line in lines)}
         clients = _make_clients(_list_names((r for s in scopes for r in admitting[s]), groups))
         if all(_is_excluded(rules, feature, each) for each in _STRANGERS) or (
-            clients and all(_bar(rules, feature, seats, each) for each in clients)
+            clients and all(_explain_no_seat(rules, feature, seats, each) for each in clients)
         ):
             closed[feature] = cause
     return closed
@@ -60,7 +60,7 @@ def _is_excluded(rules: OptionRules, feature: str, client: Holder) -> bool:
     return refused is not None and str(refused.body["type"]).endswith(":excluded")
 
 
-def _bar(rules: OptionRules, feature: str, seats: int, client: Holder) -> str:
+def _explain_no_seat(rules: OptionRules, feature: str, seats: int, client: Holder) -> str:
     """Return why a client gets no seat even if all are free; empty if it gets one."""
     if refused := rules.refusal(feature, client):
         return str(refused.body["detail"])

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from palclient.licenses.options.names import Target, is_like_address
 from palclient.licenses.options.reader import OptionRule, OptionsFile, make_matcher
 from palclient.licenses.versions import version_key
-from palserver.licensing.reservations import Lines
+from palserver.licensing.reservations import ReserveLines
 from palserver.model.addresses import plain_address
 from palserver.model.license_lines import LicensedLine
 from palserver.model.problems import Outcome, problem
@@ -28,7 +28,7 @@ _line = attrgetter("line")
 
 COUNTING = ("MAX", "RESERVE", "LINGER", "BORROW_LOWWATER")
 
-ADDRESS = "127.0.0.1"
+DEFAULT_ADDRESS = "127.0.0.1"
 """The address of a client for which the server has noted none, as the fake triad does."""
 
 
@@ -45,7 +45,7 @@ class HolderKind(NamedTuple):
     """The MAX and RESERVE lines that apply to a holder, in the order of the file."""
 
     limits: tuple[Limit, ...]
-    reserves: Lines
+    reserves: ReserveLines
 
 
 def rules_of(options: OptionsFile, lines: Mapping[str, Sequence[LicensedLine]]) -> OptionRules:
@@ -116,10 +116,10 @@ class OptionRules:
         if not (excluded or included):
             return None
         targets = self._targets(*map(holder.get, _MEMBERS))
-        if rule := min(self._meant(feature, exclude, targets), key=_line, default=None):
+        if rule := min(self._matching(feature, exclude, targets), key=_line, default=None):
             detail = f"Line {rule.line} of the options file excludes {rule.type} {rule.name}."
             return problem("excluded", detail, feature=feature)
-        if included and not any(self._meant(feature, include, targets)):
+        if included and not any(self._matching(feature, include, targets)):
             lines = ", ".join(str(rule.line) for rule in included[:10])
             detail = f"The options file includes only others (line {lines})."
             return problem("not-included", detail, feature=feature)
@@ -177,7 +177,7 @@ class OptionRules:
         limits = []
         # A MAX for a user or a group takes the place of a later one for all of them.
         limited: set[Target] = set()
-        for rule in sorted([*self._meant(feature, ["MAX"], targets), *for_each], key=_line):
+        for rule in sorted([*self._matching(feature, ["MAX"], targets), *for_each], key=_line):
             kind, names = rule.type or "", [rule.name or ""]
             if not rule.limits_each:
                 limited.add((kind, str(values[0]) if kind == "USER" else names[0]))
@@ -186,7 +186,7 @@ class OptionRules:
                 own = groups if kind == "GROUP" else [str(values[0])]
                 names = [name for name in own if (kind, name) not in limited]
             limits += [Limit(rule.line, kind, name, rule.count or 0) for name in names]
-        reserves = sorted(map(_line, self._meant(feature, ["RESERVE"], targets)))
+        reserves = sorted(map(_line, self._matching(feature, ["RESERVE"], targets)))
         return HolderKind(tuple(limits), tuple(reserves))
 
     def linger_s(self, feature: str) -> float:
@@ -211,7 +211,7 @@ class OptionRules:
         keys = [(name, keyword) for keyword in keywords for name in self._scopes(feature, keyword)]
         return sorted([rule for key in keys for rule in self._by_keyword.get(key, ())], key=_line)
 
-    def _meant(
+    def _matching(
         self, feature: str, keywords: Sequence[str], targets: Collection[Target]
     ) -> Iterator[OptionRule]:
         for keyword in keywords:
@@ -229,7 +229,7 @@ class OptionRules:
 def _describe(holder: Holder) -> dict[str, str]:
     """Return the names by which lines of the file may mean a holder."""
     user, host, display, address = (str(holder.get(name) or "") for name in _MEMBERS)
-    address = plain_address(address) or ADDRESS
+    address = plain_address(address) or DEFAULT_ADDRESS
     # The client chooses its host name, so one that looks like an address proves nothing.
     if holder.get(ADDRESS_MEMBER) and is_like_address(host):
         host = ""
@@ -240,7 +240,7 @@ def describe_seen(request: Checkout) -> str:
     """Return a sentence with what the rules were compared with."""
     user, host, display = (str(request.holder.get(name) or "") for name in _MEMBERS[:3])
     shown = f", display {display!r}" if display else ""
-    address = plain_address(request.address) or ADDRESS
+    address = plain_address(request.address) or DEFAULT_ADDRESS
     return (
         f"The server saw user {user!r}, host {host!r}{shown}, address {address},"
         f" version {request.version}."

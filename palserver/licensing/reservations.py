@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
-Lines = tuple[int, ...]
+ReserveLines = tuple[int, ...]
 """The RESERVE lines that apply to a holder, in order."""
 
 
@@ -24,10 +24,10 @@ class Reservations:
         self._sizes = sizes
         self.total = self._unused = sum(sizes.values())
         self._of_one = Counter[int]()
-        self._of_several = Counter[Lines]()
+        self._of_several = Counter[ReserveLines]()
         self._at_most = Counter[int]()
 
-    def add(self, lines: Lines, seats: int) -> None:
+    def add(self, lines: ReserveLines, seats: int) -> None:
         """Count seats of a holder; a negative number for those that end."""
         for line in lines:
             self._at_most[line] += seats
@@ -40,7 +40,7 @@ class Reservations:
             if not self._of_several[lines]:
                 del self._of_several[lines]
 
-    def surely_has(self, lines: Lines, count: int) -> bool:
+    def surely_has(self, lines: ReserveLines, count: int) -> bool:
         """Whether one of these lines keeps ``count`` seats even if all its holders use it."""
         return any(self._sizes[line] - self._at_most[line] >= count for line in lines)
 
@@ -53,7 +53,9 @@ class Reservations:
         dealt = self._deal(Counter())
         return next((line for line in self._sizes if dealt.get(line, self._left(line))), 0)
 
-    def divide(self, lines: Lines, count: int, pending: Counter[Lines]) -> tuple[int, int]:
+    def divide(
+        self, lines: ReserveLines, count: int, pending: Counter[ReserveLines]
+    ) -> tuple[int, int]:
         """Return how many of ``count`` new seats are reserved for a holder, and what stays kept.
 
         ``pending`` are seats to count as if they were held.
@@ -75,7 +77,7 @@ class Reservations:
     def _sum(self, left: Mapping[int, int]) -> int:
         return self._unused + sum(seats - self._left(line) for line, seats in left.items())
 
-    def _deal(self, pending: Counter[Lines]) -> dict[int, int]:
+    def _deal(self, pending: Counter[ReserveLines]) -> dict[int, int]:
         """Return what is left of the lines that ``pending`` or holders of several may change."""
         claims = self._of_several.copy()
         claims.update(pending)

@@ -11,13 +11,12 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any, Protocol
 
-from palserver.licensing.allocation import Allocation, Claim
+from palserver.licensing.allocation import Allocation, Allocator
 from palserver.licensing.borrowing import borrow_limit_s, loan_shared_by
 from palserver.licensing.eligibility import eligible_seats
 from palserver.licensing.expiry import STEPS_LIMIT, EndTimes
-from palserver.licensing.holdings import Holdings
-from palserver.licensing.lengthening import lengthened
 from palserver.licensing.lingering import is_lingering
+from palserver.licensing.longer_ttl import lengthened
 from palserver.licensing.option_rules import OptionRules, describe_seen
 from palserver.licensing.queue import QUEUED_PREFIX, WaitQueue, place_record
 from palserver.licensing.removal import REMOVED_PREFIX, held_by, outlived, tombstones
@@ -25,14 +24,15 @@ from palserver.licensing.seat_counts import SeatCounts
 from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of
 from palserver.licensing.usage_log import UsageEvent, request_event
 from palserver.licensing.usage_report import MadeEntries, UsageReport
+from palserver.licensing.write_planner import WritePlanner
 from palserver.model import timing
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import LicensedLine, last_day
 from palserver.model.limits import IDS_LIMIT, SEATS_LIMIT
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import Outcome, problem, utc_text
 from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 from palserver.model.seats import DeadId, Grant, Record, SeatRecord, Table, Version, grant_of
-from palserver.model.values import fast_dataclass
 
 RENEWALS_PER_TTL = 3
 """A client should renew often enough that three tries fit into one ttl."""
@@ -93,7 +93,7 @@ class LicenseService:
         self,
         config: NodeConfig,
         table: Table,
-        replication: WriteLog,
+        write_log: WriteLog,
         *,
         failover: float,
         now: float,
@@ -103,7 +103,7 @@ class LicenseService:
     ) -> None:
         self.config = config
         self._table = table
-        self.replication = replication
+        self.write_log = write_log
         self.rules = rules
         self.expired = expired
         self.grown_ttl_s = 0.0
@@ -129,7 +129,7 @@ class LicenseService:
     def serve(self, request: Request, *, waited_s: float, now: float) -> Decision:
         """Decide on a request. The caller writes and replicates the decision's records at once."""
         decision = self._decide(request, waited_s, now)
-        self._note(decision.records)
+        self._update_indexes(decision.records)
         return decision
 
     def reconfigure(self, config: NodeConfig, rules: OptionRules | None) -> None:
@@ -162,19 +162,19 @@ class LicenseService:
             entry["borrowed"] = bool(grant.borrowed_until)
             body["borrowed" if stays else "removed"].append(entry)
             ids += [] if stays else [grant.id.removeprefix(SUITE_PREFIX)]
-        version = self.replication.next_version
+        version = self.write_log.next_version
         records, usage = self._release(ids, now, reason="REMOVED")
         for record in tombstones(self._table, ids, version, self.config.wall_epoch_s + now):
             self._extend(grant_of(record), now)
             records.append(record)
-        self._note(records)
+        self._update_indexes(records)
         return self._written(Outcome(status=200, body=body), records, usage)
 
     def pools(self, now: float) -> list[dict[str, Any]]:
         """Return the pools as the usage report has them, without holders."""
         return self._report(shows_ids=False).pools(now)
 
-    def _note(self, records: Sequence[Record]) -> None:
+    def _update_indexes(self, records: Sequence[Record]) -> None:
         """Bring what is derived from the table up to date, before the table has these records."""
         self._groups.update(records)
         if self._counts is not None:
@@ -188,7 +188,7 @@ class LicenseService:
         needs_op: int = 0,
     ) -> Decision:
         """Return a decision whose reply waits for its records; without any, for ``needs_op``."""
-        needs_op = self.replication.next_version.op if records else needs_op
+        needs_op = self.write_log.next_version.op if records else needs_op
         return Decision(reply=reply, needs_op=needs_op, records=tuple(records), usage=tuple(usage))
 
     def _decide(self, request: Request, waited_s: float, now: float) -> Decision:
@@ -242,7 +242,7 @@ class LicenseService:
             if seats >= STEPS_LIMIT or len(ids) >= EXPIRED_AT_ONCE:
                 break
         records, usage = self._release(ids, now, reason="EXPIRED")
-        self._note(records)
+        self._update_indexes(records)
         return tuple(records), (*usage, *dequeued)
 
     def _count_seats(self) -> SeatCounts | None:
@@ -298,7 +298,7 @@ class LicenseService:
             # A denial is final, so its client never gives up a place that it had.
             left, dequeued = self._leave_queue(request.id) if is_denied else ((), ())
             return self._written(plan.reply, left, (*dequeued, *plan.usage)) if left else plan
-        claims, replaced = plan
+        allocations, replaced = plan
         left, dequeued = self._leave_queue(request.id)
         ttl_s = max(self.config.ttl_s, 0.0 if request.for_s else self.grown_ttl_s)
         if request.ttl_s is not None:
@@ -308,8 +308,8 @@ class LicenseService:
             # A client that misses the answer goes on for as long as the former grant allows.
             ttl_s = max(ttl_s, min(grant_of(former).ttl_s, request.ttl_s or timing.NEVER))
             lent_until = grant_of(former).borrowed_until
-        records, usage, line = self._holdings(now).granted(
-            claims, ttl_s, notes_end=self._has_cutoff, lent_until=lent_until
+        records, usage, line = self._planner(now).granted(
+            allocations, ttl_s, notes_end=self._has_cutoff, lent_until=lent_until
         )
         self._extend(grant_of(records[0]), now)
         body = self._grant_body(request, records[0], line, waited_s, now)
@@ -328,7 +328,7 @@ class LicenseService:
         """Return the record that keeps a late request for a loan from taking its lease's seats."""
         if request.for_s:
             return ()
-        return (DeadId(id=request.replaces, version=self.replication.next_version),)
+        return (DeadId(id=request.replaces, version=self.write_log.next_version),)
 
     def _grant_body(
         self,
@@ -349,7 +349,7 @@ class LicenseService:
             body["idle_s"] = idle_s
         return body
 
-    def _plan(self, request: Checkout, now: float) -> tuple[list[Claim], str] | Decision:
+    def _plan(self, request: Checkout, now: float) -> tuple[list[Allocation], str] | Decision:
         """Return the seats for a new checkout, and whose they were; or else deny or queue it."""
         wall_s = self.config.wall_epoch_s + now
         eligible = eligible_seats(request, self.config, self.rules, wall_s)
@@ -357,14 +357,14 @@ class LicenseService:
             eligible = _expired(request.feature)
         if isinstance(eligible, Outcome):
             return deny(request, eligible)
-        if request.count > 1 and self.replication.unconfirmed_records() >= BACKLOG_LIMIT:
+        if request.count > 1 and self.write_log.unconfirmed_records() >= BACKLOG_LIMIT:
             return Decision(reply=BUSY)
         queued = self._queue.find(request.id)
         if queued is not None and not _is_same(
             request, queued.feature, queued.version, queued.count, queued.holder
         ):
             return _refuse_other_request("queued")
-        allocation = Allocation(
+        allocator = Allocator(
             config=self.config,
             rules=self.rules,
             table=self._table,
@@ -373,8 +373,8 @@ class LicenseService:
             groups=self._groups,
             wall_s=wall_s,
         )
-        conversion = allocation.plan_conversion(request, eligible) if request.replaces else None
-        plan = conversion or allocation.plan(request, eligible)
+        conversion = allocator.plan_conversion(request, eligible) if request.replaces else None
+        plan = conversion or allocator.plan(request, eligible)
         if isinstance(plan, Outcome):
             return self._refuse(request, plan, now)
         return plan, request.replaces if conversion else ""
@@ -395,7 +395,7 @@ class LicenseService:
             released = self._release(ended, now, reason=LICENSE_ENDED)
             return self._written(_expired(request.feature), *released)
         self._extend(grant, now)
-        body = self._grant_body(request, held, self._holdings(now).line_of(held), waited_s, now)
+        body = self._grant_body(request, held, self._planner(now).line_of(held), waited_s, now)
         records: list[Record] = []
         usage: list[UsageEvent] = []
         loan = self._table.holding(request.replaces)
@@ -422,7 +422,7 @@ class LicenseService:
                 return deny(request, shortage)
             place = place_record(
                 entry,
-                self.replication.next_version,
+                self.write_log.next_version,
                 seq=self._table.seq + 1,
                 # Three polls and a failover may pass in silence; `_extend` adds the clock margin.
                 ttl_s=(3 * self._poll_s + self._failover) / (1 + timing.CLOCK_MARGIN),
@@ -452,7 +452,7 @@ class LicenseService:
         if request is None:
             return (), ()
         self._ends.drop(QUEUED_PREFIX + checkout_id)
-        freed = self._table.freed(QUEUED_PREFIX + checkout_id, self.replication.next_version)
+        freed = self._table.freed(QUEUED_PREFIX + checkout_id, self.write_log.next_version)
         return freed, (request_event("DEQUEUED", request, reason=reason),)
 
     # --- renewals, returns, usage -----------------------------------------------------------------
@@ -480,14 +480,14 @@ class LicenseService:
         return self._written(Outcome(status=200, body=body), records, usage, needs_op)
 
     def _lengthened(self, ids: Iterable[str]) -> Mapping[str, Sequence[SeatRecord]]:
-        if not self.grown_ttl_s or self.replication.unconfirmed_records() >= BACKLOG_LIMIT:
+        if not self.grown_ttl_s or self.write_log.unconfirmed_records() >= BACKLOG_LIMIT:
             return {}
-        version, usual_s = self.replication.next_version, self.config.ttl_s
+        version, usual_s = self.write_log.next_version, self.config.ttl_s
         return lengthened(self._table, ids, version, usual_s=usual_s, grown_s=self.grown_ttl_s)
 
     def _return(self, request: Return, now: float) -> Decision:
         """Free the seats, and record every id as dead, known or not: its checkout may be late."""
-        version = self.replication.next_version
+        version = self.write_log.next_version
         results: dict[str, bool] = {}
         needs_op = 0
         ids = tuple(dict.fromkeys(request.ids))
@@ -521,7 +521,7 @@ class LicenseService:
         for index, checkout_id in enumerate(ids):
             seat = self._table.holding(checkout_id)
             if seat and seat.grant and seat.grant.count > 1:
-                backlog = backlog or self.replication.unconfirmed_records()
+                backlog = backlog or self.write_log.unconfirmed_records()
                 if backlog >= BACKLOG_LIMIT:
                     return ids[:index]
                 backlog += seat.grant.count
@@ -533,7 +533,7 @@ class LicenseService:
         """End these checkouts. Without a ``reason`` they were returned, so seats may linger."""
         if not ids:
             return [], []
-        seats, usage = self._holdings(now).released(ids, reason)
+        seats, usage = self._planner(now).released(ids, reason)
         for checkout_id in ids:
             self._ends.drop(checkout_id)
         for seat in seats:
@@ -549,13 +549,13 @@ class LicenseService:
             outlived(self._table, self.config, ids, wall_s=wall_s, grace_s=self._grace_s)
         )
 
-    def _holdings(self, now: float) -> Holdings:
-        return Holdings(
+    def _planner(self, now: float) -> WritePlanner:
+        return WritePlanner(
             config=self.config,
             rules=self.rules,
             table=self._table,
             groups=self._groups,
-            version=self.replication.next_version,
+            version=self.write_log.next_version,
             wall_s=self.config.wall_epoch_s + now,
         )
 
@@ -580,7 +580,7 @@ class LicenseService:
 
     def _op_of(self, record: Record) -> int:
         """The operation that wrote a record; 0 for older terms, which the barrier replicated."""
-        return record.version.op if record.version.term == self.replication.term else 0
+        return record.version.op if record.version.term == self.write_log.term else 0
 
 
 _LEASE_UNKNOWN = {

@@ -7,10 +7,10 @@ from dataclasses import field
 from typing import Literal
 
 from palclient.text.excerpt import as_word
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.problems import utc_text
 from palserver.model.requests import ADDRESS_MEMBER, Checkout
 from palserver.model.seats import Grant
-from palserver.model.values import fast_dataclass
 
 
 @fast_dataclass

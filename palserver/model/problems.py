@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import lru_cache
 
-from palserver.model.values import fast_dataclass
+from palserver.model.fast_dataclass import fast_dataclass
 
 
 @fast_dataclass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from palserver.model.values import fast_dataclass
+from palserver.model.fast_dataclass import fast_dataclass
 
 ADDRESS_MEMBER = "_address"
 

@@ -13,11 +13,11 @@ from functools import lru_cache
 from itertools import chain
 from typing import Any, NamedTuple
 
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.json_fields import from_json, to_json
 from palserver.model.limits import NUMBER_LIMIT
 from palserver.model.occupancy import Occupancy
 from palserver.model.timing import NEVER
-from palserver.model.values import fast_dataclass
 
 GROUP_DIGITS = 24
 _GROUP_START = '{"_group":"'

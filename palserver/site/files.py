@@ -30,7 +30,7 @@ from palclient.licenses.site_files import (
 )
 from palclient.text.diagnostics import Diagnostic
 from palserver import clock
-from palserver.licensing import license_file as licensing
+from palserver.licensing import license_check
 from palserver.licensing.lockout import find_closed
 from palserver.licensing.served_lines import licensed_lines
 from palserver.model.alerts import (
@@ -54,9 +54,9 @@ from palserver.site.tls import Certificate, RenewableContext, describe_chain, lo
 from palserver.wire.guard import Signer
 
 _REMEDIES = {
-    licensing.WRONG_HOST: "Start the server on the licensed machine, or send the output of"
+    license_check.WRONG_HOST: "Start the server on the licensed machine, or send the output of"
     " `palclient license hostid` to the publisher for a new license.",
-    licensing.BAD_SIGNATURE: RESTORE,
+    license_check.BAD_SIGNATURE: RESTORE,
 }
 _NOBODY = "The options file admits nobody. Correct it, and run `palserver reread`."
 _NO_RULES = (
@@ -219,7 +219,7 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
             advice="Use the complete license file for the server, as the publisher sent it.",
         )
     hostids = own_hostids(read)
-    if refused := licensing.objection(read, hostids):
+    if refused := license_check.objection(read, hostids):
         raise LicenseFileError(str(refused), advice=_REMEDIES.get(refused.code, ""))
     _check_etcd(read, settings)
     role, server = own_line(read, hostids, settings.node, running)

@@ -15,7 +15,7 @@ from palclient.licenses.judgment import RESTORE, Finding, Verdict, judge_files
 from palclient.licenses.line_choice import choose_as_0_3
 from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palclient.licenses.site_files import find_main, find_options, find_passed_over, read_licenses
-from palserver.licensing.license_file import BAD_SIGNATURE, objection
+from palserver.licensing.license_check import BAD_SIGNATURE, objection
 from palserver.site.machine import find_addresses, find_place, own_hostids
 from palserver.site.settings import Settings
 

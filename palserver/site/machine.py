@@ -14,7 +14,7 @@ from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.machine import machine_ids
-from palserver.licensing.license_file import WRONG_HOST
+from palserver.licensing.license_check import WRONG_HOST
 from palserver.model.addresses import DEFAULT_PORTS, is_loopback
 from palserver.model.alerts import Alert
 from palserver.model.roles import Role

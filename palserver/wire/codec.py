@@ -14,10 +14,10 @@ from dataclasses import replace
 from functools import partial
 
 from palserver.model import json_fields
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.limits import IDS_LIMIT, NAME_LIMIT, NUMBER_LIMIT, PARK_LIMIT_S, TEXT_LIMIT
 from palserver.model.problems import problem
 from palserver.model.requests import Checkout, ClientCall, Renew, Request, Return, Status, Usage
-from palserver.model.values import fast_dataclass
 
 Headers = Iterable[tuple[bytes, bytes]]
 """Names are in lower case, as in ASGI."""

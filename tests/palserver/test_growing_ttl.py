@@ -7,7 +7,7 @@ import ssl
 import pytest
 import trustme
 
-from palserver.licensing.lengthening import LENGTHENED_AT_ONCE
+from palserver.licensing.longer_ttl import LENGTHENED_AT_ONCE
 from palserver.model.requests import Renew, Usage
 from palserver.serving.growing_ttl import GrowingTtl
 from palserver.web import crowd

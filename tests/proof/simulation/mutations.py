@@ -722,7 +722,7 @@ _ALL = (
     ),
     Mutation(
         rule="first come, first served",
-        off=_attribute(allocation.Allocation, "_ahead", lambda *_: ()),
+        off=_attribute(allocation.Allocator, "_queued_ahead", lambda *_: ()),
         directed="line",
     ),
     Mutation(

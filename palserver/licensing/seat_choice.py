@@ -8,10 +8,10 @@ from itertools import chain, islice
 
 from palclient.licenses.versions import version_key
 from palserver.licensing.sharing import SUITE_PREFIX, group_name
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import LicensedLine, Span, covers, has_rivals, largest_order
 from palserver.model.requests import Checkout
 from palserver.model.seats import SeatRecord, Table, grant_of
-from palserver.model.values import fast_dataclass
 
 Move = tuple[SeatRecord, int]
 """A held seat, and the number of the free one that its holder gets in exchange.
@@ -61,7 +61,7 @@ class _Plan:
 
 
 @fast_dataclass
-class Choice:
+class SeatChoice:
     """The seats of one pool, for one checkout.
 
     Attributes:

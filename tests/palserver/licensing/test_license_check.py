@@ -11,7 +11,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import Signature, check_signature, new_key
 from palclient.licenses.file.templates import sign_license
-from palserver.licensing.license_file import (
+from palserver.licensing.license_check import (
     BAD_FILE,
     BAD_SIGNATURE,
     WRONG_HOST,

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from palclient.licenses.versions import version_key
 from palserver.licensing.option_rules import Holder
-from palserver.licensing.reservations import Lines
+from palserver.licensing.reservations import ReserveLines
 from palserver.licensing.seat_counts import SeatCounts
 from palserver.model.license_lines import Span, count_seats
 from palserver.model.requests import Checkout
@@ -33,7 +33,7 @@ class Offer(NamedTuple):
     kept: int = 0
 
 
-class Room:
+class FreeSeats:
     """The ``licensed`` seats of a pool, of which the held ones in ``own`` count as free."""
 
     def __init__(
@@ -47,7 +47,7 @@ class Room:
         self._feature = feature
         self._counts = counts if counts and counts.rules.reservations(feature) else None
         self._free = count_seats(licensed) - table.in_use(feature)
-        self._pending = Counter[Lines]()
+        self._pending = Counter[ReserveLines]()
         self._versions = {version_key(span.line.version) for span in licensed}
         self._by_version = Counter[tuple[int, ...]]()
         if len(self._versions) > 1:
@@ -95,12 +95,12 @@ class Room:
             above += self._by_version[older]
         return min(found, default=None)
 
-    def _count(self, version: str, lines: Lines, seats: int) -> None:
+    def _count(self, version: str, lines: ReserveLines, seats: int) -> None:
         self._free -= seats
         if len(self._versions) > 1:
             self._by_version[version_key(version)] -= seats
         if lines:
             self._pending[lines] += seats
 
-    def _lines_of(self, holder: Holder) -> Lines:
+    def _lines_of(self, holder: Holder) -> ReserveLines:
         return self._counts.rules.kind(self._feature, holder).reserves if self._counts else ()

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from operator import attrgetter
 
-from palserver.licensing.allocation import Claim
+from palserver.licensing.allocation import Allocation
 from palserver.licensing.borrowing import borrowed_until
 from palserver.licensing.lingering import LINGER_PREFIX, lingering_grant
 from palserver.licensing.option_rules import OptionRules
@@ -14,6 +14,7 @@ from palserver.licensing.queue import QUEUED_PREFIX
 from palserver.licensing.removal import REMOVED_PREFIX
 from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, is_guest
 from palserver.licensing.usage_log import UsageEvent, seat_event
+from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import LicensedLine, all_spans, covers, lines_at
 from palserver.model.node_config import NodeConfig
 from palserver.model.seats import (
@@ -26,13 +27,12 @@ from palserver.model.seats import (
     new_grant,
 )
 from palserver.model.timing import NEVER
-from palserver.model.values import fast_dataclass
 
 _until_s = attrgetter("until_s")
 
 
 @fast_dataclass
-class Holdings:
+class WritePlanner:
     """Plans one write with this ``version``, at ``wall_s``. Changes nothing."""
 
     config: NodeConfig
@@ -43,54 +43,63 @@ class Holdings:
     wall_s: float
 
     def granted(
-        self, claims: Sequence[Claim], ttl_s: float, *, notes_end: bool, lent_until: float = 0.0
+        self,
+        allocations: Sequence[Allocation],
+        ttl_s: float,
+        *,
+        notes_end: bool,
+        lent_until: float = 0.0,
     ) -> tuple[list[SeatRecord], list[UsageEvent], LicensedLine | None]:
         """Return the records of a new checkout, its own first; what to log; and its line.
 
         With ``notes_end`` the grant stores when this line ends: a later license may lack it. A loan
         lasts until ``lent_until`` at least.
         """
-        first = claims[0]
+        first = allocations[0]
         indexes = self._indexes(first.owner) + first.indexes
         line = self._line(first.request.feature, first.request.version, indexes)
         ends = line.until_s if line and notes_end else NEVER
-        until = min([self._borrowed_until(claim) for claim in claims])
+        until = min([self._borrowed_until(allocation) for allocation in allocations])
         until = until and max(until, lent_until)
         records: list[SeatRecord] = []
         usage = []
-        for claim in claims:
-            request = claim.request
+        for allocation in allocations:
+            request = allocation.request
             grant = new_grant(
                 request.id,
                 version=request.version,
                 count=request.count,
-                holder_json=encode_holder(request.client, claim.group, ends, request.ttl_s),
+                holder_json=encode_holder(request.client, allocation.group, ends, request.ttl_s),
                 ttl_s=ttl_s,
                 granted_at=self.wall_s,
                 nonce=request.nonce,
                 borrowed_until=until,
             )
-            records += self._taken(claim, grant)
-            records += [replace(seat, index=to, version=self.version) for seat, to in claim.moves]
-            seq, seats = records[0].seq, len(claim.indexes)
+            records += self._taken(allocation, grant)
+            records += [
+                replace(seat, index=to, version=self.version) for seat, to in allocation.moves
+            ]
+            seq, seats = records[0].seq, len(allocation.indexes)
             usage.append(seat_event("OUT", request.feature, grant, seq=seq, seats=seats))
         return records, usage, line
 
-    def _taken(self, claim: Claim, grant: Grant) -> tuple[SeatRecord, ...]:
-        feature, owner, version = claim.request.feature, claim.owner, self.version
-        if not claim.indexes:
+    def _taken(self, allocation: Allocation, grant: Grant) -> tuple[SeatRecord, ...]:
+        feature, owner, version = allocation.request.feature, allocation.owner, self.version
+        if not allocation.indexes:
             return (self.groups.guest_record(grant, feature, version, self.table.seq + 1),)
-        seats = self.table.granted(grant, feature, version, self._indexes(owner) + claim.indexes)
+        seats = self.table.granted(
+            grant, feature, version, self._indexes(owner) + allocation.indexes
+        )
         if owner is None:
             return seats
         # The new checkout is the largest of its group.
         return (*seats, self.groups.guest_record(grant_of(owner), feature, version, owner.seq))
 
-    def _borrowed_until(self, claim: Claim) -> float:
-        request = claim.request
+    def _borrowed_until(self, allocation: Allocation) -> float:
+        request = allocation.request
         if not request.for_s:
             return 0.0
-        lines = lines_at(all_spans(self.config.lines.get(request.feature, ())), claim.indexes)
+        lines = lines_at(all_spans(self.config.lines.get(request.feature, ())), allocation.indexes)
         return borrowed_until(request, lines, self.rules, self.wall_s)
 
     def released(
