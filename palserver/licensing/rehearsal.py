@@ -6,7 +6,7 @@ The real service decides, on a table of its own. So every rule is tried, also a 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import NamedTuple
 
 from palserver.licensing.lingering import is_lingering
@@ -26,12 +26,11 @@ class Denial(NamedTuple):
     detail: str
 
 
-@dataclass
 class _NoLog:
     """A `WriteLog` for decisions that are stored nowhere."""
 
-    term: int
-    next_version: Version
+    term = 1
+    next_version = Version(1, 1)
 
     def unconfirmed_records(self) -> int:
         return 0
@@ -42,7 +41,7 @@ def rehearse(config: NodeConfig, held: Iterable[SeatRecord], wall_s: float) -> d
 
     The holders ask in the order in which they came, so a limit denies the latest ones.
     """
-    table, log = Table(config.features, now=0.0), _NoLog(1, Version(1, 1))
+    table, log = Table(config.features, now=0.0), _NoLog()
     rules = rules_of(config.options, config.lines) if config.options else None
     config = replace(config, wall_epoch_s=wall_s)
     service = LicenseService(config, table, log, failover=0.0, now=0.0, rules=rules)

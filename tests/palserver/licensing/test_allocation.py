@@ -1,5 +1,7 @@
 """How many seats are granted, to whom, and under which line."""
 
+from dataclasses import replace
+
 import pytest
 
 from palserver.model.requests import Usage
@@ -164,3 +166,16 @@ def test_a_denial_names_the_first_day_of_a_line_that_has_not_started():
     master = Master("FEATURE A acme 1 permanent 1 START=17-feb-2030")
     assert master.take("1") == "not-started"
     assert "starts on 2030-02-17 in UTC" in master.body["detail"]
+
+
+def test_a_loan_lasts_until_its_end_by_a_clock_that_was_set_back():
+    """The borrower's file is valid until then, so the seat must not be granted again."""
+    master = Master("FEATURE A acme 1 permanent 1 BORROW")
+    master.take("1", for_s=7200)
+    master.wait(3600)
+    earlier = replace(master.config, wall_epoch_s=master.config.wall_epoch_s - 1800)
+    master.service.reconfigure(earlier, None)
+    master.wait(3600 + 900)
+    assert master.take("2", "bob") == "seats-taken"
+    master.wait(1800)
+    assert master.take("3", "bob") == 201
