@@ -303,6 +303,9 @@ class LeaseTable:
 
     def hold_granted(self, record: LeaseRecord, grant: Grant, sent_at: float) -> None:
         """Renew the seats that a master has granted to a lease that was taken out."""
+        if record.grant.is_local and record.touched_at < inf:
+            # Otherwise a user who has paused would lose the seat in the moment that it takes over.
+            record.touched_at = max(record.touched_at, sent_at)
         record.take(self._intern(grant), sent_at=sent_at)
         record.error = None
         self._revive(record, LeaseEvent.GRANTED)
