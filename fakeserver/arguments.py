@@ -8,9 +8,9 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
+from fakeserver.model.config import GRANTS
+from fakeserver.model.timing import DEFAULT_HEARTBEAT_S
 from palclient.formats.access_key import INI_KEY, is_sendable
-from palserver.model.node_config import GRANTS
-from palserver.model.timing import DEFAULT_HEARTBEAT_S
 
 
 def add_triad_arguments(parser: argparse.ArgumentParser) -> None:

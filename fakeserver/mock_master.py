@@ -28,13 +28,13 @@ from fakeserver.model.events import (
     Tick,
 )
 from fakeserver.model.peer_messages import Message
+from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl
 from fakeserver.node.inactive import node_info
 from fakeserver.node.node import Node
 from palclient.formats.servername import parse_servername
 from palserver.model.node_config import NodeConfig
 from palserver.model.requests import ClientCall, Status
 from palserver.model.roles import Role
-from palserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl
 from palserver.wire import codec
 
 SERVERS = "27000@lic1,27000@lic2,27000@lic3"

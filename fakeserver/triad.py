@@ -17,11 +17,12 @@ from fakeserver.fake_node import POLL_S, SETTLE_S, FakeNode, is_serving, newest_
 from fakeserver.faults.catalog import read_fault, with_id
 from fakeserver.faults.partition import Partition
 from fakeserver.model.errors import FakeTriadError
+from fakeserver.model.timing import DEFAULT_HEARTBEAT_S
 from fakeserver.runtime.journal import Entry, Journal, merged
 from fakeserver.runtime.log_follower import LogFollower
 from palclient.formats.access_key import INI_KEY, is_sendable
 from palserver.model.roles import ROLES
-from palserver.model.timing import DEFAULT_HEARTBEAT_S, LONG_AGO
+from palserver.model.timing import LONG_AGO
 
 
 class NotServing(FakeTriadError, TimeoutError):

@@ -10,17 +10,18 @@ from pathlib import Path
 from typing import Any
 
 from fakeserver.backends.memory import describe_shortage
-from fakeserver.model.config import Settings, check_loopback
+from fakeserver.model.config import GRANTS, Settings, check_loopback
 from fakeserver.model.errors import FakeTriadError
+from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl, default_ttl_s
 from fakeserver.runtime.license_source import read_options
 from palclient import __version__
 from palclient.errors import LicenseFileError
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine
 from palserver.model.addresses import is_loopback
-from palserver.model.node_config import GRANTS, REPLICATED
+from palserver.model.node_config import REPLICATED
 from palserver.model.roles import Role
-from palserver.model.timing import DEFAULT_HEARTBEAT_S, DEFAULT_INTERVAL_S, check_ttl, default_ttl_s
+from palserver.model.timing import DEFAULT_INTERVAL_S
 
 StrPath = str | os.PathLike[str]
 LicenseFiles = StrPath | Sequence[StrPath]
@@ -266,7 +267,7 @@ def loopback_note(license_file: str) -> str:
 
 def options_problems(options_file: str | None, license_file: str | None) -> list[str]:
     """Return the problems of the nodes' options file, and what they do not enforce of both."""
-    from palserver.licensing.served_lines import not_enforced
+    from fakeserver.model.license_files import not_enforced
 
     try:
         read = read_triad(license_file) if license_file else None

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from fakeserver.model.peer_messages import Heartbeat, Message
+from fakeserver.model.roles import OTHER_ROLES
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.roles import Role
 from palserver.model.timing import LONG_AGO, NEVER
@@ -183,5 +184,5 @@ def detector_at_start(role: Role, heartbeat_s: float, failover_s: float) -> Fail
         role=role,
         heartbeat_s=heartbeat_s,
         failover_s=failover_s,
-        peers={other: Peer() for other in role.others},
+        peers={other: Peer() for other in OTHER_ROLES[role]},
     )

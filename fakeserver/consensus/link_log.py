@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from fakeserver.consensus.failure_detector import FailureDetector
 from fakeserver.model.events import DebugLine, JournalLine
+from fakeserver.model.roles import OTHER_ROLES
 from palserver.model.digests import PARTS, differing_parts
 from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role
@@ -28,7 +29,7 @@ class LinkLog:
     def begin(self, detector: FailureDetector, now: float) -> list[DebugLine]:
         """Log all connections, without those to a node that was never heard."""
         self._logged = {
-            other: None if detector.was_heard(other) else False for other in self._role.others
+            other: None if detector.was_heard(other) else False for other in OTHER_ROLES[self._role]
         }
         self._differing = {}
         line = DebugLine(text=f"CONNECTED, master is {self._hosts[self._role]}")
@@ -55,7 +56,7 @@ class LinkLog:
         """Log the connections that changed, given the nodes that are alive."""
         changed = {
             other: other in alive
-            for other in self._role.others
+            for other in OTHER_ROLES[self._role]
             if (other in alive) is not self._logged[other]
         }
         self._logged |= changed
@@ -66,5 +67,5 @@ class LinkLog:
 
     def end(self, detector: FailureDetector, now: float) -> list[DebugLine]:
         """Log that the quorum is lost."""
-        heard = [other for other in self._role.others if detector.heard_recently(other, now)]
+        heard = [other for other in OTHER_ROLES[self._role] if detector.heard_recently(other, now)]
         return [*self.update(heard), DebugLine(text="Lost quorum")]

@@ -34,6 +34,7 @@ from fakeserver.model.peer_messages import (
     VoteAsk,
     VoteReply,
 )
+from fakeserver.model.roles import OTHER_ROLES
 from palserver.model.digests import digest_configuration
 from palserver.model.node_config import FLEXNET, NodeConfig
 from palserver.model.roles import Role
@@ -194,7 +195,7 @@ class Replica:
         """
         self._foreign[ask.sender] = ask.cluster
         leads = isinstance(ask, Append) or (isinstance(ask, Heartbeat) and ask.leading)
-        is_majority = all(self._foreign.get(each) == ask.cluster for each in self.role.others)
+        is_majority = all(self._foreign.get(each) == ask.cluster for each in OTHER_ROLES[self.role])
         if leads and is_majority and self.state is ReplicaState.FOLLOWING:
             self._halt(
                 f"The state here belongs to cluster {self.ballot.cluster!r}; the {ask.sender.value}"
@@ -511,7 +512,7 @@ class Replica:
             hears=self.detector.answering(now),
             configuration=self.configuration,
         )
-        self.out += [PeerSend(to=other, message=message) for other in self.role.others]
+        self.out += [PeerSend(to=other, message=message) for other in OTHER_ROLES[self.role]]
 
     def _log_links(self, now: float) -> None:
         """Note which nodes are alive; a master logs the changes (T14), and only a master (T6)."""

@@ -13,6 +13,7 @@ from itertools import chain, islice
 from fakeserver.consensus.durable_state import BARRIER_OP
 from fakeserver.model.lineage import Lineage, extended
 from fakeserver.model.peer_messages import Append, AppendReply, HeartbeatReply
+from fakeserver.model.roles import OTHER_ROLES
 from palserver.model.roles import Role
 from palserver.model.seats import Record, SeatRecord, Version
 from palserver.model.timing import LONG_AGO
@@ -66,7 +67,7 @@ class Replication:
         self.next_version = Version(self.term, BARRIER_OP + 1)
         self.committed = 0
         self.newest_acked_sent_at = LONG_AGO
-        self.followers = {other: Follower() for other in role.others}
+        self.followers = {other: Follower() for other in OTHER_ROLES[role]}
         self._role = role
         self._cluster = cluster
         self._lineage = lineage

@@ -14,7 +14,7 @@ from fakeserver.model.events import PeerSend
 from fakeserver.model.lineage import Lineage, agreement, position
 from fakeserver.model.peer_messages import TableAsk, TableReply
 from palserver.model.roles import Role
-from palserver.model.seats import FRESH, Record, Table
+from palserver.model.seats import FRESH, Record, Table, Version
 
 NEWER_LIMIT = 1_000
 """The most local records in one request. A node with more to drop fetches the whole table."""
@@ -85,7 +85,7 @@ class TableSource:
         older = [record for record in known if record and record.version <= ask.since]
         return Snapshot(
             number=ask.number,
-            records=(*older, *table.records_since(ask.since)),
+            records=(*older, *_records_since(table, ask.since)),
             lineage=lineage,
             used_at=now,
         )
@@ -115,7 +115,7 @@ class TableFetch:
         self._number = number
         self._received = 0
         self._since = agreement(durable.lineage, lineage)
-        self._newer = durable.table.records_since(self._since) if self._since != FRESH else ()
+        self._newer = _records_since(durable.table, self._since) if self._since != FRESH else ()
         if self._since == FRESH or len(self._newer) > NEWER_LIMIT:
             self._since, self._newer = FRESH, ()
         self._table = durable.table
@@ -162,3 +162,8 @@ class TableFetch:
             return Table(self._durable.features, now=now)
         # A copy of 100,000 seats takes 0.1 s. Most nodes lack little, which comes in one piece.
         return self._durable.table if in_place else self._durable.table.without(self._newer)
+
+
+def _records_since(table: Table, since: Version) -> tuple[Record, ...]:
+    """The records that are newer than ``since``."""
+    return tuple([record for record in table.records() if record.version > since])

@@ -10,6 +10,7 @@ from fakeserver.consensus.failure_detector import FailureDetector
 from fakeserver.consensus.voting_rules import Candidacy, Verdict
 from fakeserver.model.events import JournalLine, PeerSend
 from fakeserver.model.peer_messages import VoteAsk, VoteReply
+from fakeserver.model.roles import OTHER_ROLES
 from palserver.model.roles import Role
 from palserver.model.timing import LONG_AGO, NEVER
 
@@ -133,7 +134,7 @@ class Voting:
             asked_term=asked_term,
             has_history=self._durable.has_history(self._role),
         )
-        self._durable.out += [PeerSend(to=other, message=ask) for other in self._role.others]
+        self._durable.out += [PeerSend(to=other, message=ask) for other in OTHER_ROLES[self._role]]
         self._durable.out.append(JournalLine(name="stood", facts={"term": asked_term}))
 
     def count(self, vote: VoteReply, now: float) -> tuple[VoteReply, ...] | None:

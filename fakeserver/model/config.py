@@ -7,9 +7,15 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from palserver.model.addresses import is_loopback
-from palserver.model.node_config import REPLICATED
+from palserver.model.node_config import FLEXNET, REPLICATED
 from palserver.model.roles import ROLES
 from palserver.model.timing import DEFAULT_INTERVAL_S, failover_s
+
+DEFAULT_VENDOR = "palisade"
+"""The vendor daemon of a triad without a license file."""
+
+GRANTS = (REPLICATED, FLEXNET)
+"""At a change of master, the next one knows the grants (G2), or it starts empty (G5, E9)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from fakeserver.model.config import DEFAULT_VENDOR
 from palclient.errors import ConfigError
+from palclient.licenses import enforcement
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import SigningKey, new_key
+from palclient.licenses.options.reader import OptionsFile, check_options
 from palclient.text.lexical import comparable_host
 from palserver.licensing.license_check import BAD_FILE, Objection
-from palserver.model.node_config import DEFAULT_VENDOR
 
 MISMATCH_LINES = ("License File SERVER line order mismatch.", "Using alphabetical order")
 """Written to the debug log when the files disagree on the order (T11)."""
@@ -100,3 +102,16 @@ def format_license(
         for feature in unsigned.features:
             lines[feature.line - 1] += f" SIGN={publisher.sign_for(unsigned, feature)}"
     return "\n".join([*lines, ""])
+
+
+def not_enforced(license_file: LicenseFile | None, options: OptionsFile | None) -> list[str]:
+    """What the files say and no server enforces, beyond their ``problems``: for the log."""
+    found = []
+    if license_file is not None:
+        name = license_file.path or "license file"
+        found += [f"{name}, {each}" for each in enforcement.check_license_enforced(license_file)]
+    if options is not None:
+        problems = enforcement.check_options_enforced(options, license_file)
+        problems += check_options(options, license_file) if license_file else ()
+        found += [f"{options.path or 'options file'}, {each}" for each in problems]
+    return found

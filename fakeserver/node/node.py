@@ -270,7 +270,8 @@ class Node:
 
     def _log(self, usage: Iterable[UsageEvent]) -> None:
         for event in usage:
-            self._replica.out += [events.DebugLine(text=event.text), self._report(event.members)]
+            line = events.DebugLine(text=event.text)
+            self._replica.out += [line, self._report(_report_members(event))]
 
     def _report(self, members: Mapping[str, object]) -> events.ReportLine:
         about = {**self._node_info, "term": self._replica.ballot.term, **members}
@@ -351,3 +352,18 @@ def _option_rules(config: NodeConfig, options: OptionsFile | None) -> OptionRule
     # A node without an options file does not load this.
 
     return rules_of(options, config.lines)
+
+
+def _report_members(event: UsageEvent) -> Mapping[str, object]:
+    """The members of the report log's line."""
+    reason = {"reason": event.reason} if event.reason else {}
+    return {
+        "event": event.word,
+        "id": event.checkout.id,
+        "feature": event.feature,
+        "version": event.checkout.version,
+        "count": event.checkout.count,
+        "holder": event.holder,
+        **reason,
+        **event.details,
+    }

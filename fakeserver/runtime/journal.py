@@ -12,9 +12,9 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from fakeserver.model.config import DEFAULT_VENDOR
 from fakeserver.runtime.clock import wall_s
 from palserver.model.json_fields import to_json
-from palserver.model.node_config import DEFAULT_VENDOR
 from palserver.model.problems import utc_second_text
 from palserver.model.timing import NEVER
 

@@ -9,14 +9,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import date
 
-from fakeserver.model.config import Settings
+from fakeserver.model.config import DEFAULT_VENDOR, Settings
 from fakeserver.runtime.clock import wall_epoch_s
 from palclient.errors import LicenseFileError
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palserver.model.addresses import named
 from palserver.model.license_lines import LicensedLine, last_day
-from palserver.model.node_config import DEFAULT_VENDOR, NodeConfig
+from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role
 
 
@@ -55,7 +55,7 @@ def read_license(settings: Settings) -> LicenseSource:
     if settings.license_file is None:
         return LicenseSource(config=config)
     # Loaded only by nodes with a license file.
-    from fakeserver.model.license_files import places, triad_objection
+    from fakeserver.model.license_files import not_enforced, places, triad_objection
     from palclient.licenses import enforcement
     from palclient.licenses.file.reader import read_license_file
     from palserver.licensing import license_check, served_lines
@@ -69,7 +69,7 @@ def read_license(settings: Settings) -> LicenseSource:
         "file": read.path,
         "problems": [str(problem) for problem in read.problems],
         "not_served": [f"line {line}: {reason}" for line, reason in not_served],
-        "not_enforced": served_lines.not_enforced(read, None),
+        "not_enforced": not_enforced(read, None),
     }
     lines = served_lines.licensed_lines(read)
     signed = settings.credentials.license_text

@@ -15,7 +15,6 @@ from palclient.licenses.enforcement import not_served
 from palclient.licenses.file.feature_lines import parse_date
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import Entitlement, enabled_packages, entitlements
-from palclient.licenses.options.reader import OptionsFile, check_options
 from palclient.licenses.rivals import find_rivalries
 from palclient.text.lexical import is_number
 from palserver.licensing.borrowing import DEFAULT_BORROW_S
@@ -69,19 +68,6 @@ def unserved_features(license_file: LicenseFile) -> frozenset[str]:
     names = {line.name for line in license_file.features if line.line in unserved}
     names.update(each.name for each in entitlements(license_file) if each.line.line in unserved)
     return frozenset(names)
-
-
-def not_enforced(license_file: LicenseFile | None, options: OptionsFile | None) -> list[str]:
-    """What the files say and no server enforces, beyond their ``problems``: for the log."""
-    found = []
-    if license_file is not None:
-        name = license_file.path or "license file"
-        found += [f"{name}, {each}" for each in enforcement.check_license_enforced(license_file)]
-    if options is not None:
-        problems = enforcement.check_options_enforced(options, license_file)
-        problems += check_options(options, license_file) if license_file else ()
-        found += [f"{options.path or 'options file'}, {each}" for each in problems]
-    return found
 
 
 def _source(license_file: LicenseFile, number: int, *, strict: bool) -> str:

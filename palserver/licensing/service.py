@@ -50,7 +50,7 @@ LICENSE_ENDED = "LICENSE ENDED"
 NOW_BORROWED = "NOW BORROWED"
 NOW_A_LEASE = "NOW A LEASE"
 
-BUSY = problem("overloaded", "Thousands of seats wait for a second node.", retry_after_s=0.05)
+BUSY = problem("overloaded", "Thousands of seats wait to be stored.", retry_after_s=0.05)
 
 
 class WriteLog(Protocol):
@@ -138,12 +138,6 @@ class LicenseService:
         self._table.resize(config.features)
         self._counts = None
         self._count_seats()
-
-    def remove(
-        self, feature: str, user: str, host: str | None = None, *, force: bool = False, now: float
-    ) -> Decision:
-        """Free all seats of a user in one decision; see `remove_ids`."""
-        return self.remove_ids(self.ids_of(feature, user, host), force=force, now=now)
 
     def ids_of(self, feature: str, user: str, host: str | None) -> list[str]:
         """Return the checkouts of a user, on ``host`` or (None) on any. Scans the table."""

@@ -70,21 +70,6 @@ class UsageEvent:
             lines.append(f"The denial of {who} stands for {others} of any name at that address")
         return lines
 
-    @property
-    def members(self) -> Mapping[str, object]:
-        """The members of the report log's line."""
-        reason = {"reason": self.reason} if self.reason else {}
-        return {
-            "event": self.word,
-            "id": self.checkout.id,
-            "feature": self.feature,
-            "version": self.checkout.version,
-            "count": self.checkout.count,
-            "holder": self.holder,
-            **reason,
-            **self.details,
-        }
-
 
 def request_event(
     word: Literal["OUT", "DENIED", "QUEUED", "DEQUEUED"],

@@ -10,10 +10,7 @@ from palserver.model.license_lines import LicensedLine
 from palserver.model.roles import Role
 from palserver.model.timing import DEFAULT_INTERVAL_S
 
-DEFAULT_VENDOR = "palisade"
-"""The vendor daemon of a triad without a license file."""
-
-REPLICATED, FLEXNET = GRANTS = ("replicated", "flexnet")
+REPLICATED, FLEXNET = "replicated", "flexnet"
 """What happens to grants when mastership moves.
 
 Replicated: the next master knows them (G2). FLEXnet: it starts empty and grants at once (G5, E9).

@@ -15,13 +15,6 @@ class Role(Enum):
     # Members are singletons. Enum's own hash runs in Python at every dict lookup.
     __hash__ = object.__hash__
 
-    @property
-    def others(self) -> tuple[Role, ...]:
-        """The two other roles, in order."""
-        return _OTHERS[self]
-
 
 ROLES = tuple(role.value for role in Role)
 """The names of the roles, in order."""
-
-_OTHERS = {role: tuple(other for other in Role if other is not role) for role in Role}

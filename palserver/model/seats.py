@@ -247,10 +247,6 @@ class Table:
         seats = chain.from_iterable([seats.values() for seats in self._seats.values()])
         return (*seats, *[dead for dead, _ in self._dead.values()])
 
-    def records_since(self, since: Version) -> tuple[Record, ...]:
-        """The records that are newer than ``since``."""
-        return tuple([record for record in self.records() if record.version > since])
-
     def known(self, record: Record) -> Record | None:
         """What this table has about the same seat or id."""
         if isinstance(record, DeadId):

@@ -8,9 +8,6 @@ NEVER = math.inf
 LONG_AGO = -math.inf
 HOUR_S = 3600.0
 
-DEFAULT_HEARTBEAT_S = 0.1
-"""The real time between two heartbeats of a fake triad."""
-
 DEFAULT_INTERVAL_S = 20.0
 """HEARTBEAT_INTERVAL of a license file that does not set it (T10)."""
 
@@ -29,7 +26,7 @@ LEASE_SHARE = 0.95
 One clock 2 % fast and another 2 % slow leave 0.98 / 1.02 = 0.96 of it.
 """
 
-_SILENCE_SHARE = 0.646
+SILENCE_SHARE = 0.646
 """What is left of a lease's ttl, at least, when its renewal fails because the master is gone."""
 
 
@@ -52,30 +49,10 @@ def smallest_ttl_s(failover_s: float) -> float:
     smallest solution is the smallest of the three.
     """
     return min(
-        failover_s / (_SILENCE_SHARE - 3 / 12),
-        (failover_s + 2) / (_SILENCE_SHARE - 1 / 12),
-        (failover_s + 7) / _SILENCE_SHARE,
+        failover_s / (SILENCE_SHARE - 3 / 12),
+        (failover_s + 2) / (SILENCE_SHARE - 1 / 12),
+        (failover_s + 7) / SILENCE_SHARE,
     )
-
-
-def default_ttl_s(heartbeat_s: float, interval_s: float = DEFAULT_INTERVAL_S) -> float:
-    """The smallest ttl that outlives a failover, rounded up to whole milliseconds."""
-    return math.ceil(smallest_ttl_s(failover_s(heartbeat_s, interval_s)) * 1000) / 1000
-
-
-def check_ttl(ttl_s: float, heartbeat_s: float, interval_s: float = DEFAULT_INTERVAL_S) -> None:
-    """Raise ValueError, with the numbers, for a ttl that a failover can outlast."""
-    failover = failover_s(heartbeat_s, interval_s)
-    # One attempt at the old master, two probe periods, and the spread of renewals in time.
-    search_s = min(5.0, ttl_s / 12) + 2 * min(0.5, ttl_s / 24) + min(1.0, ttl_s / 12)
-    left_s = _SILENCE_SHARE * ttl_s
-    if left_s < failover + search_s:
-        raise ValueError(
-            f"ttl_s={ttl_s:g} is too short for heartbeat_s={heartbeat_s:g}: a lease has"
-            f" {left_s:.3f} s left when its renewal fails, and finding the new master can take"
-            f" {failover + search_s:.3f} s (failover {failover:.3f} s, search {search_s:.3f} s)."
-            f" Use at least ttl_s={default_ttl_s(heartbeat_s, interval_s):g}."
-        )
 
 
 def lease_ttl_s(asked_s: float, *, ttl_s: float, failover_s: float) -> float:

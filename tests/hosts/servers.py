@@ -17,9 +17,9 @@ from typing import Any, Self
 
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.license_files import written_license
+from fakeserver.model.timing import default_ttl_s
 from fakeserver.runtime.journal import Journal, merged, read_entries
 from palserver.model.roles import ROLES
-from palserver.model.timing import default_ttl_s
 from tests.children import clean_environment
 from tests.hosts.machines import Machine, Network
 

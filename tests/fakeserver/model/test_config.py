@@ -8,8 +8,9 @@ from dataclasses import asdict
 import pytest
 
 from fakeserver.model.config import Settings, check_loopback
+from fakeserver.model.timing import check_ttl, default_ttl_s
 from palserver.model.addresses import named
-from palserver.model.timing import check_ttl, default_ttl_s, failover_s
+from palserver.model.timing import failover_s
 
 SETTINGS = Settings(
     role="secondary",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fakeserver.model.events import Answer, Effect, Event
+from fakeserver.model.roles import OTHER_ROLES
 from fakeserver.node.node import SERVED_AT_ONCE
 from palserver.model.limits import PARK_LIMIT_S
 from palserver.model.parking import CALLS_LIMIT, MasterHint, ParkedRequests
@@ -26,7 +27,7 @@ NOBODY = MasterHint(master=None, master_term=0, quorum=True, retry_s=0.1)
 def triad_without_master() -> VirtualTriad:
     """Return a triad whose primary was master of term 1 and was just killed."""
     triad = VirtualTriad()
-    triad.start(*PRIMARY.others, PRIMARY)
+    triad.start(*OTHER_ROLES[PRIMARY], PRIMARY)
     assert triad.run_until_serving(0.1) is PRIMARY
     triad.run(0.5)
     triad.crash(PRIMARY)

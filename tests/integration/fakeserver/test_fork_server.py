@@ -30,7 +30,7 @@ from fakeserver.backends.parent_death import SpawnerThread
 from fakeserver.backends.subprocess_node import SubprocessNode
 from fakeserver.http.ports import Port
 from fakeserver.model.config import Settings
-from palserver.model.timing import default_ttl_s
+from fakeserver.model.timing import default_ttl_s
 from tests.children import wait_until
 from tests.privileges import as_nobody
 

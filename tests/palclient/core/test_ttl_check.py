@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from fakeserver.model.timing import default_ttl_s
 from palclient.core.ttl_check import check_fit, least_ttl_s, outlasts
-from palserver.model.timing import default_ttl_s
 from palserver.model.timing import failover_s as failover_of
 from tests.palclient.core.script import electing, master
 from tests.palclient.core.virtual_renewal import VirtualRenewer

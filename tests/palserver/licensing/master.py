@@ -102,9 +102,10 @@ class Master:
         self.ask(Renew(ids=ids))
         return [name for name, result in self.body["results"].items() if "ttl_s" in result]
 
-    def remove(self, *args, **more):
+    def remove(self, feature, user, host=None, *, force=False):
         """Return how many checkouts were removed, and how many stay borrowed."""
-        decision = self.service.remove(*args, **more, now=self.now)
+        ids = self.service.ids_of(feature, user, host)
+        decision = self.service.remove_ids(ids, force=force, now=self.now)
         self._write(decision.records, decision.usage)
         return {name: len(entries) for name, entries in decision.reply.body.items()}
 

@@ -2,11 +2,12 @@
 
 import pytest
 
+from fakeserver.model.license_files import not_enforced
 from palclient import cli, read_license_file, read_options_file
 from palclient.licenses.file import packages
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.templates import sign_license
-from palserver.licensing.served_lines import licensed_lines, not_enforced, not_served
+from palserver.licensing.served_lines import licensed_lines, not_served
 from tests.palserver.licensing.master import HEAD
 
 LINE = "INCREMENT A acme 1.0 permanent 2 "

@@ -35,6 +35,7 @@ from fakeserver.model.events import (
     Tick,
 )
 from fakeserver.model.peer_messages import Message
+from fakeserver.model.roles import OTHER_ROLES
 from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.node.node import Node
 from palserver.model.node_config import NodeConfig
@@ -171,7 +172,7 @@ class VirtualTriad:
 
     def isolate(self, role: Role) -> None:
         """Cut both links of a node."""
-        for other in role.others:
+        for other in OTHER_ROLES[role]:
             self.cut(role, other)
 
     def heal(self) -> None:
