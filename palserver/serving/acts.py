@@ -1,4 +1,4 @@
-"""Record what an administrator does, at the server where it is asked."""
+"""Record an administrator's commands in the list of events, at the server where they are given."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ DETAIL_LIMIT = 2_000
 
 
 def recording(execute: Execute, events: EventLog) -> Execute:
-    """Return a function that also notes the acts among the commands.
+    """Return ``execute`` wrapped, so that each command in `ACTS` is recorded with its outcome.
 
-    It takes the further argument ``by``: the ``user``, ``host`` and ``address`` of whoever asks.
-    That is not passed on, since a server of 0.2.0 in the triad would refuse it.
+    The wrapper takes the further argument ``by``: the ``user``, ``host`` and ``address`` of whoever
+    asks. That is not passed on, since a server of 0.2.0 in the triad would refuse it.
     """
 
     async def record(command: str, given: Mapping[str, Any]) -> Mapping[str, object]:
@@ -41,6 +41,7 @@ def recording(execute: Execute, events: EventLog) -> Execute:
 def _outcomes(
     act: Event, arguments: Mapping[str, Any], result: Mapping[str, Any]
 ) -> Iterator[Event]:
+    """Yield the events for a command that has succeeded; a removal has one for each checkout."""
     forced = " (forced)" if arguments.get("force") else ""
     if act.kind == "remove":
         detail = f"Freed by {who(act._asdict()) or 'the administrator'}{forced}."
@@ -56,5 +57,5 @@ def _outcomes(
 
 
 def _text(text: str) -> str:
-    """The name of a file can have bytes that are no text, which SQLite would refuse."""
+    """Return text that SQLite can store. The name of a file can have bytes that are no text."""
     return printable(text.replace("\n", " "), limit=DETAIL_LIMIT)

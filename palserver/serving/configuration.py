@@ -1,4 +1,4 @@
-"""Turn the settings and files of a server into what the pure parts need."""
+"""Turn a server's settings and files into its `NodeConfig` and its `Guard`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def with_clock(config: NodeConfig, trust: ClockTrust) -> NodeConfig:
 
 
 def node_config(settings: Settings, files: Files) -> NodeConfig:
-    """Return what the license service works with. Clock, cluster id and heartbeats follow."""
+    """Return what the license service works with. `with_clock` adds the state of the clock."""
     read = files.license
     return NodeConfig(
         role=files.role,

@@ -30,22 +30,26 @@ log = logging.getLogger("palserver")
 
 
 class DiskWatch:
-    """Reads the files of a node, and keeps its notices about them. One call at a time.
+    """Compares a server's files on disk with those in force, and keeps the warnings about that.
+
+    Otherwise a bad edit would show only at the next restart. Make one call at a time.
 
     Attributes:
-        plan: What the last `read` has found.
-        found: What the files of that would serve.
+        plan: What a reread and a restart would put in force, as of the last `read`.
+        found: What the server would serve after that reread.
         notes: What the files of the last `read` would warn of, beyond their own alerts.
     """
 
     def __init__(self, node: Node, read: Read) -> None:
-        self._node, self._read = node, read
+        self._node = node
+        self._read = read
         self._place = find_place(node.files.server, node.settings.listen)
         self._memory = OptionsMemory(node.settings.state_dir)
         self._seen: object = None
         self._retry_at = NEVER
         self._etcd_member = node.files.etcd_member
-        self._unread, self._unread_since = "", NEVER
+        self._unread = ""
+        self._unread_since = NEVER
         self._alerts: list[Alert] = []
         self.plan = Plan(node.files, node.files, {}, {})
         self.notes: list[Alert] = []
@@ -62,7 +66,8 @@ class DiskWatch:
 
     def adopt(self, files: Files, *, is_forced: bool = False) -> None:
         """Note that the files of the last `read` are in force."""
-        self._served, self._outlook = (files, self.found), files.outlook
+        self._served = (files, self.found)
+        self._outlook = files.outlook
         self._memory.note(files, forgets=is_forced)
         note_served(self._node.settings.state_dir, files.license_paths)
         self._lost = list(self._memory.alerts(files))
@@ -84,7 +89,8 @@ class DiskWatch:
         """Return the files on disk, without putting them in force. Raises PalError."""
         node = self._node
         self._seen = await self._fingerprint()
-        self._retry_at, self._outlook = clock.elapsed_s() + RETRY_S, node.files.outlook
+        self._retry_at = clock.elapsed_s() + RETRY_S
+        self._outlook = node.files.outlook
         try:
             self.plan, self.found = await asyncio.to_thread(self._load, self._read)
             files = self.plan.reread
@@ -114,7 +120,8 @@ class DiskWatch:
             _check_place(self._node.files, plan.reread)
         if plan.reread.refusal:
             raise plan.reread.refusal
-        notes, config = self._list_notes(plan), plan.restart.settings.config
+        notes = self._list_notes(plan)
+        config = plan.restart.settings.config
         if config != self._node.settings.config:
             text = (
                 f"The running server does not read {config}, nor would it after a restart. Start it"
@@ -139,7 +146,10 @@ class DiskWatch:
         return [*self._check_next_start(plan), *self._memory.alerts(plan.reread)]
 
     def _check_next_start(self, plan: Plan) -> list[Alert]:
-        files, settings, texts = plan.restart, plan.restart.settings, []
+        """Return a warning for each change that only a restart applies, or that would fail it."""
+        files = plan.restart
+        settings = plan.restart.settings
+        texts = []
         if (place := find_place(files.server, self._node.settings.listen)) != self._place:
             texts.append(
                 f"The new host or port of the SERVER line, {place[1] or ''}@{place[0]}, applies"
@@ -162,7 +172,8 @@ class DiskWatch:
     def _publish(self, alerts: list[Alert], unread: str = "") -> None:
         """Set the notices. ``unread`` names what has changed on disk without harm."""
         now = clock.elapsed_s()
-        self._alerts, self._unread = alerts, unread
+        self._alerts = alerts
+        self._unread = unread
         self._unread_since = min(self._unread_since, now) if unread else NEVER
         if now >= self._unread_since + GRACE_S:
             text = (
@@ -174,6 +185,7 @@ class DiskWatch:
 
 
 def _unfit(cause: str) -> Alert:
+    """Return the warning that the files on disk are unusable or harmful, for this cause."""
     text = (
         f"The files on disk would not start the same server. {cause} The old files are still in"
         " force; `palserver reread` has the details."
@@ -182,6 +194,7 @@ def _unfit(cause: str) -> Alert:
 
 
 def _check_place(old: Files, new: Files) -> None:
+    """Raise ConfigError for a change of the SERVER lines that a running server cannot follow."""
     has_moved = place_of(old.server) != place_of(new.server)
     if old.license.is_triad != new.license.is_triad or (has_moved and old.role != new.role):
         raise ConfigError(

@@ -1,4 +1,8 @@
-"""The default ttl grows with a site, so that leases last until all desktops have reconnected."""
+"""Lengthen the default ttl on a large site, so that no lease ends while clients reconnect.
+
+After a restart or a failover, each desktop needs a new TLS handshake before it can renew. With
+thousands of desktops, the last leases would end before their turn.
+"""
 
 from __future__ import annotations
 
@@ -9,22 +13,31 @@ from palserver.model.alerts import Alert
 from palserver.model.timing import smallest_ttl_s
 
 LIMIT_S = 600.0
-"""Clients renew after a third of this, and give up a connection that was idle for longer."""
+"""The longest grown ttl.
+
+Clients renew after a third of this, and give up a connection that was idle for longer.
+"""
 
 STEP_S = 60.0
-"""Each step writes all held seats again."""
+"""The ttl grows in steps of this size, since each change writes all held seats again."""
 
 RESTART_S = 10.0
 """The least outage that is allowed for."""
 
 COST_IN_HANDSHAKES = 3
-"""With its connection and renewal a desktop takes 1.3. The rest is for attempts that time out."""
+"""The time that is allowed for each desktop, as a multiple of one handshake.
+
+With its connection and its renewal, a desktop takes 1.3. The rest is for attempts that time out.
+"""
 
 log = logging.getLogger("palserver")
 
 
 class GrowingTtl:
-    """What the desktops of a server need. ``is_given``: ``--ttl`` is set, so nothing grows.
+    """Works out the ttl that a server's desktops need.
+
+    ``is_given`` says that ``--ttl`` is set. The ttl then does not grow, and only the warning is
+    left.
 
     Attributes:
         grown_s: The ttl of leases where it is longer than the configured one; else 0.
@@ -37,7 +50,10 @@ class GrowingTtl:
         self.alerts: list[Alert] = []
 
     def follow(self, handshakes_s: float, *, ttl_s: float, failover_s: float) -> None:
-        """Note the time for a handshake with each desktop. ``ttl_s`` is the configured ttl."""
+        """Adjust the ttl to ``handshakes_s``, the time for one handshake with every desktop.
+
+        ``ttl_s`` is the configured ttl.
+        """
         outage_s = max(failover_s, RESTART_S) + COST_IN_HANDSHAKES * handshakes_s
         needed_s = smallest_ttl_s(outage_s) if handshakes_s else 0.0
         enough_s = STEP_S * math.ceil(needed_s / STEP_S)

@@ -31,10 +31,14 @@ _CONFIRM = "If this is meant, `palserver reread --force` ends this warning."
 
 
 class LateHarm:
-    """Keeps these warnings of a node. The confirmed keys are in the state folder."""
+    """Keeps a server's warnings about holders who would be denied, and about changed signers.
+
+    The publishers' keys that count as confirmed are in ``signers.json`` in the state folder.
+    """
 
     def __init__(self, node: Node) -> None:
-        self._node, self._path = node, node.settings.state_dir / NAME
+        self._node = node
+        self._path = node.settings.state_dir / NAME
         self._denied: dict[str, Denial] = {}
         self._confirmed: dict[str, list[str]] = {}
         with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
@@ -42,11 +46,13 @@ class LateHarm:
             self._confirmed = {feature: list(map(str, keys)) for feature, keys in stored}
 
     async def find_denied(self, files: Files) -> dict[str, Denial]:
-        """Return the holders whom these files would deny, and those in force do not.
+        """Return the holders whom these files would deny, although the files in force do not.
 
-        Those of a standing warning are tried again, so that only a correction ends it.
+        The holders of a standing warning are tried again, so that only a correction ends it.
         """
-        old, held, wall_s = self._node.config, list(self._node.held()), clock.wall_s()
+        old = self._node.config
+        held = list(self._node.held())
+        wall_s = clock.wall_s()
         new = replace(old, features=files.features, lines=files.lines, options=files.options)
         if new == old and not self._denied:
             return {}
@@ -59,7 +65,7 @@ class LateHarm:
         }
 
     def foresee(self, denied: Mapping[str, Denial], signers: Signers) -> list[Alert]:
-        """Return the warnings for the administrator, which name holders, unlike standing ones."""
+        """Return the warnings for a command's result. Unlike standing ones, they name holders."""
         return [*_describe(denied, names=True), *self._check_keys(signers)]
 
     def adopt(self, files: Files, denied: Mapping[str, Denial], *, is_forced: bool) -> None:

@@ -1,4 +1,12 @@
-"""Serve one term: decide at once, store all that was decided in one batch, then answer."""
+"""Serve one term: decide on each request at once, store the decisions in batches, then answer.
+
+A decision changes the table in memory at once, so the next request already sees the seat as taken.
+But no client hears of a decision before the store has confirmed it. If the server dies or is
+deposed in between, the next master lacks only grants that no client has received.
+
+Each decision that changes seats is an *operation*, and has the next number of the term. A reply
+names in `Decision.needs_op` the operation that must be stored before it may leave.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +38,7 @@ LEAST_TTL_S = 1.0
 """The least ttl that a client can ask for: a shorter lease may end while its grant is stored."""
 
 GATHER_TURNS = 3
-"""Turns of the event loop from the answer to a client to the decision on its next request."""
+"""How many turns of the event loop lie between an answer and that client's next decision."""
 
 UNSTORED = problem(
     "electing",
@@ -48,10 +56,15 @@ Pending = asyncio.Future[Outcome]
 
 
 class Master:
-    """The license service of a term, and the `WriteLog` of that service.
+    """This server during one term: it runs the license service, and stores what that decides.
 
-    The table is ahead of the store by the unwritten records, so both are discarded if a write
-    fails. ``publish`` gets each change and event once it is stored.
+    The table is ahead of the store by the unwritten records. So if a write fails, the term ends,
+    and the next one begins with a new `Master` and the table that the store has. ``publish`` gets
+    each change and event once it is stored.
+
+    Attributes:
+        next_version: The version that the next operation gets. With `unconfirmed_records`, this is
+            the `WriteLog` that the service needs.
     """
 
     def __init__(
@@ -64,7 +77,9 @@ class Master:
         self.term = term.number
         self.next_version = Version(term.number, 1)
         self.is_read_only = term.is_read_only
-        self._store, self._table, self._publish = store, term.table, publish
+        self._store = store
+        self._table = term.table
+        self._publish = publish
         self._loop = asyncio.get_running_loop()
         self._stored_op = 0
         self._records: list[Record] = []
@@ -98,14 +113,15 @@ class Master:
             request = replace(request, ttl_s=LEAST_TTL_S)
         decision = self.service.serve(request, waited_s=waited_s, now=clock.elapsed_s())
         if decision.reply.status == HTTPStatus.CONFLICT:
-            # A denial is final (G6), so it must not count seats that may never be stored.
+            # A client takes a denial as final, and asks no other server. So the denial waits for
+            # all earlier operations: it must not count seats that may never be stored.
             decision = replace(decision, needs_op=self.next_version.op - 1)
         if decision.usage and decision.reply.status >= HTTPStatus.BAD_REQUEST:
             decision = self._causes.added_to(decision, self.next_version.op)
         self.submit(decision, answer)
 
     def submit(self, decision: Decision, answer: Pending) -> None:
-        """Carry out a decision that the service has just made."""
+        """Apply a decision that the service has just made, and answer now or after its write."""
         if not self.is_read_only:
             self._apply(decision.records, decision.usage)
         if self.is_read_only or decision.needs_op <= self._stored_op:
@@ -142,7 +158,8 @@ class Master:
     def tick(self, config: NodeConfig, grown_ttl_s: float = 0.0) -> None:
         """Follow the wall clock of ``config`` and the grown ttl, and forget old returned ids."""
         if abs(config.safe_epoch_s - self._scheduled_by) > JUMP_S:
-            # Borrowed seats end at other times.
+            # The wall clock has jumped, and borrowed seats end by that clock. A new service
+            # schedules their ends again.
             self.service = self._new_service(config)
             self._schedule_expiry()
         self.service.config = config
@@ -161,7 +178,10 @@ class Master:
         self._has_work.set()
 
     async def run(self) -> None:
-        """Write and answer until the term ends. Raises StoreError."""
+        """Write batches and send their answers until the term ends. Raises StoreError.
+
+        A request that still waits then is told to ask again, and that it may have had its effect.
+        """
         self._schedule_expiry()
         try:
             while self._store.is_master() and (self._records or not self._is_ending):
@@ -184,17 +204,21 @@ class Master:
                 await asyncio.sleep(0)
 
     async def _write_batch(self) -> None:
+        """Store what was decided since the last batch, and send the replies that waited."""
         records, changes, events = self._records, self._changes, self._events
         self._records, self._changes, self._events = [], [], []
         last_op = self.next_version.op - 1
         if records:
             await self._store.write(records)
         self._publish(changes, events)
+        # The write may have taken so long that another server is master by now. A reply from here
+        # could promise a seat that the successor has freed.
         if not self._store.is_master():
             self._is_ending = True
             return
         self._stored_op = last_op
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for answer, decision in waiting:
             if decision.needs_op > last_op:
                 self._waiting.append((answer, decision))
@@ -202,6 +226,7 @@ class Master:
                 answer.set_result(decision.reply)
 
     def _apply(self, records: Sequence[Record], events: Sequence[UsageEvent]) -> None:
+        """Change the table as one operation, and add the records and events to the next batch."""
         if records:
             self._changes += [(self._table.known(record), -1) for record in records]
             self._changes += [(record, 1) for record in records]
@@ -214,6 +239,7 @@ class Master:
         self._schedule_expiry()
 
     def _would_write(self, request: Request) -> bool:
+        """Whether a request is a new checkout or a return, which a read-only term refuses."""
         if isinstance(request, Checkout):
             return not self._table.holding(request.id)
         return isinstance(request, Return)
@@ -231,6 +257,7 @@ class Master:
         )
 
     def _schedule_expiry(self) -> None:
+        """Set the timer for the next seat that expires, unless it is set for an earlier time."""
         due = self.service.next_expiry
         if due < self._expiry_at and not self.is_read_only:
             if self._expiry is not None:

@@ -18,9 +18,10 @@ class StoreError(PalError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Term:
-    """A mastership.
+    """A period in which this server is master, with the seats that it starts from.
 
     Attributes:
+        number: Goes into each reply. Clients ignore a master with a lower one than they have seen.
         table: The stored seats, dated by `clock.elapsed_s`. The master changes it from now on.
         is_read_only: The store cannot write. Held seats are renewed, and nothing else changes.
     """
@@ -32,11 +33,20 @@ class Term:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """What a store knows of its cluster now: the members of the status reply.
+    """What a store knows of its cluster now, for the status reply.
 
-    ``cause`` says why nobody serves, unless that is just the absence of the other servers.
-    ``advice`` is what should be improved some day; unlike an alert, it calls nobody.
-    ``has_other_keys`` is whether the access keys of this server differ from the master's.
+    Attributes:
+        cluster: The id by which clients tell this pool of seats from another one.
+        term: The number of the latest term.
+        master: The role of the server that is master, if one is known.
+        quorum: Whether enough servers are present to have a master.
+        cause: Why nobody serves, unless that is just the absence of the other servers.
+        hears: The roles of the other servers that are present.
+        failover_s: How long it can take until a lost master has a successor.
+        heartbeat_interval_s: The HEARTBEAT_INTERVAL that is in effect.
+        alerts: What needs the administrator's attention now.
+        advice: What should be improved some day; unlike an alert, it calls nobody.
+        has_other_keys: Whether the access keys of this server differ from the master's.
     """
 
     cluster: str
@@ -53,7 +63,9 @@ class View:
 
 
 class Store(Protocol):
-    """Hands out terms, and stores their records. Used on one event loop.
+    """Tells a server when it is master, and stores the seat records that it writes then.
+
+    It is used on one event loop.
 
     Attributes:
         on_change: Set by the server. The store calls it when `view` or `is_master` has changed.
@@ -74,7 +86,10 @@ class Store(Protocol):
         """
 
     def is_master(self) -> bool:
-        """Whether the last term lasts. Asked before each decision and answer; does not block."""
+        """Whether the term from the last `lead` still lasts.
+
+        It is asked before each decision and each answer, and does not block.
+        """
 
     def view(self) -> View:
         """Return what is known of the cluster. Asked for each answer; does not block."""

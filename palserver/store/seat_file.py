@@ -43,11 +43,15 @@ SPARE_BYTES = 64 * 1024
 RESTORED_TERMS = 1_000
 """Skipped after a restore from a backup: clients ignore a term below one that they have seen."""
 
-TERM_S, CLOCK_TERMS_LIMIT = 120, 8_000_000
-"""A new term is at least the file's age in these units, within the range that ``seq`` has room for.
+TERM_S = 120
+"""A new term is at least the file's age in these units.
 
-A machine that is reset to a snapshot has an old mark too, so only the clock can tell.
+A machine that is reset to a snapshot has an old ``seats.mark`` too, so only the clock can tell that
+clients have seen later terms.
 """
+
+CLOCK_TERMS_LIMIT = 8_000_000
+"""The highest term that the clock can cause. A grant's number, ``seq``, has room for it."""
 
 PRUNED_AT_ONCE = 100
 LOCKED_S = 1.0
@@ -91,7 +95,7 @@ class SeatFile:
         self.term = term
 
     def adopt(self, cluster: str, term: int) -> None:
-        """Continue another cluster after this term. Raises sqlite3.Error."""
+        """Take over a triad's cluster id and term, for its clients. Raises sqlite3.Error."""
         self.cluster, self.term = cluster, max(self.term, term)
         with self._db:
             self._db.execute("UPDATE cluster SET id = ?, term = ?", (self.cluster, self.term))
@@ -115,7 +119,8 @@ class SeatFile:
 
     def write(self, records: Sequence[Record]) -> None:
         """Write records in one transaction, and flush it. Raises sqlite3.Error."""
-        seats, returned = [], []
+        seats = []
+        returned = []
         for record in records:
             content = to_json(record_to_json(record)).encode("ascii")
             if isinstance(record, DeadId):
@@ -143,6 +148,7 @@ class SeatFile:
         os.close(self._mark)
 
     def _read_mark(self) -> Version | None:
+        """Return the version of the last commit, by ``seats.mark``; None without that file."""
         try:
             term, op = map(int, self._mark_path.read_bytes().split())
         except FileNotFoundError:
@@ -152,6 +158,7 @@ class SeatFile:
         return Version(term, op)
 
     def _read_cluster(self) -> tuple[str, int]:
+        """Return the cluster id and the last term. A new file gets its tables first."""
         (version,) = self._db.execute("PRAGMA user_version").fetchone()
         if version > SCHEMA_VERSION:
             raise ConfigError(
@@ -185,6 +192,7 @@ class SeatFile:
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
+        """Turn an error into a ConfigError that tells a damaged file from an unusable disk."""
         try:
             yield
         except ConfigError:

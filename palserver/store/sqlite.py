@@ -76,6 +76,7 @@ class SqliteStore:
         self._retry = asyncio.get_running_loop().call_later(RETRY_S, self._try_new_term)
 
     def _try_new_term(self) -> None:
+        """Test the disk by storing a new term. If that works, end the read-only one."""
         try:
             self._file.begin_term()
         except sqlite3.Error:
@@ -83,5 +84,6 @@ class SqliteStore:
             return
         log.info("%s can be written again.", self._file.path)
         self._view = replace(self._view, term=self._file.term, alerts=())
-        self._retry, self._is_master = None, False
+        self._retry = None
+        self._is_master = False
         self.on_change()

@@ -1,1 +1,57 @@
-"""Three license servers that elect a master and share their seat table through etcd."""
+"""Three license servers that elect a master and share their seat table through etcd.
+
+    primary (master)        secondary (standby)       tertiary (never serves)
+    grants the seats        follows the table         follows the table
+      |   triad.db            ^   triad.db              ^   triad.db: its copy of the table
+      v writes                | watches                 | watches
+    +---------------------------------------------------------------------------------+
+    | etcd   live/servers/*   a key for each running server; ends with its etcd lease |
+    |        live/master      the master key; ends with the master's etcd lease       |
+    |        table/held/*     a row for each checkout                                 |
+    |        table/mark       the id of the last write to the table                   |
+    +---------------------------------------------------------------------------------+
+
+The servers agree only through etcd, a store that confirms a write when two of its three members
+have it. In this package a *lease* is etcd's: a timer that its owner must keep renewing, or else
+etcd deletes the keys that are attached to it. A *term* is the time from one election until that
+master stops serving. A *round* is one pass of a server's loop, at least every 0.75 s: it renews its
+lease, reads who is present, and acts on that.
+
+Why two masters cannot both grant a seat:
+
+1. One server has the master key. It takes the key in a transaction that fails if the key or the
+   table has changed since its last read (`Session.elect`).
+2. A client hears of a grant only after etcd has stored it (`serving.master`), and etcd stores it
+   only if the writer still has the master key and knows the last write (`Replica._commit`). This is
+   the *fence*. A master that was frozen or cut off may believe that it is still master, but its
+   write fails, and its client gets no seat.
+3. A server runs for master only when its table has the last write (`Election._is_candidate`). So it
+   knows each seat that its predecessors have granted.
+4. The renewal of a seat usually writes nothing, so the fence cannot stop it. An old master could go
+   on renewing a seat that the new master lets expire and grants again. So a master stops by its own
+   clock before its lease can end (`Election.is_master`), and a successor waits until that time has
+   surely passed (`Session.vacant_at`). The successor then gives each held seat a whole ttl.
+5. An etcd that is new or restored from a snapshot has forgotten grants. Each server compares etcd
+   with its own copy (`Lineage.contains`), and nobody serves until the server with the latest copy
+   has written that back (`Replica.repair`). This is a *repair*.
+
+Only step 4 needs clocks, and only that their speeds are within 2 % of the true one.
+docs/explanation/triad.md lists the cases in which use can still exceed the license.
+tests/proof/real_triad runs this code under faults, also with single safeguards removed.
+
+Where to change what:
+
+    the server        node (the `Node` of a triad), store (its `Store`, and the rounds),
+                      configuration (flags and license), prefix (which folder in etcd)
+    who is master     election (the decisions), session (the lease and the master key),
+                      roster (who is present, and in which role)
+    the seats         replica (load, follow, write, repair), rows (their form in etcd, merging),
+                      lineage (which writes a table has), local_copy (triad.db),
+                      growth (from one server to three, and back)
+    warnings          alerts (uncounted seats), absent_servers, snapshot_reset, clocks,
+                      health and versions (of etcd)
+    administration    administration (commands), relay (to the other servers), password,
+                      history_copies (the usage history)
+    etcd's client     etcd (requests, retries), gateway (HTTP), background_loop
+    etcd's members    own_member (``--with-etcd``), member_config, membership, certificates
+"""

@@ -1,4 +1,4 @@
-"""What a triad warns of when seats may be uncounted, or were. No I/O."""
+"""The warnings of a triad about seats that it may not be counting, or did not count. No I/O."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ from palserver.triad.lookout import Lookout
 from palserver.triad.roster import Roster
 
 SHOWN_S = 24 * HOUR_S
+"""How long a warning about a past event stays."""
 
 _JOIN = "Start it with the license for three, --etcd and its old state folder."
 
 
 def repair_alerts(roster: Roster, meta: Meta, wall_s: float) -> Iterator[str]:
-    """Say that etcd lacks seats, or has lacked them."""
+    """Warn while etcd is being repaired, and for a day afterwards."""
     if roster.repairer:
         yield "etcd lacks seats: it is new or restored. A server is writing its copy."
     if wall_s < meta.repaired_s + SHOWN_S:
@@ -28,7 +29,10 @@ def repair_alerts(roster: Roster, meta: Meta, wall_s: float) -> Iterator[str]:
 
 
 def waiting_cause(roster: Roster, names: Mapping[str, str], lookout: Lookout) -> str:
-    """Say for whom the first election waits, and on whose word; empty for nobody."""
+    """Say for which servers the first election waits, and who has said that they have seats.
+
+    The result is empty if it waits for nobody.
+    """
     if not roster.awaited:
         return ""
     answers = [lookout.answers[each] for each in roster.awaited if each in lookout.answers]
@@ -44,7 +48,7 @@ def waiting_cause(roster: Roster, names: Mapping[str, str], lookout: Lookout) ->
 def growth_alerts(
     roster: Roster, names: Mapping[str, str], lookout: Lookout, wall_s: float
 ) -> Iterator[str]:
-    """Warn of seats that a single server may have granted."""
+    """Warn of absent servers, and of seats that a former single server may have granted."""
     if cause := waiting_cause(roster, names, lookout):
         yield cause
     for server in roster.absent if roster.head.mark.token else ():

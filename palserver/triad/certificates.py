@@ -1,4 +1,7 @@
-"""An authority for etcd alone: whoever has a certificate from it can change the seat table."""
+"""Make the certificates for etcd's members, and the authority that signs them.
+
+The authority is for etcd alone: whoever has a certificate from it can change the seat table.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +67,8 @@ def _issue(host: str, issuer: x509.Name, signer: Key) -> bytes:
 
 
 def _builder(subject: x509.Name, key: Key, issuer: x509.Name) -> x509.CertificateBuilder:
-    now, public = datetime.now(UTC), key.public_key()
+    now = datetime.now(UTC)
+    public = key.public_key()
     builder = x509.CertificateBuilder(issuer, subject, public, x509.random_serial_number())
     builder = builder.not_valid_before(now - timedelta(days=1)).not_valid_after(now + LIFETIME)
     return builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)

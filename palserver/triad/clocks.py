@@ -1,7 +1,7 @@
-"""The servers of a triad tell each other the time, through etcd.
+"""The servers of a triad tell each other the time through etcd, so that a wrong clock is noticed.
 
 A stored time says nothing about when it was written. So it counts only for a server that has seen
-it appear, and each server writes its time again for a newcomer.
+it appear, and each server writes its time again for a newcomer. `ClockTrust` judges the times.
 """
 
 from __future__ import annotations
@@ -19,42 +19,53 @@ CLOCKS = LIVE + "clocks/"
 VERSION = 1
 
 PRECISION_S = 15.0
+"""The longest delay with which a time still counts, and the least change that is told at once."""
+
 REPEAT_S = 300.0
 
 
 class Clocks:
-    """The clocks of a triad, as one server sees them. Servers of release 0.2 tell none.
+    """Publishes this server's clock, and reads the clocks of the others.
+
+    Servers of release 0.2 publish none.
 
     Attributes:
-        own: The server keeps it current; None until it has.
+        own: This server's clock, which `TriadNode` keeps current; None until it has set it.
         seen: The clock of each server, while it is present.
     """
 
     def __init__(self, etcd: Etcd, session: Session) -> None:
-        self._etcd, self._session = etcd, session
+        self._etcd = etcd
+        self._session = session
         self.own: Epochs | None = None
         self.seen: dict[str, Epochs] = {}
         self._revision = 0
-        self._asked_at = self._told_at = LONG_AGO
+        self._asked_at = LONG_AGO
+        self._told_at = LONG_AGO
         self._told = Epochs(LONG_AGO, LONG_AGO)
         self._told_leases: set[int] = set()
 
     def note(self, asked_at: float) -> None:
-        """Take the new times from the read that the session has just made."""
-        now, entries = clock.elapsed_s(), self._session.entries
+        """Take the new times from the session's last read, which began at ``asked_at``."""
+        now = clock.elapsed_s()
+        entries = self._session.entries
         told = {k.removeprefix(CLOCKS): e for k, e in entries.items() if k.startswith(CLOCKS)}
         self.seen = {server: each for server, each in self.seen.items() if server in told}
         for server, entry in told.items():
-            # Not by a changed value: a restored snapshot brings an old one back.
+            # A time is new if it was written since the last read, and that read was recent. A
+            # changed value would not show that: a restored snapshot brings an old value back.
             if entry.changed > self._revision and now - self._asked_at <= PRECISION_S:
                 with suppress(ValueError, TypeError, KeyError):
                     times = json.loads(entry.value)
                     self.seen[server] = Epochs._make(times[name] - now for name in Epochs._fields)
-        self._revision, self._asked_at = self._session.revision, asked_at
+        self._revision = self._session.revision
+        self._asked_at = asked_at
 
     async def tell(self, server: str) -> None:
         """Write this server's time, if another may not know it. Raises EtcdError."""
-        own, now, session = self.own, clock.elapsed_s(), self._session
+        own = self.own
+        now = clock.elapsed_s()
+        session = self._session
         leases = {each.lease for key, each in session.entries.items() if key.startswith(SERVERS)}
         if own is None or session.has_twin or not session.lease:
             return
@@ -65,4 +76,6 @@ class Clocks:
             await self._etcd.transact([self._etcd.put(CLOCKS + server, value, session.lease)])
             # A write that was slow has told a time that is long past.
             if clock.elapsed_s() - now <= PRECISION_S:
-                self._told, self._told_at, self._told_leases = own, now, leases
+                self._told = own
+                self._told_at = now
+                self._told_leases = leases

@@ -1,4 +1,4 @@
-"""What follows for a server of a triad from its flags and its license."""
+"""Derive from the flags and the license what a triad's server needs: times, ids, etcd's client."""
 
 from __future__ import annotations
 
@@ -47,7 +47,10 @@ log = logging.getLogger("palserver")
 
 
 def lease_s(license_file: LicenseFile) -> int:
-    """Return how long a silent server counts as present (T10)."""
+    """Return the length of a server's lease in etcd: how long a silent server counts as present.
+
+    A HEARTBEAT_INTERVAL of n seconds gives 3n + (n - 1) seconds, as FLEXnet documents.
+    """
     if license_file.servers[0].heartbeat_interval_s is None:
         return DEFAULT_LEASE_S
     interval_s = max(1, license_file.heartbeat_interval_s)
@@ -66,7 +69,11 @@ def with_ttl(settings: Settings, license_file: LicenseFile) -> Settings:
 
 
 def compared_ttl_s(settings: Settings, license_file: LicenseFile) -> float:
-    """Return the ttl in the digest of the files: by default that of 0.2, so that the two agree."""
+    """Return the ttl that goes into the digest of the files.
+
+    Its default is the one of release 0.2. With today's, old and new servers would warn during an
+    upgrade that their files differ.
+    """
     default_s = math.ceil(timing.smallest_ttl_s(lease_s(license_file) + 3.5))
     return settings.ttl or max(DEFAULT_TTL_S, float(default_s))
 
@@ -81,6 +88,7 @@ def presence_of(files: Files, name: str = "", digests: str = "") -> Presence:
     places = [
         f"{each.port or 0}@{quote(m, safe='')}" for each, m in zip(lines, machines, strict=True)
     ]
+    # Lines that are still equal are told apart by a "+" for each earlier one.
     servers = [place + "+" * places[:index].count(place) for index, place in enumerate(places)]
     by_host = sorted(zip([(e.host.lower(), e.port or 0) for e in lines], servers, strict=True))
     return Presence(
@@ -127,7 +135,8 @@ def find_members(settings: Settings, files: Files) -> tuple[Member, list[Member]
 
 def member_certificates(settings: Settings, files: Files) -> tuple[Path, Path, Path]:
     """Return the authority, certificate and key for ``--with-etcd``. Raises ConfigError."""
-    own, folder = find_members(settings, files)[0], find_certificates(files.license)
+    own = find_members(settings, files)[0]
+    folder = find_certificates(files.license)
     ca = settings.etcd_ca or folder / CA_FILE
     cert = settings.etcd_cert or folder / own.certificate_file
     for path in (ca, cert):
@@ -142,6 +151,7 @@ def member_certificates(settings: Settings, files: Files) -> tuple[Path, Path, P
 
 
 def _read_urls(settings: Settings, files: Files) -> list[str]:
+    """Return the URLs of etcd's members. Raises ConfigError."""
     if settings.with_etcd:
         return [each.url() for each in find_members(settings, files)[1]]
     urls = list(
@@ -190,7 +200,10 @@ def find_certificates(license_file: LicenseFile) -> Path:
 
 
 def _certificates(settings: Settings, files: Files) -> tuple[Path | None, Path | None, Path | None]:
-    """Return those of the flags, or else those of ``etcd-certificates`` beside the license."""
+    """Return the authority, certificate and key for etcd.
+
+    They come from the flags, or else are the files of ``etcd-certificates`` beside the license.
+    """
     if settings.with_etcd:
         return member_certificates(settings, files)
     folder = find_certificates(files.license)

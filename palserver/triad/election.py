@@ -1,7 +1,7 @@
-"""Who is master: when a server stands, when it yields, and how long its term lasts.
+"""Decide when this server becomes master, how long it serves, and when it gives way.
 
-A master serves only until a deadline that each round moves on, and etcd accepts its writes only
-while it has the master key.
+`Session` makes the requests to etcd that these decisions need. The docstring of the package shows
+how the conditions here work together to prevent a double grant.
 """
 
 from __future__ import annotations
@@ -23,20 +23,26 @@ from palserver.triad.session import Session
 from palserver.triad.watches import Watch
 
 PRIMARY_FIRST_S = 3.0
-"""How long the secondary leaves an election to the primary (T3)."""
+"""How long the secondary holds back, so that the primary wins an election if it can."""
 
 THIRD_FIRST_S = 5.0
-"""How long two servers leave the first election for the third, which may bring seats."""
+"""How long two servers delay a triad's first election for the third, which may bring seats."""
 
 
 class Election:
-    """One server's part in the elections. In each round its store calls `follow`, and then `act`.
+    """One server's part in the elections.
+
+    In each round, `EtcdStore` calls `update_term` with what it has read from etcd, and then `act`.
+    The order matters: the server has stopped serving before `act` gives the master key away.
 
     Attributes:
-        table_watch: Keeps ``replica`` current; it must rest while this server has the key.
+        table_watch: Keeps ``replica`` current on a standby. It holds the replica's lock, so it must
+            be stopped before this server writes.
         wake: Begins the next round now.
-        fence: While a term lasts, the condition under which etcd accepts its writes.
-        valid_until: Until when ``roster`` can be relied on.
+        fence: The condition under which etcd accepts the writes of this server's term: that the
+            master key is still the one that it has taken. None while it has no term.
+        valid_until: Until when this server's lease surely lasts, by `clock.elapsed_s`. After that,
+            ``roster`` may be outdated and another server may be master.
     """
 
     def __init__(
@@ -50,32 +56,47 @@ class Election:
         table_watch: Watch,
         wake: Callable[[], None],
     ) -> None:
-        self.session, self.replica, self.roster = session, replica, roster
-        self.health, self.lookout, self.table_watch, self.wake = health, lookout, table_watch, wake
+        self.session = session
+        self.replica = replica
+        self.roster = roster
+        self.health = health
+        self.lookout = lookout
+        self.table_watch = table_watch
+        self.wake = wake
         self.fence: Json | None = None
         self.valid_until = LONG_AGO
         self._wanted: asyncio.Future[Term] | None = None
         self._repair: asyncio.Task[None] | None = None
         self._is_read_only = False
-        self._eligible_since = self._behind_since = NEVER
+        self._eligible_since = NEVER
+        self._behind_since = NEVER
 
     @property
     def is_master(self) -> bool:
-        """Whether this server may decide and answer now."""
+        """Whether this server may decide and answer now.
+
+        The deadline is checked at each call, and not by a timer. A process that was frozen can find
+        a client's renewal before it runs its next round. It must not confirm that: a successor may
+        have freed the seat meanwhile.
+        """
         return self.fence is not None and clock.elapsed_s() < self.valid_until
 
     @property
     def is_standby(self) -> bool:
-        """Whether this server neither has a term nor repairs."""
+        """Whether this server neither has a term nor is repairing etcd."""
         return self.fence is None and self._repair is None
 
     def next_term(self) -> asyncio.Future[Term]:
-        """End the last term, and stand for another one until the result is there or cancelled."""
-        self.fence, self._wanted = None, asyncio.get_running_loop().create_future()
+        """End the present term, and return a future for this server's next one.
+
+        The server is a candidate until the future has its result or is cancelled.
+        """
+        self.fence = None
+        self._wanted = asyncio.get_running_loop().create_future()
         return self._wanted
 
     def end_term(self) -> None:
-        """Serve and write no more."""
+        """Stop serving and writing at once. The master key stays until it is released or lost."""
         self.fence = None
 
     def close(self) -> None:
@@ -86,17 +107,26 @@ class Election:
 
     def follow(self, roster: Roster) -> None:
         """Extend or end the term, by the roster that the session has just read."""
-        self.roster, self.valid_until = roster, self.session.valid_until
+        self.roster = roster
+        self.valid_until = self.session.valid_until
         self._behind_since = (
             min(self._behind_since, clock.elapsed_s()) if roster.repairer else NEVER
         )
+        # A master needs the key, a second server for a quorum, and a table that lacks nothing.
+        # While another server has seats that etcd has lost, they would look free here.
         is_held = self.session.holds_key and roster.peers and not roster.repairer
+        # A term is writable or read-only as a whole, so it also ends when etcd fills up or has room
+        # again.
         if not is_held or self._must_yield or self._is_read_only != self.health.is_full:
             self.end_term()
 
     async def act(self) -> None:
-        """Take the master key, give it up, or watch its holder. Raises EtcdError."""
-        session, roster = self.session, self.roster
+        """Take this round's step: run for master, release the key, or observe its holder.
+
+        Raises EtcdError.
+        """
+        session = self.session
+        roster = self.roster
         token = roster.head.mark.token
         if self._repair:
             if self._repair.done():
@@ -111,60 +141,95 @@ class Election:
         elif self._is_candidate():
             await self._stand()
         elif not roster.master and token == session.token != session.released:
+            # This server was the last master, has lost its key, and does not run again. It says
+            # that it has stopped, so that the successor need not wait for a whole lease.
             await session.release()
 
     @property
     def _must_yield(self) -> bool:
+        """Whether this server must not keep the master key, or owes it to the primary."""
         roster = self.roster
         if not roster.may_hold_key:
             return True
-        # Nobody else could be elected while etcd is full.
+        # With PRIMARY_IS_MASTER the primary takes over when it is back. But a repair must end
+        # first. And an election is a write: if etcd is full, nobody could follow this master, and
+        # held seats would no longer be renewed.
         is_wanted_back = roster.own.primary_is_master and roster.is_primary_ready
         return is_wanted_back and not roster.repairer and not self.health.is_full
 
     def _is_candidate(self) -> bool:
-        roster, session, now = self.roster, self.session, clock.elapsed_s()
+        """Whether this server may run for master now, to serve or to repair."""
+        roster = self.roster
+        session = self.session
+        now = clock.elapsed_s()
         token = roster.head.mark.token
         is_wanted = self._wanted is not None and not self._wanted.done()
+        # That the master key is absent is not enough: its last holder may not know that yet, and
+        # still be serving. `Session.vacant_at` says how long to wait.
         is_free = session.holds_key or session.is_vacant(token)
         if not (is_wanted and is_free and roster.peers and roster.may_hold_key):
             self._eligible_since = NEVER
             return False
         if roster.repairer:
-            # A restored etcd may not know the last master, which serves until its own deadline.
+            # `is_free` proves nothing here:
+            # 1. A server becomes master after a snapshot of etcd was taken.
+            # 2. etcd is restored from the snapshot, and so knows nothing of that master.
+            # 3. The master has not reached etcd since, and serves until its own deadline.
+            # A quick repair would let a second master begin beside it. So wait for a whole lease,
+            # unless the last master was this very server: in this run, or as a single server.
             copied = self.replica.head
             was_last = copied.mark.token == session.token or not copied.meta.servers
             return was_last or now >= self._behind_since + session.lease_s
         self._eligible_since = min(self._eligible_since, now)
+        # Without a token, this is the first election of the triad.
         if not token and not self._may_found(now - self._eligible_since):
             return False
         is_second = roster.role is Role.SECONDARY and (roster.is_primary_ready or not token)
         if is_second and not session.holds_key and now < self._eligible_since + PRIMARY_FIRST_S:
             return False
+        # A standby whose watch is behind lacks the last grants, and would grant those seats again.
         return self.replica.stored is not None and self.replica.head.mark == roster.head.mark
 
     def _may_found(self, waited_s: float) -> bool:
-        """Whether the triad may begin with an empty table."""
-        roster, lookout = self.roster, self.lookout
+        """Whether a new triad may elect its first master, with an empty table.
+
+        A site that grows from one server to three has seats on the old server. If the two new
+        servers began without it, they would grant those seats a second time. So they wait for any
+        server that one of them has seen with a seat table. If the third server is just absent, they
+        ask it for its status first, and give it a few seconds to join.
+        """
+        roster = self.roster
+        lookout = self.lookout
         if roster.awaited or not lookout.with_table.isdisjoint(roster.own.servers):
             return False
         return not roster.absent or (lookout.has_looked and waited_s >= THIRD_FIRST_S)
 
     async def _stand(self) -> None:
-        """Begin a term, or a repair."""
-        session, replica, own, found = self.session, self.replica, self.roster.own, self.roster.head
+        """Try to take the master key, and then begin a term or a repair."""
+        session = self.session
+        replica = self.replica
+        own = self.roster.own
+        found = self.roster.head
+        # A full etcd cannot store an election. The holder of the key goes on under its old term
+        # number, and only renews the held seats.
         if self.health.is_full:
             if session.holds_key and not self.roster.repairer:
                 self._begin(is_read_only=True)
             return
         await self.table_watch.stop()
+        # Clients ignore a master whose term is below one that they have seen. After a restore the
+        # local copy knows a later term than etcd, and if the copy is from a backup too, clients
+        # know still later ones.
         term = max(found.mark.term, replica.head.mark.term) + 1
-        # The table of a single server was never in etcd.
+        # A copy that names no servers is the table of a single server. It was never in etcd, so its
+        # repair is no sign of a restore.
         is_restored = self.roster.repairer and replica.head.meta.servers
         if is_restored:
             term = max(term, replica.head.term_after_restore(clock.wall_s()))
         head = found.elected(term, own.servers, clock.wall_s(), replica.head.meta)
-        # Who only repairs has no history, unless it was a single server.
+        # A usage report warns if it lacks the history of a listed master. A server that only
+        # restores etcd grants nothing, so it is not listed. A former single server is listed, since
+        # it has granted seats before.
         if own.history and not is_restored:
             head = head.served_by(own.history, own.name, clock.wall_s())
         if self.roster.repairer:
@@ -175,15 +240,21 @@ class Election:
             self._repair = asyncio.create_task(replica.repair(found.mark, head, session.fence()))
             self._repair.add_done_callback(lambda _: self.wake())
         elif replica.head.mark == found.mark:
+            # The replica has exactly the table that the election continues. Its watch is stopped,
+            # so it gets the election's own rows from here.
             replica.apply(head.rows())
             self.roster = replace(self.roster, master=own.server, head=head)
             self._begin(is_read_only=False)
 
     def _begin(self, *, is_read_only: bool) -> None:
-        stored, number = self.replica.stored, self.replica.head.mark.term
-        # The answer to an election can come so late that another server is master by now.
+        """Hand the term, with a table of its own, to the caller of `next_term`."""
+        stored = self.replica.stored
+        number = self.replica.head.mark.term
+        # The answer to an election can come so late that this server's lease has ended, and another
+        # server is master by now.
         is_in_time = clock.elapsed_s() < self.valid_until
         if stored and is_in_time and self._wanted and not self._wanted.done():
-            self.fence, self._is_read_only = self.session.fence(), is_read_only
+            self.fence = self.session.fence()
+            self._is_read_only = is_read_only
             table = stored.table.without(())
             self._wanted.set_result(Term(number=number, table=table, is_read_only=is_read_only))

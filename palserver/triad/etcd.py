@@ -44,7 +44,14 @@ _FINAL = frozenset({3, 5, PERMISSION_DENIED, 9, OUT_OF_RANGE})
 
 
 class Entry(NamedTuple):
-    """A key without the client's prefix. ``created`` and ``changed`` are revisions."""
+    """A key of etcd with its value.
+
+    Attributes:
+        key: Without the client's prefix.
+        created: The revision at which the key was created.
+        changed: The revision of its last change.
+        lease: The id of the lease with which it ends; 0 for none.
+    """
 
     key: str
     value: bytes
@@ -54,7 +61,10 @@ class Entry(NamedTuple):
 
 
 class Etcd:
-    """The keys below ``prefix`` in one cluster. ``user`` is a name and a password.
+    """A client for the keys below ``prefix`` in one etcd cluster.
+
+    `get`, `put`, `created_at` and `equals` only build the parts of a transaction, and `transact`
+    sends them. ``user`` is a name and a password.
 
     Attributes:
         prefix: None until it is known; no key can be used before.
@@ -177,7 +187,8 @@ class Etcd:
         self, folder: str, sizes: Sequence[int] = PAGE_KEYS, *, keys_only: bool = False
     ) -> AsyncIterator[tuple[int, Mapping[str, Entry]]]:
         """Read a folder as of one revision; yield that revision with each page."""
-        request, limits = self.keys(folder), iter(sizes)
+        request = self.keys(folder)
+        limits = iter(sizes)
         if keys_only:
             request["keys_only"] = True
         has_more = True
@@ -203,10 +214,11 @@ class Etcd:
                     yield [self._entry(event["kv"]) for event in events]
 
     async def call(self, path: str, body: Json, *, timeout_s: float | None = None) -> Json:
-        """Return the first answer of any member."""
+        """Send a request to one member after another, and return the first answer."""
         timeout_s = timeout_s or self.timeout_s
         loop = asyncio.get_running_loop()
-        deadline, turn = loop.time() + timeout_s, self.urls.index(self.url)
+        deadline = loop.time() + timeout_s
+        turn = self.urls.index(self.url)
         failure = EtcdError(f"no answer within {timeout_s:g} s")
         asked: dict[asyncio.Task[Json | EtcdError], tuple[str, float]] = {}
         # A slow cluster must not get each request several times.
@@ -225,10 +237,12 @@ class Etcd:
                 for task in [each for each in asked if each in done]:
                     (url, asked_at), answer = asked.pop(task), task.result()
                     if not isinstance(answer, EtcdError):
-                        self.url, self._last_took_s = url, loop.time() - asked_at
+                        self.url = url
+                        self._last_took_s = loop.time() - asked_at
                         return answer
                     if _is_final(answer):
                         raise answer
+                    # A member's own refusal says more than a failed connection to another.
                     failure = answer if answer.code or not failure.code else failure
                 if done:
                     await asyncio.sleep(RETRY_S)

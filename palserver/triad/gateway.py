@@ -1,4 +1,4 @@
-"""HTTP to the JSON gateway of etcd's members.
+"""Send HTTP requests to the JSON gateway of an etcd member, and read its answers and errors.
 
 No request of httpx is cancelled here: httpcore 1.0 can then keep its connection for good. If its
 caller leaves, a request goes on until it has an answer, or until httpx's own timeout ends it.
@@ -19,6 +19,7 @@ Result = TypeVar("Result")
 
 CANCEL_AGAIN_S = 0.2
 _KNOWN = {"header", "alarms"}
+"""An answer of etcd has one of these members, unless it is empty."""
 
 
 class EtcdError(Exception):
@@ -54,7 +55,7 @@ class Gateway:
         self._stream_pools: set[httpx.AsyncHTTPTransport] = set()
 
     async def post(self, ask: Ask) -> Json:
-        """Return the answer."""
+        """Send one request to one member, and return its answer."""
         return await self._wait_for(self._detach(self._post(ask)), ask.timeout_s)
 
     async def stream(self, ask: Ask) -> AsyncGenerator[Json, None]:
@@ -100,6 +101,7 @@ class Gateway:
         self._stream_pools.discard(pool)
 
     def _detach(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
+        """Run ``work`` as a task that goes on if its caller is cancelled."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._forget)

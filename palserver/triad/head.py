@@ -1,6 +1,10 @@
-"""How far a seat table has come, and from which earlier tables it descends.
+"""Tell which writes a seat table has, so that a server notices when etcd has lost some.
 
-etcd's revisions cannot tell: after a snapshot is restored, they are used a second time.
+etcd's revisions cannot tell that: after a snapshot is restored, they are used a second time. So
+each write to the table stores an id of its own (`WriteId`), and each election records at which
+write the term before it has ended (`TableMeta`). The two together are the table's `Lineage`.
+
+The members of `TableMeta`, and the order of those of `WriteId`, are a stored format.
 """
 
 from __future__ import annotations
@@ -15,25 +19,31 @@ from palserver.store.seat_file import CLOCK_TERMS_LIMIT, RESTORED_TERMS, TERM_S
 
 SCHEMA = 1
 TABLE = "table/"
+"""The folder in etcd that has the seat table."""
+
 MARK = TABLE + "mark"
+"""Has the `WriteId` of the last write. Each write replaces it."""
+
 META = TABLE + "meta"
 SIZE = TABLE + "size"
-"""How many other rows the last write of seats has changed. A master of 0.2 does not write it."""
+"""How many other rows the last write of seats has changed. Release 0.2 does not write it."""
 
 HISTORY_TERMS = 100
+"""How many earlier terms, and how many earlier masters, a table remembers."""
 
 EARLIEST_S = 1_767_225_600.0
-"""The start of 2026, for the age of a table that a single server has founded."""
+"""The start of 2026. It stands in for ``founded_s``, which a single server's table lacks."""
 
 
 class Mark(NamedTuple):
-    """Names the last write to a table. Each write replaces it, if it is still the expected one.
+    """Identifies one write to the seat table. The default stands for a table without any.
 
     Attributes:
-        writes: Counts within the term.
-        token: Random for each election, since a restored etcd may repeat a term.
-        op: The last operation of the licensing service that is written.
-        is_repair: The write came from a server's copy, so readers must load the table again.
+        term: The number of the term in which it was written.
+        writes: Its number within the term; 0 is the election itself.
+        token: Random for each election, since a restored etcd may repeat a term's number.
+        op: The last operation of the license service that it contains.
+        is_repair: The write came from a server's copy, so standbys must load the table again.
     """
 
     term: int = 0
@@ -49,17 +59,20 @@ class Mark(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Meta:
-    """What changes only in an election or a repair. Times are of the wall clock.
+    """The facts about a seat table that change only in an election or a repair.
+
+    Times are of the wall clock.
 
     Attributes:
+        cluster: The id by which clients tell this pool of seats from another one.
         founded_s: When the cluster id was made. If two tables are merged, the older id stays.
-        history: Term and writes of earlier masters, by token.
+        history: The term and number of the last write of each earlier term, by election token.
         forgotten: The highest term that was dropped from ``history``.
-        servers: Those in the license of the last master.
+        servers: The servers in the license of the last master; empty in a single server's table.
         repaired_s: When a server last brought back what etcd had lost.
-        merged_s: When the table of a single server was last added to that of a triad.
-        masters: By the id of its usage history, the name of each server that has served, and
-            until when; 0 for the latest.
+        merged_s: When the table of a single server was last added to the table of a triad.
+        masters: For each server that has served, by the id of its usage history: its name, and
+            until when it served; 0 for the latest.
     """
 
     schema: int = SCHEMA
@@ -74,13 +87,13 @@ class Meta:
 
 
 class Head(NamedTuple):
-    """The two rows that describe a table."""
+    """Which writes a seat table has: its last one, and the ends of the terms before that."""
 
     mark: Mark = Mark()
     meta: Meta = Meta()
 
     def updated(self, rows: Mapping[str, bytes | None]) -> Head:
-        """Return the head after these rows. Raises ValueError or TypeError for foreign ones."""
+        """Return the lineage after these rows. Raises ValueError or TypeError for foreign rows."""
         mark, meta = self
         if value := rows.get(META):
             members = dict(json.loads(value))
@@ -92,36 +105,49 @@ class Head(NamedTuple):
         return Head(mark, meta)
 
     def rows(self) -> dict[str, bytes | None]:
-        """Return what `updated` reads."""
+        """Return the two rows in which the lineage is stored."""
         return {MARK: self.mark.encode(), META: json.dumps(asdict(self.meta)).encode()}
 
     def contains(self, mark: Mark) -> bool:
-        """Whether this table has seen the write with that mark."""
+        """Whether this table has that write. etcd needs a repair if it lacks one.
+
+        A write from a term that is too old to be remembered counts as contained. Otherwise a server
+        that was away for long would bring back seats that were returned since.
+        """
         if not mark.token or mark.term <= self.meta.forgotten:
             return True
         return self._history().get(mark.token, [0, -1])[1] >= mark.writes
 
     def follows(self, last: Head) -> bool:
         """Whether this is the very next write after ``last``: in its term, or the next election."""
-        mark, before = self.mark, last.mark
+        mark = self.mark
+        before = last.mark
         if mark.token == before.token:
             return mark.writes == before.writes + 1
         is_next = mark.writes == 0 and mark.term == before.term + 1
         ended = self.meta.history.get(before.token)
-        # This also shows that the election's second row has not been lost.
+        # An election writes two rows, and a watch can lose the one with the `TableMeta`. After the
+        # first election, the standby's copy would then have no cluster id, and a repair from it
+        # would give the triad a new one.
         has_meta = ended == [before.term, before.writes] if before.token else self.meta.cluster
         return is_next and bool(has_meta)
 
     def term_after_restore(self, wall_s: float) -> int:
-        """Return a term above those that clients may have seen, if this copy is from a backup.
+        """Return a term above all that clients may have seen, even if this copy is from a backup.
 
-        By the clock, it is also above those of an earlier restore from the same backup.
+        Running clients ignore a master with a lower term, and would get no seat until their
+        restart. The term also grows with the age of the table, so that a second restore from the
+        same backup begins above the first.
         """
         by_clock = int(wall_s - (self.meta.founded_s or EARLIEST_S)) // TERM_S
         return max(self.mark.term, min(by_clock, CLOCK_TERMS_LIMIT)) + RESTORED_TERMS
 
     def elected(self, term: int, servers: list[str], wall_s: float, copied: Meta) -> Head:
-        """Return the head at the start of a term. An empty etcd gets the ``copied`` cluster id."""
+        """Return the lineage that an election of ``term`` stores, with a new token.
+
+        ``copied`` is from the candidate's local copy. An empty etcd gets its cluster id, so that
+        clients keep their seats.
+        """
         terms = sorted(self._history().items(), key=lambda item: item[1])
         dropped = [each for _, (each, _) in terms[:-HISTORY_TERMS]]
         meta = replace(
@@ -138,13 +164,13 @@ class Head(NamedTuple):
         return Head(Mark(term=term, token=secrets.token_hex(6)), meta)
 
     def served_by(self, history: str, name: str, wall_s: float) -> Head:
-        """Return the head with a new master, whose usage history has this id."""
+        """Return the lineage with a new master in ``masters``; ``history`` is its history's id."""
         masters = sorted(self.meta.masters.items(), key=lambda item: item[1][1] or wall_s)
         ended = {key: (who, until_s or wall_s) for key, (who, until_s) in masters[-HISTORY_TERMS:]}
         return self._replace(meta=replace(self.meta, masters=ended | {history: (name, 0.0)}))
 
     def merged(self, other: Head, wall_s: float) -> Meta:
-        """Return the description of this table once it has all that ``other`` has."""
+        """Return the facts of this table after a repair has added the table ``other`` to it."""
         history = dict(self.meta.history)
         for token, end in Head._history(other).items():
             history[token] = max(end, history.get(token, end))
@@ -153,6 +179,7 @@ class Head(NamedTuple):
         older = min(self.meta, other.meta, key=lambda meta: meta.founded_s)
         # The table of a single server was never in etcd, so nothing was lost.
         was_lost = bool(other.meta.servers)
+        # A single server has joined a triad that had begun without it: both have granted seats.
         is_late = not was_lost and self.meta.cluster != other.meta.cluster
         return replace(
             self.meta,
@@ -166,5 +193,6 @@ class Head(NamedTuple):
         )
 
     def _history(self) -> dict[str, list[int]]:
+        """Return ``meta.history`` with the present term added."""
         last = {self.mark.token: [self.mark.term, self.mark.writes]} if self.mark.token else {}
         return {**self.meta.history, **last}

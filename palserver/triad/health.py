@@ -32,14 +32,17 @@ class Health:
     """What one server knows about the state of etcd.
 
     Attributes:
-        failure: Why the last attempt to read the roster failed.
+        is_full: etcd has reached its quota, and refuses writes.
+        failure: Why the last round failed; empty if it did not.
     """
 
     def __init__(self, etcd: Etcd) -> None:
         self._etcd = etcd
         self._statuses: dict[str, Json | EtcdError] = {}
         self._versions: dict[str, str] = {}
-        self._check_at = self._clean_at = self._slow_until = -math.inf
+        self._check_at = -math.inf
+        self._clean_at = -math.inf
+        self._slow_until = -math.inf
         self._was_slow = False
         self.is_full = False
         self.failure = ""
@@ -58,7 +61,7 @@ class Health:
         return _explain(self.failure, self._statuses) if self.failure else ""
 
     def problems(self) -> Iterator[str]:
-        """Name that cause, and all that may lead to one."""
+        """Yield `cause`, and the faults that may lead to an outage: slow or silent members."""
         if cause := self.cause:
             yield cause
         if clock.elapsed_s() < self._slow_until:
@@ -77,7 +80,7 @@ class Health:
         return versions.advice(self._versions.values())
 
     async def _note_versions(self) -> None:
-        """A member that is down keeps its last version: that may be why it is down."""
+        """Note the versions. A member that is down keeps its last one, which may be the cause."""
         for url, status in self._statuses.items():
             if isinstance(status, dict):
                 said = status.get("version")
@@ -87,15 +90,22 @@ class Health:
                 self._versions[url] = version
 
     async def _ask_version(self, url: str) -> object:
-        """Ask without the header with which `Etcd` makes a member without a leader refuse."""
+        """Return the version of a member that has no leader.
+
+        This bypasses `Etcd`, whose requests have a header that makes such a member refuse.
+        """
         with suppress(EtcdError):
             ask = Ask(url, "maintenance/status", {}, {}, self._etcd.timeout_s)
             return (await self._etcd.gateway.post(ask)).get("version")
         return ""
 
     async def check(self, *, may_clean: bool) -> None:
-        """Ask each member for its state, if that is due or something is wrong."""
-        etcd, now = self._etcd, clock.elapsed_s()
+        """Ask each member for its state, if that is due or something is wrong.
+
+        With ``may_clean``, also try to free the space of a full etcd.
+        """
+        etcd = self._etcd
+        now = clock.elapsed_s()
         if now < self._check_at and not any(self.problems()):
             return
         self._check_at = now + CHECK_S
@@ -130,8 +140,13 @@ class Health:
         return not self.is_full
 
     async def _clean(self) -> None:
-        """Drop the history of etcd, unless it has keys of others, who may need it."""
+        """Free etcd's space: drop its old revisions, shrink its files, and end its alarm.
+
+        It does nothing if etcd also has the keys of another application, which may need its old
+        revisions.
+        """
         etcd = self._etcd
+        # From the key "\0" to the end "\0" is etcd's way to select all keys.
         ranges = etcd.keys(""), {"key": "AA==", "range_end": "AA=="}
         answer = await etcd.read(*[each | {"count_only": True} for each in ranges])
         ours, everyone = (each["response_range"].get("count") for each in answer["responses"])

@@ -1,4 +1,4 @@
-"""Each server's copy of the rows in etcd: what brings them back if etcd is restored or replaced."""
+"""``triad.db``: each server's copy of the seat table, from which a restored etcd is repaired."""
 
 from __future__ import annotations
 
@@ -15,28 +15,34 @@ from palserver.triad.rows import Rows
 FILE = "triad.db"
 RETRY_S = 5.0
 UNSAVED_LIMIT = 500_000
+"""With more unwritten rows than this in memory, the copy is given up until a restart."""
 
 log = logging.getLogger("palserver")
 
 
 class LocalCopy:
-    """A database that is not flushed, and that never stops the service: etcd has the originals.
+    """The rows of etcd's seat table in an SQLite file.
 
+    etcd has the originals. So a write is not flushed, and a write that fails only causes a warning.
     Opening raises sqlite3.Error, OSError, or ValueError for the copy of a newer version.
 
     Attributes:
-        problem: Why the last write failed.
+        lineage: Which writes the copy has, including those that are not on disk yet.
+        problem: Why the last write failed; empty if it did not.
     """
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / FILE
+        # The changes that the file lacks; None once there were too many.
         self._unsaved: Rows | None = {}
+        # Whether the next write must first delete all rows of the file.
         self._is_replaced = False
         self._retry_at = 0.0
         self.problem = ""
         try:
             self.head = self._open()
         except sqlite3.OperationalError:
+            # A locked file or a full disk is no damage, so the copy must not be put aside.
             raise
         except sqlite3.DatabaseError as error:
             log.warning("%s is damaged (%s). It is copied from etcd again.", self._path, error)
@@ -64,7 +70,8 @@ class LocalCopy:
 
     def replace(self, rows: Mapping[str, bytes | None]) -> None:
         """Keep only these rows."""
-        self._unsaved, self._is_replaced = {}, True
+        self._unsaved = {}
+        self._is_replaced = True
         self.update(rows)
 
     def update(self, rows: Mapping[str, bytes | None]) -> None:
@@ -81,10 +88,13 @@ class LocalCopy:
             self._retry_at = clock.elapsed_s() + RETRY_S
             self.problem = f"Its copy of the seat table is not written ({error}). Check its disk."
             if len(self._unsaved) > UNSAVED_LIMIT:
-                self._unsaved, self._is_replaced = None, False
+                self._unsaved = None
+                self._is_replaced = False
                 self.problem += " Then restart the server."
         else:
-            self._unsaved, self._is_replaced, self.problem = {}, False, ""
+            self._unsaved = {}
+            self._is_replaced = False
+            self.problem = ""
 
     def _save(self, rows: Rows) -> None:
         with self._db as db:

@@ -1,5 +1,8 @@
 """Ask the servers that are absent from etcd for their status: one may have seats of its own.
 
+When a site grows from one server to three, the old server may still run alone, or be unable to
+reach etcd. The new servers must not grant its seats a second time.
+
 An answer can only cause a warning, or delay the first election. So it needs no proof of its sender,
 but the administrator is told who gave it.
 """
@@ -25,19 +28,25 @@ from palserver.wire.guard import CLIENT_HEADER
 ANSWER_S = 5.0
 ANSWER_LIMIT_BYTES = 8_000_000
 
-# With the first, a server answers to any of its names.
+# With `CLIENT_HEADER`, a server answers under any host name.
 _HEADERS = {CLIENT_HEADER: b"1", b"accept-encoding": b"identity"}
 _NO_ANSWER = (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError, LookupError, TypeError)
 
 
 class Lookout:
-    """Servers are named as in `Presence`.
+    """What the servers that are absent from etcd have answered over HTTP.
+
+    Servers are named by `Presence.server`. `TriadNode` sets the first three attributes.
 
     Attributes:
-        lines: The SERVER lines. The server sets them, ``features`` and ``has_tls`` from its files.
-        singles: Those that ran as single servers at the last look.
-        with_table: Those that have ever shown a term, and so have a seat table.
-        answers: For each of those, who has given that answer, in words.
+        lines: The SERVER lines, which have the addresses to ask.
+        features: The licensed features, by which a server on a default port is recognized.
+        has_tls: Whether HTTPS is tried before HTTP.
+        singles: The servers that ran as single servers when they were last asked.
+        with_table: The servers that have ever shown a term, and so have a seat table. They stay in
+            this set when they stop answering, since they may only be restarting.
+        answers: For each server in ``with_table``, who has given that answer, in words.
+        has_asked: Whether `ask` has been completed at least once.
     """
 
     def __init__(self) -> None:
@@ -49,7 +58,8 @@ class Lookout:
         self.answers: dict[str, str] = {}
         self.has_looked = False
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._tls.check_hostname, self._tls.verify_mode = False, ssl.CERT_NONE
+        self._tls.check_hostname = False
+        self._tls.verify_mode = ssl.CERT_NONE
 
     async def look(self, servers: Sequence[str]) -> None:
         """Ask these servers once."""
@@ -69,9 +79,11 @@ class Lookout:
                 ports = [line.port] if line.port else DEFAULT_PORTS
                 for port in ports if server in servers else ():
                     group.create_task(look_at(server, line, port))
-        self.singles, self.has_looked = singles, True
+        self.singles = singles
+        self.has_looked = True
 
     async def _status(self, line: ServerLine, port: int) -> tuple[httpx.URL, Any]:
+        """Return the URL that has answered, with or without TLS, and its status reply."""
         url = httpx.URL(scheme="https" if self.has_tls else "http", host=host_of(line), port=port)
         try:
             status = await self._get(url, "/v1/status")

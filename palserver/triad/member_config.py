@@ -23,7 +23,7 @@ Configuration = Mapping[str, str | int | Mapping[str, str | bool]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """It serves clients on ``port``, and its peers on the next one."""
+    """One of the three etcd processes. It serves clients on ``port``, and peers on the next one."""
 
     name: str
     host: str
@@ -35,7 +35,7 @@ class Member:
         return f"{self.name}-etcd.pem"
 
     def url(self, *, for_peers: bool = False, host: str = "") -> str:
-        """Return one of its two URLs."""
+        """Return its URL for clients or for peers, with another ``host`` if one is given."""
         host = host or self.host
         return f"https://{f'[{host}]' if ':' in host else host}:{self.port + for_peers}"
 
@@ -65,7 +65,10 @@ def listen_address(host: str) -> str:
 
 
 def election_ms(lease_s: int) -> int:
-    """Return the election timeout for a lease. etcd needs ten round trips between its members."""
+    """Return etcd's election timeout for a triad whose servers have leases of ``lease_s``.
+
+    It grows with the lease, for slow links: etcd needs ten round trips between its members.
+    """
     return min(ELECTION_LIMIT_MS, ELECTION_MS * max(1, lease_s // 3))
 
 

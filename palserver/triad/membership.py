@@ -19,7 +19,11 @@ RETRY_S = 0.5
 async def make_room(
     etcd: Etcd, own: Member, members: Sequence[Member], say: Callable[[str], None]
 ) -> None:
-    """Return when the cluster waits for ``own``. It can be repeated. Raises PalError."""
+    """Remove the lost member from etcd's list, and add ``own`` in its place.
+
+    It returns when the cluster waits for ``own`` to start, and can be repeated after an
+    interruption. ``say`` gets each step in words. Raises PalError.
+    """
     own_url = own.url(for_peers=True)
     staying = {each.url(for_peers=True) for each in members} - {own_url}
     deadline = clock.elapsed_s() + LIMIT_S
@@ -46,7 +50,7 @@ async def make_room(
 
 
 def _third(listed: Sequence[Json], staying: set[str]) -> Json | None:
-    """Return the member beside the two that stay."""
+    """Return the listed member that is not one of the two that stay; None if there is none."""
     rest = [each for each in listed if staying.isdisjoint(each["peerURLs"])]
     if len(listed) - len(rest) != len(staying) or len(rest) > 1:
         found = ", ".join(url for each in listed for url in each["peerURLs"])
@@ -59,6 +63,7 @@ def _third(listed: Sequence[Json], staying: set[str]) -> Json | None:
 
 
 async def _check_lost(etcd: Etcd, member: Json) -> None:
+    """Raise ConfigError if the member still answers, even with an error."""
     for url in member.get("clientURLs", ()):
         answer = await etcd.ask(url, "maintenance/status", {}, etcd.timeout_s)
         if not isinstance(answer, EtcdError) or answer.code:

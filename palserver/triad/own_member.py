@@ -1,4 +1,9 @@
-"""Run the etcd member of this machine for as long as the server runs: ``--with-etcd``."""
+"""Run the etcd member of this machine for as long as the server runs: ``--with-etcd``.
+
+A member with data just starts. A member without data either *founds* the cluster together with the
+other two, or *joins* their running cluster in the place of a lost member. It asks the others which
+is the case. If they do not answer, it starts as a founder, and checks later that this was right.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,10 @@ from palserver.triad.membership import make_room
 ASK_S = 3.0
 POLL_S = 0.25
 DOUBTS = 3
-"""How often in a row the others must run without a founder before its data is given up."""
+"""How often in a row the others must be seen in a cluster without this founder.
+
+After that, its data is given up, and it joins their cluster.
+"""
 
 STOP_S = 3.0
 """How long etcd gets to hand its leadership over. To kill it then loses no data."""
@@ -72,24 +80,28 @@ log = logging.getLogger("palserver")
 
 
 class OwnMember:
-    """An etcd process with its files in the state folder. Raises ConfigError if it cannot run.
+    """The etcd process of this machine, with its files in the state folder.
 
-    It keeps in ``alerts`` what is wrong with it.
+    It keeps in the list ``alerts`` what is wrong with the process. Raises ConfigError if etcd
+    cannot run here.
     """
 
     def __init__(self, settings: Settings, files: Files, alerts: list[Alert]) -> None:
-        self._settings, self._files, self._alerts = settings, files, alerts
+        self._settings = settings
+        self._files = files
+        self._alerts = alerts
         self._program = find_etcd(settings.etcd_program)
         self._own, self._members = configuration.find_members(settings, files)
         self._folder = settings.state_dir / "etcd"
         # Under another name the machine is a new member.
         self._data = self._folder / f"{self._own.name}-{self._own.port}"
-        # It exists from the founding of a cluster until the member has served in that.
+        # This file exists from the member's start as a founder until it has been part of a quorum.
         self._unproven = self._data.with_name(f"{self._data.name}.new")
         self._others = [each.url() for each in self._members if each != self._own]
         self._log = settings.state_dir / "etcd.log"
         self._process: subprocess.Popen[bytes] | None = None
-        self._is_outdated = self._is_stray = False
+        self._is_outdated = False
+        self._is_stray = False
         for port in (self._own.port, self._own.port + 1):
             _check_free(listen_address(self._own.host), port)
 
@@ -104,6 +116,7 @@ class OwnMember:
             await self._stop()
 
     async def _keep(self) -> None:
+        """Start the member again whenever it ends, with growing pauses, and warn of the cause."""
         pause_s = POLL_S
         while True:
             began = clock.elapsed_s()
@@ -121,12 +134,13 @@ class OwnMember:
             await asyncio.sleep(pause_s)
 
     async def _run_once(self) -> str:
-        """Run the member to its end, and return that end in words."""
+        """Run the member until it ends, and return why it has ended, in words."""
         await self._check_version()
         command = self._configure(joins=await self._take_place())
         process, offset = self._start(command)
         log.info("Started %s as process %d. Its log: %s", self._program, process.pid, self._log)
-        look_at, looked_to = clock.elapsed_s() + SETTLED_S, offset
+        look_at = clock.elapsed_s() + SETTLED_S
+        looked_to = offset
         proof = asyncio.create_task(self._prove())
         try:
             while process.poll() is None and not self._is_stray:
@@ -138,7 +152,8 @@ class OwnMember:
                         looked_to = self._log.stat().st_size
                         if looked_to > LOG_LIMIT_BYTES:
                             await asyncio.to_thread(self._rotate_log)
-                            offset = looked_to = 0
+                            offset = 0
+                            looked_to = 0
         finally:
             await end_task(proof)
         await self._stop()
@@ -158,10 +173,16 @@ class OwnMember:
                 versions.check_fit(own, running)
 
     async def _prove(self) -> None:
-        """Find out whether a founder belongs to the others' cluster. etcd itself tries for ever."""
+        """Find out whether this member was right to start as a founder.
+
+        If the other two already run a cluster that does not wait for this founder, etcd would try
+        for ever to reach a quorum. This sets ``_is_stray`` then, so that the member is stopped and
+        joins their cluster instead.
+        """
         if not self._unproven.exists():
             return
-        etcd, doubts = Etcd(self._others, "", timeout_s=ASK_S, tls=self._files.etcd_tls), 0
+        etcd = Etcd(self._others, "", timeout_s=ASK_S, tls=self._files.etcd_tls)
+        doubts = 0
         try:
             while doubts < DOUBTS:
                 await asyncio.sleep(1)
@@ -178,11 +199,16 @@ class OwnMember:
             await etcd.close()
 
     def _find(self, listed: list[Json]) -> Json:
+        """Return this machine's entry in a list of members; empty if it has none."""
         own_urls = [self._own.url(for_peers=True)]
         return next((each for each in listed if each["peerURLs"] == own_urls), {})
 
     async def _take_place(self) -> bool:
-        """Replace a lost member if the others have run with one. Return whether this one joins."""
+        """Return whether this member must join a running cluster, and prepare that if so.
+
+        It joins if it has no usable data and the others have run without it. Its old entry is then
+        replaced in their list of members, and its data is deleted.
+        """
         has_data = any(self._data.glob("member/wal/*.wal")) and not self._is_stray
         self._is_stray = False
         if has_data and not self._is_outdated:
@@ -191,7 +217,9 @@ class OwnMember:
         try:
             lists = await asyncio.gather(*(_list_members(etcd, url) for url in self._others))
             place = self._find(listed := max(lists, key=len))
-            # With data and without a place, it is the machine that another one has replaced.
+            # It does not join if nobody answers, or if the others still wait for it as a founder.
+            # Nor does it if it has data but no entry: another machine has replaced it, and must not
+            # be pushed out.
             if not listed or _is_founder(place) or (has_data and not place):
                 if not has_data:
                     make_private_directory(self._folder)

@@ -1,4 +1,4 @@
-"""Give the console's password to each server that comes: it may have missed a change."""
+"""Pass the console's password to each server that joins, since it may have missed a change."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ RETRY_S = 30.0
 
 
 async def spread_password(node: TriadNode, relay: Relay) -> None:
-    """Work until cancelled. Each server keeps the password with the highest serial number."""
+    """Send the password once to each peer that appears, until cancelled.
+
+    Each server keeps the password with the highest serial number, so an old one does no harm.
+    """
     due_at: dict[str, float] = {}
     while True:
         await asyncio.sleep(LOOK_S)

@@ -28,12 +28,21 @@ MEMORY = "prefix.json"
 VERSION = 1
 FOLDERS_LIMIT = 100
 LOOK_S = 5.0
+"""How often a server that has met no peer searches the other folders again."""
 
 log = logging.getLogger("palserver")
 
 
 class Evidence(NamedTuple):
-    """What shows that a folder is this triad's. The greatest tuple wins."""
+    """The signs that a folder of etcd is this triad's, strongest first. The greatest tuple wins.
+
+    Attributes:
+        peers: How many servers of this triad are present there; -1 if it may not be read.
+        has_own_table: Its table names a server of this license, and has the local copy's cluster
+            id.
+        has_table: Its table names a server of this license.
+        term: The term of such a table.
+    """
 
     peers: int = 0
     has_own_table: bool = False
@@ -42,19 +51,22 @@ class Evidence(NamedTuple):
 
 
 class Prefix:
-    """Sets the prefix of ``etcd``, at once if it is remembered. Coroutines raise EtcdError.
+    """Finds the triad's folder in etcd, and remembers it in ``prefix.json``.
+
+    A remembered folder becomes the prefix of ``etcd`` at once. Coroutines raise EtcdError.
 
     Args:
         etcd: A client without a prefix.
         folder: The state folder.
-        vendors: Those of the license; a new triad is called after the first.
-        servers: The SERVER lines, as in `Presence`.
+        vendors: The vendors of the license; a new triad is called after the first.
+        servers: The ids of the SERVER lines, as in `Presence.servers`.
     """
 
     def __init__(
         self, etcd: Etcd, folder: Path, vendors: Collection[str], servers: Collection[str]
     ) -> None:
-        self._etcd, self._path = etcd, folder / MEMORY
+        self._etcd = etcd
+        self._path = folder / MEMORY
         self._by_vendor = [f"{ROOT}{vendor}/" for vendor in vendors]
         self._look_at = clock.elapsed_s() + LOOK_S
         self._has_met = False
@@ -66,7 +78,7 @@ class Prefix:
                 etcd.prefix = stored["prefix"]
 
     async def find(self, own: Presence, cluster: str) -> str:
-        """Return the prefix for the next round. ``cluster`` is that of the local copy.
+        """Return the prefix for the next round. ``cluster`` is the cluster id of the local copy.
 
         A server that has met nobody looks again: its triad may have started later, elsewhere.
         """
@@ -97,7 +109,8 @@ class Prefix:
 
     async def _list_folders(self) -> list[str]:
         """Ask for one key of each folder, since a folder may have many thousands."""
-        root, folders = self._etcd.below(ROOT), list[str]()
+        root = self._etcd.below(ROOT)
+        folders = list[str]()
         request = root.keys("") | {"limit": 1, "keys_only": True}
         try:
             while len(folders) < FOLDERS_LIMIT:
@@ -112,6 +125,7 @@ class Prefix:
         return folders
 
     async def _weigh(self, folder: str, own: Presence, cluster: str) -> Evidence:
+        """Read a folder, and return the signs that it is this triad's."""
         etcd = self._etcd.below(folder)
         try:
             entries = etcd.entries(await etcd.read(*map(etcd.keys, (SERVERS, MARK, META))))

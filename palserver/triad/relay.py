@@ -1,6 +1,8 @@
 """Carry a command to the other servers through etcd, so that they need no further port or secret.
 
-Request and answers have a lease of their own, and are deleted with it.
+The asking server writes ``live/asked/NAME``, which the others find in their next round. The
+addressed server writes its answer in parts below ``answers/NAME/``, and then ``answers/NAME`` to
+say that it is complete. All these keys have a lease of their own, and are deleted with it.
 """
 
 from __future__ import annotations
@@ -29,17 +31,20 @@ log = logging.getLogger("palserver")
 
 
 class Relay:
-    """Asks other servers, and passes what they ask to ``execute``."""
+    """Sends commands to other servers, and answers their commands by calling ``execute``."""
 
     def __init__(self, store: EtcdStore, execute: Execute) -> None:
-        self._store, self._etcd, self._execute = store, store.etcd, execute
+        self._store = store
+        self._etcd = store.etcd
+        self._execute = execute
         self._answering: dict[str, asyncio.Task[None]] = {}
 
     async def ask(
         self, servers: Sequence[str], command: str, arguments: Mapping[str, object]
     ) -> dict[str, dict[str, Any]]:
         """Return the outcomes of the servers that answer, as `outcome_of` gives them."""
-        etcd, outcomes = self._etcd, {}
+        etcd = self._etcd
+        outcomes = {}
         names = {server: secrets.token_hex(8) for server in servers}
         with suppress(EtcdError):
             lease = int((await etcd.call("lease/grant", {"TTL": ANSWER_S}))["ID"])
@@ -59,6 +64,7 @@ class Relay:
         return outcomes
 
     async def _wait_for(self, server: str, name: str) -> Any:
+        """Return a server's answer to the request ``name``; None if the server is gone."""
         etcd = self._etcd
         while server in self._store.roster.others:
             await asyncio.sleep(POLL_S)

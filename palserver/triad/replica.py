@@ -1,4 +1,8 @@
-"""A server's replica of the seat table in etcd: load it, watch it, and as master write it."""
+"""A server's replica of the seat table in etcd.
+
+A standby loads the table and follows its changes, so that it can take over at once. The master
+writes the table. After etcd has lost data, one server repairs the table from its local copy.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +23,14 @@ from palserver.triad.rows import Rows, StoredTable, merging, replacing, split_re
 
 
 class Replica:
-    """The table in memory and in the local copy. All coroutines raise EtcdError.
+    """The seat table as etcd has it, kept in memory and in the `LocalCopy` on disk.
+
+    ``dead_s`` is how long the ids of returned checkouts are remembered. All coroutines raise
+    EtcdError.
 
     Attributes:
-        stored: None until the table is loaded, and after a write whose fate is unknown.
+        stored: The table in memory. None until it is loaded, and whenever it may differ from
+            etcd's, as after a write without an answer. Without it, the server is no candidate.
     """
 
     def __init__(self, etcd: Etcd, copy: LocalCopy, dead_s: float) -> None:
@@ -30,19 +38,21 @@ class Replica:
         self._copy = copy
         self._dead_s = dead_s
         self._revision = 0
-        # The terms in which this server has only tried to replace an older table by its copy.
+        # The tokens of this server's elections whose only purpose was to replace an older table in
+        # etcd by the local copy. See `_is_ahead_of`.
         self._repairs: deque[str] = deque(maxlen=HISTORY_TERMS)
-        # A write may outlast its term.
+        # A write can still be under way when its term has ended and the watch starts again. They
+        # must not both change the table.
         self._in_use = asyncio.Lock()
         self.stored: StoredTable | None = None
 
     @property
     def head(self) -> Head:
-        """How far this replica has come."""
+        """Which writes this replica has."""
         return self._copy.head
 
     def apply(self, rows: Rows) -> None:
-        """Apply rows that etcd has."""
+        """Apply rows that etcd has stored. If that fails halfway, ``stored`` stays None."""
         stored, self.stored = self.stored, None
         mark = self.head.updated(rows).mark
         if stored is not None:
@@ -55,7 +65,7 @@ class Replica:
     # --- as standby -------------------------------------------------------------------------------
 
     async def follow(self, on_progress: Callable[[], None]) -> None:
-        """Catch up with etcd and keep up with it. Call it again when it returns."""
+        """Catch up with etcd, and then apply each change. Call it again when it returns."""
         async with self._in_use:
             if not (await self._can_resume() or await self._load()):
                 return
@@ -70,7 +80,12 @@ class Replica:
                     on_progress()
 
     async def _can_resume(self) -> bool:
-        """Whether etcd has a revision with this very table: it may be compacted, or restored."""
+        """Whether a watch can go on from the table in memory, without loading it again.
+
+        That needs a revision at which etcd had this very table: the present one (0), or the last
+        one seen. The number alone proves nothing, since a restored etcd uses it again for other
+        writes. It may also have been compacted away.
+        """
         etcd = self._etcd
         for revision in (0, self._revision) if self.stored else ():
             try:
@@ -86,7 +101,11 @@ class Replica:
         return False
 
     async def _load(self) -> bool:
-        """Load the table, unless the local copy has writes that it lacks."""
+        """Load the table from etcd into memory and into the local copy. Return whether it did.
+
+        It does not if the copy has writes that etcd lacks: the copy may be the last record of those
+        grants, and a repair needs it.
+        """
         etcd = self._etcd
         head = head_of(etcd.entries(await etcd.read(etcd.keys(MARK), etcd.keys(META))))
         if not head.contains(self.head.mark):
@@ -94,9 +113,11 @@ class Replica:
         stored = StoredTable()
         rows: Rows = {}
         async for revision, page in etcd.pages(TABLE):
-            self._revision, values = revision, _values(page)
+            self._revision = revision
+            values = _values(page)
             stored.read(values, Version(0, 0), clock.elapsed_s())
             rows.update(values)
+        # Checked again, since etcd may have been restored between the two reads.
         if not Head().updated(rows).contains(self.head.mark):
             return False
         self._copy.replace(rows)
@@ -106,14 +127,15 @@ class Replica:
     # --- as master --------------------------------------------------------------------------------
 
     async def write(self, records: Sequence[Record], fence: Json) -> None:
-        """Write records, provided that ``fence`` holds and nobody else has written."""
+        """Store the master's records in etcd, provided that ``fence`` still holds."""
         async with self._in_use:
             stored = self.stored
             if stored is None:
                 raise EtcdError("the table must be loaded again")
             try:
                 for part in split_records(records):
-                    last, now = self.head.mark, clock.elapsed_s()
+                    last = self.head.mark
+                    now = clock.elapsed_s()
                     mark = last._replace(writes=last.writes + 1, op=part[-1].version.op)
                     rows = stored.write(part, mark, now, dead_s=self._dead_s)
                     stored.table.forget_dead(before=now - self._dead_s)
@@ -122,20 +144,44 @@ class Replica:
                     await self._commit(rows, last, fence)
                     self._copy.update(rows)
             except BaseException:
+                # The table in memory has the records, and etcd may or may not have them. Only
+                # loading the table again can tell.
                 self.stored = None
                 raise
 
     def expect_repair(self, found: Mark, token: str) -> None:
-        """Note the election for a repair before it is sent: it may happen without an answer."""
+        """Remember the token of an election for a repair. ``found`` is etcd's last write.
+
+        Call it before the election is sent, since etcd may store it without an answer.
+        """
         if self._is_ahead_of(found):
             self._repairs.append(token)
 
     def _is_ahead_of(self, found: Mark) -> bool:
-        """Whether the copy has all that etcd has. A merge would bring returned seats back."""
+        """Whether the local copy has all that etcd has, so that it can replace etcd's table.
+
+        A merge would keep the seats that were returned since etcd's snapshot, and borrowed ones
+        would stay taken until their end. That must not happen after an interruption either:
+
+        1. This server is elected for a repair, which stores a new token in etcd.
+        2. The repair is interrupted.
+        3. The next attempt finds a write in etcd that the copy lacks.
+
+        That write is only this server's own attempt, so the copy is still ahead.
+        """
         return self.head.contains(found) or found.token in self._repairs
 
     async def repair(self, found: Mark, head: Head, fence: Json) -> None:
-        """Give etcd what only the local copy has. It was at ``found`` before the election."""
+        """Give etcd the seats that only the local copy has.
+
+        The copy replaces an older state of the same table. If each has writes that the other lacks,
+        they are merged.
+
+        Args:
+            found: etcd's last write before this server was elected for the repair.
+            head: What that election has stored.
+            fence: The condition that this server still has the master key.
+        """
         self.stored = None
         stored: dict[str, bytes] = {}
         async for _, page in self._etcd.pages(TABLE):
@@ -147,30 +193,48 @@ class Replica:
             mark = last._replace(writes=last.writes + 1, is_repair=True)
             await self._commit(rows | {MARK: mark.encode()}, last, fence)
             last = mark
+        # Only this last write says that etcd contains the copy. Until then the server goes on
+        # announcing that etcd lacks writes, so nobody serves from a half repaired table.
         end = Head(last._replace(writes=last.writes + 1), head.merged(self.head, clock.wall_s()))
         await self._commit(end.rows(), last, fence)
 
     async def _commit(self, rows: Rows, last: Mark, fence: Json) -> None:
+        """Write rows in one transaction, if ``fence`` holds and ``last`` is still the last write.
+
+        The fence stops a deposed master:
+
+        1. The master decides on a grant, and is frozen before its write reaches etcd.
+        2. Its lease ends. Another server becomes master, and grants the same seat.
+        3. The old master wakes, and sends its write. Its master key is gone, so etcd refuses.
+
+        The comparison with ``last`` stops a late write of a server that still has the key.
+        `Etcd.call` may send a request twice, and a write that has timed out may arrive in that
+        server's next term. Either would overwrite newer rows.
+        """
         etcd = self._etcd
         answer = await etcd.transact(
             [etcd.put(key, value) for key, value in rows.items()],
             when=[fence, etcd.equals(MARK, last.encode())],
             otherwise=[etcd.get(MARK)],
         )
-        # A request that was sent twice finds its own mark.
+        # If the request was sent twice, the second one fails and finds the id that the first one
+        # has written. That is a success.
         if not answer.get("succeeded") and _values(etcd.entries(answer)).get(MARK) != rows[MARK]:
             raise EtcdError("this server is no longer the master")
         self._revision = revision_of(answer)
 
 
 def _continues(head: Head, changes: Sequence[Entry]) -> bool:
-    """Whether these are all changes since ``head``, and none is a repair.
+    """Whether these are all changes since ``lineage``, and none is part of a repair.
 
-    etcd before 3.4.36 and 3.5.18 can drop events of a watch: whole writes, or some of their rows.
+    etcd before 3.4.36 and 3.5.18 can drop events of a watch: whole writes, or some of their rows. A
+    standby that has missed a grant would, as master, grant that seat again. So each write must be
+    the very next one, and have as many rows as it says. Otherwise the table is loaded again.
     """
     for _, entries in groupby(changes, attrgetter("changed")):
         rows = {each.key: each.value for each in entries}
-        last, head = head, head.updated(rows)
+        last = head
+        head = head.updated(rows)
         is_whole = SIZE not in rows or rows[SIZE] == b"%d" % (len(rows) - 1)
         if head.mark.is_repair or not (is_whole and head.follows(last)):
             return False
@@ -178,7 +242,7 @@ def _continues(head: Head, changes: Sequence[Entry]) -> bool:
 
 
 def head_of(entries: Mapping[str, Entry]) -> Head:
-    """Return the head among what was read from etcd."""
+    """Return the lineage that is stored in these keys of etcd."""
     return Head().updated(_values(entries))
 
 

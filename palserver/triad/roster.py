@@ -1,4 +1,7 @@
-"""Which servers are present, and what follows for one of them (T1 to T5, T11). No I/O."""
+"""Which servers of a triad are present, and what follows from that: quorum, roles and repairs.
+
+This module does no I/O. `Session.read` makes a new `Roster` in each round.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +16,22 @@ from palserver.triad.head import Head
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Presence:
-    """What a server tells the others while it runs.
+    """What a server tells the others about itself while it runs. The members are a stored format.
 
     Attributes:
-        server: Identifies its SERVER line, also in a later license.
-        name: Its ``port@host``, with the port that it has taken (T13).
-        servers: The three lines of its license, in order.
-        alphabetical: The same, by host.
-        digests: Of its files, as release 0.3.0 would serve them; all releases compare these.
-        served_digests: Of what it really serves, with rival orders. Empty up to 0.3.0.
+        server: The id of its SERVER line, which stays the same in a later license.
+        name: Its ``port@host``. If the line has no port, this has the one that it has taken.
+        servers: The ids of the three SERVER lines of its license, in their order.
+        alphabetical: The same ids, sorted by host.
+        primary_is_master: Its license has the keyword PRIMARY_IS_MASTER.
+        digests: Digests of its files, as release 0.3.0 would serve them. All releases compare
+            these.
+        served_digests: Digests of what it really serves, with rival orders. Empty up to 0.3.0.
         history: The id of its usage history.
-        is_ready: It has loaded the table.
-        brings: Term and writes of its local copy, if etcd lacks them.
-        awaits: Before the first election, the servers that it has seen with a seat table.
+        is_ready: It has loaded the table, and could take over.
+        brings: The term and number of the last write in its local copy, if etcd lacks that write.
+            It asks for a repair with this.
+        awaits: Before the first election, the absent servers that it has seen with a seat table.
     """
 
     server: str
@@ -55,11 +61,14 @@ class Presence:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Roster:
-    """What the server ``own`` has read from etcd.
+    """The triad as one server has last read it from etcd.
 
     Attributes:
-        master: Who holds the master key.
-        joined: All that have ever been present.
+        own: That server.
+        others: All other servers that are present, by `Presence.server`.
+        master: The server that holds the master key; empty if none does.
+        joined: All servers that have ever been present.
+        lineage: Which writes the table in etcd has.
     """
 
     own: Presence
@@ -70,7 +79,11 @@ class Roster:
 
     @property
     def peers(self) -> list[Presence]:
-        """The present servers that name this one, and it them. One of them makes a quorum."""
+        """The present servers that are in this server's license, and have it in theirs.
+
+        One peer makes a quorum. Both licenses must agree, so that a machine which a newer license
+        has replaced finds no quorum with its old one.
+        """
         named = [each for each in self.others.values() if each.server in self.own.servers]
         return [each for each in named if self.own.server in each.servers]
 
@@ -106,7 +119,11 @@ class Roster:
 
     @property
     def order(self) -> list[str]:
-        """Primary, secondary and tertiary."""
+        """The primary, the secondary and the tertiary.
+
+        If the licenses list the servers in different orders, two could take themselves for the
+        primary. So all then use the alphabetical order.
+        """
         return self.own.alphabetical if self.has_order_mismatch else self.own.servers
 
     def role_of(self, server: str) -> Role | None:
@@ -120,9 +137,13 @@ class Roster:
 
     @property
     def is_intruder(self) -> bool:
-        """Whether the table is that of a triad which has no server in common with this one.
+        """Whether the table in etcd belongs to another triad, with no server of this license.
 
-        A server that has been its master is known by its history, even if all ports have changed.
+        That happens if two triads are given the same prefix. This server must then neither serve
+        from the table nor copy it.
+
+        A triad whose ports have all changed looks the same. It is recognized by the usage history
+        of a server that has been the table's master, unless a server with an old line still runs.
         """
         meta = self.head.meta
         owners = {*meta.servers}
@@ -133,13 +154,20 @@ class Roster:
 
     @property
     def repairer(self) -> str:
-        """The server with the latest copy of what etcd lacks. Nobody serves while there is one."""
+        """The server that must repair etcd; empty if etcd lacks nothing.
+
+        Of the servers whose copy has writes that etcd lacks, it is the one with the latest write.
+        Nobody serves while there is one, since seats that are in use would look free.
+        """
         copies = [(each.brings, each.server) for each in (self.own, *self.peers) if each.brings]
         return max(copies)[1] if copies else ""
 
     @property
     def may_hold_key(self) -> bool:
-        """Whether this server may have the master key, to serve or to repair."""
+        """Whether this server may have the master key, to serve or to repair.
+
+        The tertiary never serves. But it may have the latest copy, and then it repairs.
+        """
         if self.is_intruder or self.is_outsider:
             return False
         if self.repairer:
@@ -160,7 +188,7 @@ class Roster:
         return differing_parts(self.own.digests, other.digests)
 
     def differences(self) -> Iterator[str]:
-        """Say which servers have other files than this one."""
+        """Yield a warning for each difference between this server's files and those of others."""
         if self.is_intruder:
             yield "Another triad uses the same keys in etcd. Give this one its own --etcd-prefix."
         elif self.is_outsider:

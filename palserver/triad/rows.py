@@ -1,4 +1,8 @@
-"""The seat table in etcd: a row for each checkout, and one for the dead ids of a write."""
+"""Turn seat records into rows of etcd and back, and work out the rows of a repair. No I/O.
+
+``table/held/ID`` has all seats of one checkout. ``table/dead/TERM-WRITE`` has the *dead ids* of one
+write: checkouts that were returned, and that a late request must not revive.
+"""
 
 from __future__ import annotations
 
@@ -27,17 +31,28 @@ HELD = TABLE + "held/"
 DEAD = TABLE + "dead/"
 
 WRITE_BYTES = 400_000
-"""A write ends after this many. etcd accepts 1.5 MiB, and 4,096 rows of `ROW_BYTES` are more."""
+"""The size at which a batch is cut into another write.
+
+It keeps a write within both limits of `Etcd.transact`: 1.5 MiB, and 4,096 rows, since each row
+counts as at least `ROW_BYTES`.
+"""
 
 ROW_BYTES = 300
+"""The estimated size of a row, without the text about its holder."""
+
 PRUNED_AT_ONCE = 16
+"""How many old rows of dead ids one write deletes at most."""
 
 Rows = dict[str, bytes | None]
 """Values by key; None deletes."""
 
 
 class StoredTable:
-    """A table as etcd has it. ``now`` is the monotonic clock, in seconds."""
+    """A seat table that is read from rows, and that tells which rows a change writes.
+
+    It has only what etcd has or is being sent. The master decides on a table of its own, which is
+    ahead of this one. ``now`` is `clock.elapsed_s`.
+    """
 
     def __init__(self) -> None:
         self.table = Table({}, now=0.0)
@@ -58,6 +73,7 @@ class StoredTable:
                 ids = from_json(value) if value else ()
                 dead += [DeadId(id=each, version=version) for each in ids]
                 self._count_dead(key, len(ids), now)
+        # A seat that one row gives up and another one takes is not free.
         kept = {(seat.feature, seat.index) for seat in held} if freed else set()
         freed = [seat for seat in freed if (seat.feature, seat.index) not in kept]
         self.table.apply([*freed, *held, *dead], now)
@@ -75,7 +91,9 @@ class StoredTable:
                     changed[seat.grant.id] = None
         stored = set(filter(self.table.holding, changed))
         self.table.apply(records, now)
-        # What comes and goes within this write has never had a row.
+        # A checkout that comes and goes within this write has never had a row. etcd reports no
+        # event for the deletion of an absent key, so the standbys would count a row too few, and
+        # load the table again.
         ids = [each for each in changed if each in stored or self.table.holding(each)]
         rows: Rows = {HELD + each: _value(self.table.seats_of(each)) for each in ids}
         if dead:
@@ -91,14 +109,21 @@ class StoredTable:
         return rows
 
     def _count_dead(self, key: str, size: int, now: float) -> None:
+        """Note that a row has ``size`` dead ids; 0 for a row that is deleted."""
         self._dead_count += size - self._dead.pop(key, (now, 0))[1]
         if size:
             self._dead[key] = now, size
 
 
 def split_records(records: Sequence[Record]) -> Iterator[Sequence[Record]]:
-    """Cut a batch into writes, but only between two decisions or after a returned id."""
-    start = size = end = 0
+    """Cut a batch into writes that etcd accepts.
+
+    The master may fail between two writes. So a cut is only made between two decisions or after a
+    dead id, and never leaves a checkout with a part of its seats.
+    """
+    start = 0
+    size = 0
+    end = 0
     for piece_end, piece_size in _pieces(records):
         if size and size + piece_size > WRITE_BYTES:
             yield records[start:end]
@@ -119,6 +144,7 @@ def _pieces(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
         if isinstance(record, DeadId):
             size += len(record.id)
         elif isinstance(last, SeatRecord) and (last.seq, last.grant) == (record.seq, record.grant):
+            # A further seat of the same grant adds only its index to the row.
             size += len("100000,")
         else:
             grant = record.grant
@@ -141,7 +167,7 @@ def split_rows(rows: Rows) -> Iterator[Rows]:
 
 
 def replacing(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Rows:
-    """Return the changes that make ``stored`` equal to a later copy of it."""
+    """Return the changes that make the rows ``stored`` in etcd equal to a later ``copy``."""
     keys = [key for key in {**stored, **copy} if key.startswith((HELD, DEAD))]
     return {key: copy.get(key) for key in keys if copy.get(key) != stored.get(key)}
 
@@ -149,13 +175,18 @@ def replacing(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Rows:
 def merging(
     stored: Mapping[str, bytes], copy: Mapping[str, bytes], *, is_foreign: bool = False
 ) -> Rows:
-    """Return the changes that add the checkouts of a copy which has gone another way.
+    """Return the changes that add a ``copy`` to etcd, if each has writes that the other lacks.
 
-    If both gave away the same seat, the holder gets another one, if need be beyond the pool. Then
-    nothing is granted until enough seats are back. What the copy knows to be returned is freed.
+    The holders of both tables may be at work, so all are kept. If both tables gave away the same
+    seat, the copy's holder gets another one, if need be beyond the size of the pool. Then nothing
+    is granted until enough seats are back.
 
-    ``is_foreign``: the copy is of another cluster. A client keeps a borrowed seat whose return
-    only this cluster has confirmed, so that seat is counted.
+    A checkout that either table knows as returned is dropped. Without that, a standby that was a
+    write behind and repaired etcd first would undo the last master's returns.
+
+    ``is_foreign`` says that the copy is of another cluster, such as a former single server. Its
+    returns then free nothing in etcd. And its borrowed seats are kept even if etcd knows them as
+    returned: a client keeps a loan whose return was confirmed by a cluster that had not lent it.
     """
     returned: Rows = {} if is_foreign else dict.fromkeys(_returned(stored, copy))
     known = StoredTable()
@@ -174,6 +205,7 @@ def merging(
     indexes: dict[str, Iterator[int]] = {}
 
     def placed(seat: SeatRecord) -> SeatRecord:
+        """Return the seat, moved to an index that neither table uses if etcd has its own taken."""
         pool = seat.feature
         if known.table.seat(pool, seat.index) is None:
             return seat
@@ -189,10 +221,15 @@ def merging(
 def _lengthened(
     stored: Mapping[str, bytes], copy: Mapping[str, bytes]
 ) -> Iterator[tuple[str, bytes | None]]:
-    """Yield the stored rows with the longer ttl that the copy has: a client may rely on it."""
+    """Yield the stored rows for which the copy has a longer ttl, with that ttl.
+
+    The client may have heard the longer one. A master that waited only for the shorter one would
+    free a seat that is still in use.
+    """
     for key, value in stored.items():
         if key.startswith(HELD) and copy.get(key, value) != value:
-            seats, ttl_s = _seats(value), grant_of(_seats(copy[key])[0]).ttl_s
+            seats = _seats(value)
+            ttl_s = grant_of(_seats(copy[key])[0]).ttl_s
             if ttl_s > grant_of(seats[0]).ttl_s:
                 grant = replace(grant_of(seats[0]), ttl_s=ttl_s)
                 yield key, _value([replace(seat, grant=grant) for seat in seats])

@@ -1,4 +1,8 @@
-"""A server's lease in etcd, and the keys that end with it: its presence, and the master key."""
+"""A server's lease in etcd, and the keys that end with it: its presence, and the master key.
+
+This module also works out when a master that has lost its key has surely stopped serving.
+`Election` decides what to do with that knowledge.
+"""
 
 from __future__ import annotations
 
@@ -13,23 +17,34 @@ from palserver.triad.replica import head_of
 from palserver.triad.roster import Presence, Roster
 
 LIVE = "live/"
+"""The folder that each server reads in each round. A change in it begins a round at once."""
+
 SERVERS = LIVE + "servers/"
+"""Has the `Presence` of each running server, attached to that server's lease."""
+
 JOINED = LIVE + "joined/"
 """A key without a lease for each server that has ever been present."""
 
 MASTER = LIVE + "master"
+"""The master key. It names the master, and is attached to the master's lease."""
+
 RELEASED = LIVE + "released"
-"""Has the token of the last master, once that has said that it serves no more."""
+"""Has the election token of the last master, once that has said that it serves no more."""
 
 REVIVED = LIVE + "revived"
-"""Changes when a master has renewed its lease in what may have been its last second."""
+"""Is written by a master that has renewed its lease in what may have been the last second."""
 
 
 class LastSecond(NamedTuple):
-    """A standby has seen that the lease of a master has less than a second left.
+    """A standby's note that the master's lease had less than a second left.
+
+    With this note, the standby need not wait for a whole lease when the master key vanishes.
 
     Attributes:
-        revived: The revision of `REVIVED` before it asked.
+        token: The election token of that master.
+        late_renewal: The revision of `LATE_RENEWAL` before the standby asked. If that key changes,
+            the master has renewed after all, and the note is void.
+        asked_at: When the standby asked etcd.
         ends_by: When that second is over, at the latest.
     """
 
@@ -40,14 +55,17 @@ class LastSecond(NamedTuple):
 
 
 class Session:
-    """All coroutines raise EtcdError. Times are of the monotonic clock.
+    """One server's lease in etcd, and what it has last read about the other servers.
+
+    All coroutines raise EtcdError. Times are those of `clock.elapsed_s`.
 
     Attributes:
-        lease: 0 without one.
-        lease_s: As granted: etcd raises what is below its minimum.
-        entries: What `read` found last, at ``revision``.
-        renewed_at: When the last renewal was sent that `read` has confirmed.
-        token: That of this server's last election.
+        lease: The id of the lease; 0 without one.
+        lease_s: Its length as granted: etcd raises a length that is below its minimum.
+        entries: The keys that `read` found last, at ``revision``.
+        renewed_at: When the last renewal that `read` has confirmed was sent.
+        token: The token of this server's last election, won or not.
+        has_twin: Another process announces itself with this server's SERVER line.
     """
 
     def __init__(self, etcd: Etcd) -> None:
@@ -56,8 +74,11 @@ class Session:
         self._last_second = LastSecond()
         self._raft_term = 0
         self._renewal = LONG_AGO, 0
-        self._vacant_since, self._read_token = NEVER, ""
-        self.lease = self.lease_s = self.revision = 0
+        self._vacant_since = NEVER
+        self._read_token = ""
+        self.lease = 0
+        self.lease_s = 0
+        self.revision = 0
         self.renewed_at = LONG_AGO
         self.entries: Mapping[str, Entry] = {}
         self.token = ""
@@ -65,7 +86,11 @@ class Session:
 
     @property
     def valid_until(self) -> float:
-        """Until when the lease lasts at least, even if the clocks differ in speed."""
+        """Until when the lease lasts at least, even if the clocks differ in speed.
+
+        It counts from the sending of the renewal. etcd starts its timer later than that, however
+        long the request or the answer was on its way.
+        """
         return self.renewed_at + LEASE_SHARE * self.lease_s
 
     @property
@@ -74,31 +99,51 @@ class Session:
         return MASTER in self.entries and self.entries[MASTER].lease == self.lease
 
     def fence(self) -> Json:
-        """Return the condition that the master key is the one of the last read, or still absent."""
+        """Return the condition that the master key is the one of the last read, or still absent.
+
+        It compares the revision at which the key was created. A key that has vanished and was taken
+        again has another one, even if the same server has taken it.
+        """
         key = self.entries.get(MASTER)
         return self._etcd.created_at(MASTER, key.created if key else 0)
 
     async def renew(self, lease_s: int, *, may_write: bool = True) -> None:
-        """Keep the lease alive, or take a new one if it has ended. It counts after `read`."""
+        """Keep the lease alive, or take a new one if it has ended.
+
+        `valid_until` moves only when the next `read` has confirmed the renewal. ``may_write`` is
+        false while etcd is full.
+        """
         sent_at = clock.elapsed_s()
         answer = (
             await self._etcd.call("lease/keepalive", {"ID": str(self.lease)}) if self.lease else {}
         )
         if int(answer.get("TTL", 0)) <= 0:
-            self.lease, self._is_announced = 0, False
+            self.lease = 0
+            self._is_announced = False
             answer = await self._etcd.call("lease/grant", {"TTL": lease_s})
-        self.lease, self.lease_s = int(answer["ID"]), int(answer["TTL"])
+        self.lease = int(answer["ID"])
+        self.lease_s = int(answer["TTL"])
+        # A late renewal must be made known before it counts:
+        # 1. A standby sees the master's lease in its last second, and notes when that ends.
+        # 2. The master renews just in time, and may now serve for a whole lease.
+        # 3. The master key is revoked early, while the master is cut off from etcd.
+        # 4. The standby takes over by its note, and two masters serve.
+        # The write to `LATE_RENEWAL` voids the note of step 1.
         is_late = clock.elapsed_s() > self.renewed_at + LEASE_SHARE * (self.lease_s - 1)
         if is_late and self.holds_key and may_write:
             await self._etcd.transact([self._etcd.put(REVIVED, b"1")])
         self._renewal = sent_at, raft_term_of(answer)
 
     async def read(self, own: Presence) -> Roster:
-        """Return who is present and how far the table is, as a quorum of etcd confirms."""
+        """Return who is present, and the table's lineage, as a quorum of etcd confirms them."""
         etcd = self._etcd
         answer = await etcd.read(*map(etcd.keys, (LIVE, MARK, META)))
-        entries, self.revision = etcd.entries(answer), revision_of(answer)
-        # Leases live in the memory of etcd's leader, and a deposed one still answers about them.
+        entries = etcd.entries(answer)
+        self.revision = revision_of(answer)
+        # etcd renews a lease in the memory of its leader, without a quorum. A leader that was
+        # deposed and does not know it still confirms renewals, while the new leader lets the lease
+        # end. This read does need a quorum. So a renewal counts only if it was answered in the raft
+        # term that the read shows, or a later one.
         self._raft_term = raft_term_of(answer)
         if self._renewal[1] >= self._raft_term:
             self.renewed_at = self._renewal[0]
@@ -106,10 +151,12 @@ class Session:
             Presence.decode(e.value) for key, e in entries.items() if key.startswith(SERVERS)
         ]
         head = head_of(entries)
-        # A whole term may have passed between two reads that find no master.
+        # Two reads can both find no master key, although a whole term has passed between them. The
+        # master of that term may still serve, so a new token begins the wait anew.
         since = self._vacant_since if head.mark.token == self._read_token else NEVER
         self._vacant_since = NEVER if MASTER in entries else min(since, clock.elapsed_s())
-        self.entries, self._read_token = entries, head.mark.token
+        self.entries = entries
+        self._read_token = head.mark.token
         return Roster(
             own=own,
             others={each.server: each for each in present if each.server != own.server},
@@ -119,8 +166,14 @@ class Session:
         )
 
     async def announce(self, own: Presence) -> None:
-        """Publish the presence, if it has changed. It replaces that of an earlier run once."""
-        key, value = SERVERS + own.server, own.encode()
+        """Publish this server's presence, if etcd lacks it or has an older one.
+
+        A presence under another lease is at first taken to be left from an earlier run, and is
+        replaced. If it comes back, a second process uses the same SERVER line. This one then sets
+        ``has_twin`` and does not write, or the two would replace each other's key for ever.
+        """
+        key = SERVERS + own.server
+        value = own.encode()
         found = self.entries.get(key)
         self.has_twin = found is not None and found.lease != self.lease and self._is_announced
         if not self.has_twin and (
@@ -134,13 +187,18 @@ class Session:
     # --- the master key ---------------------------------------------------------------------------
 
     async def observe_master(self, token: str) -> None:
-        """Note whether the lease of another master is in its last second."""
-        asked_at, seen = clock.elapsed_s(), self._last_second
+        """Note whether the lease of the master with this token is in its last second."""
+        asked_at = clock.elapsed_s()
+        seen = self._last_second
         answer = await self._etcd.call("lease/timetolive", {"ID": str(self.entries[MASTER].lease)})
+        # A lease that is already gone may have been revoked early, and a deposed leader of etcd
+        # does not know of the latest renewals. Neither answer shows that the lease runs out.
         if "grantedTTL" not in answer or raft_term_of(answer) < self._raft_term:
             return
         now = clock.elapsed_s()
-        # A lease that was renewed between two looks needs this long to reach its last second again.
+        # etcd rounds the remaining time down, so a TTL of 0 means less than a second. If the last
+        # look saw that too, its earlier deadline stays. That is safe only while too little time has
+        # passed for the lease to be renewed and to reach its last second again.
         is_same = now < seen.asked_at + LEASE_SHARE * (int(answer["grantedTTL"]) - 1)
         if int(answer.get("TTL", 0)) > 0:
             self._last_second = LastSecond()
@@ -149,20 +207,30 @@ class Session:
 
     @property
     def _revived(self) -> int:
+        """The revision of the last write to `LATE_RENEWAL`; 0 without one."""
         return self.entries[REVIVED].changed if REVIVED in self.entries else 0
 
     def is_vacant(self, token: str) -> bool:
-        """Whether the master of this token has lost its key, and serves no more."""
+        """Whether the master with this token has lost its key, and has surely stopped serving."""
         return clock.elapsed_s() >= self.vacant_at(token)
 
     def vacant_at(self, token: str) -> float:
-        """Return from when the master of this token serves no more, as far as the last read shows.
+        """Return from when the master with this token has surely stopped, by the last read.
 
-        A key can go before its time: an administrator deletes it, or an etcd leader that was stuck
-        revokes all leases. Unless its lease was seen to run out, a whole one must pass first.
+        It is not safe to take over as soon as the master key is gone:
+
+        1. The master renews its lease, and may serve until `valid_until`.
+        2. The key goes early: an administrator deletes it, or a leader of etcd that was stuck
+           revokes all leases.
+        3. The master is cut off from etcd, does not learn of this, and goes on renewing seats.
+
+        So a whole lease must pass from the first read that found no key. The wait is shorter if the
+        lease was seen to run out (`LastSecond`), which is how a crash looks.
         """
         if MASTER in self.entries:
             return NEVER
+        # There is nobody to wait for if there has never been a master, if it was this server, or if
+        # it has said that it has stopped.
         if token in {"", self.token, self.released}:
             return LONG_AGO
         seen = self._last_second
@@ -175,7 +243,12 @@ class Session:
         return self.entries[RELEASED].value.decode() if RELEASED in self.entries else ""
 
     async def elect(self, server: str, found: Head, head: Head) -> bool:
-        """Take or keep the master key and begin a term, unless something has changed since."""
+        """Take or keep the master key, and store the start of a term. Return whether that worked.
+
+        etcd does both only if the master key and the last write are still those that this server
+        has ``found``. So only one of two candidates wins, and a candidate loses if the table has a
+        grant that it has not seen.
+        """
         etcd = self._etcd
         reads = [etcd.get(LIVE), etcd.get(MARK)]
         writes = [etcd.put(key, value) for key, value in head.rows().items()]
@@ -185,11 +258,18 @@ class Session:
             when=[self.fence(), etcd.equals(MARK, found.mark.encode())],
             otherwise=reads,
         )
-        self.entries, self._vacant_since = etcd.entries(answer), NEVER
+        self.entries = etcd.entries(answer)
+        self._vacant_since = NEVER
+        # Not by etcd's "succeeded": a request that was sent twice fails the second time, although
+        # this server has won.
         return self.holds_key and head_of(self.entries).mark == head.mark
 
     async def release(self) -> None:
-        """Let the next master begin at once. This server must have stopped serving."""
+        """Give up the master key, and let the next master begin without a wait.
+
+        This server must have stopped serving. The fence keeps a request that arrives late from
+        deleting the key of the successor.
+        """
         if self.holds_key or MASTER not in self.entries:
             etcd = self._etcd
             writes = [etcd.put(MASTER, None), etcd.put(RELEASED, self.token.encode())]

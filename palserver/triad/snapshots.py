@@ -1,8 +1,9 @@
-"""Notice that all three machines were reset to snapshots. No I/O.
+"""Notice that all three machines were reset to snapshots, and warn of it. No I/O.
 
-Then etcd and all copies of the seats agree, and only running programs know of the later terms. They
-refuse the master as outdated, and go on searching. One that saw the last master fail names its term
-in ``After-Term``. Any other shows only by asking for the same renewal again and again.
+After such a reset, etcd and all copies of the seats agree, so no repair begins. Only running
+programs know of the later terms. They refuse the master as outdated, and go on searching. A program
+that saw the last master fail names that master's term in the header ``After-Term``. Any other
+program shows only by asking for the same renewal again and again.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ from palserver.triad.head import Head
 
 REPEATS = 8
 WINDOW_S = 15.0
-"""A program that believes the master stops searching after its first answer."""
+"""So many searches for one renewal within this time show a program that refuses the master.
+
+A program that believes the master stops searching after its first answer.
+"""
 
 COUNTED_LIMIT = 20_000
 
@@ -30,21 +34,26 @@ _TEXT = (
 
 
 class RefusedMaster:
-    """Watches the requests of one server. ``copied`` is the head of its local copy at its start."""
+    """Looks in a server's requests for programs that refuse the master as outdated.
+
+    ``copied`` is the lineage of the server's local copy at its start.
+    """
 
     def __init__(self, copied: Head) -> None:
         self._cluster = copied.meta.cluster
         self._searches = Counter[str]()
-        self._counted_since = self._seen_at = LONG_AGO
+        self._counted_since = LONG_AGO
+        self._seen_at = LONG_AGO
 
     def note(self, call: ClientCall, head: Head, *, is_master: bool) -> None:
-        """Note a request that may wait for a master, while the master of ``head`` serves."""
+        """Note a request that searches for a master, although the one of ``lineage`` serves."""
         # The clients of an earlier triad or single server name its terms until they know this one.
         if head.meta.cluster != self._cluster or clock.wall_s() < head.meta.merged_s + SHOWN_S:
             return
         now = clock.elapsed_s()
         if now > self._counted_since + WINDOW_S or len(self._searches) > COUNTED_LIMIT:
-            self._searches, self._counted_since = Counter(), now
+            self._searches = Counter()
+            self._counted_since = now
         if call.after_term > head.mark.term:
             self._seen_at = now
         # A program that cannot reach the master also asks a standby often, but names this term.
@@ -55,6 +64,6 @@ class RefusedMaster:
                     self._seen_at = now
 
     def warnings(self) -> Iterator[str]:
-        """Warn for a day."""
+        """Yield the warning, for a day after the last sign of a reset."""
         if clock.elapsed_s() < self._seen_at + SHOWN_S:
             yield _TEXT

@@ -1,6 +1,8 @@
-"""The `Store` of a server in a triad.
+"""The `Store` of a server in a triad, which runs the rounds.
 
-One loop renews the lease, reads the roster, lets the `Election` act on it, and keeps the watches.
+In each round the server renews its lease in etcd, reads the roster, and lets the `Election` act on
+it. Background loops follow the seat table and the roster, check etcd's health, and ask absent
+servers for their status.
 """
 
 from __future__ import annotations
@@ -36,17 +38,24 @@ from palserver.triad.snapshots import RefusedMaster
 from palserver.triad.watches import Watch
 
 ROUND_LIMIT_S = 0.75
-"""Below a second, so that a standby sees the last second of the master's lease."""
+"""The longest time between two rounds.
+
+It is below a second, so that a standby sees the last second of the master's lease.
+"""
 
 LOOK_S = 3.0
+"""The pause before absent servers are asked for their status again."""
 
 
 class EtcdStore:
-    """See `Store`. It works while `run` does.
+    """A `Store` that keeps the seats in etcd, and has a term while this server is elected.
+
+    It works only while `run` does.
 
     Attributes:
-        own: The server sets it, ``lease_s`` and ``lookout`` when its files change.
-        prefix: Finds the triad's keys, unless ``etcd`` has been given their prefix.
+        own: What this server tells the others. `TriadNode` sets it, ``lease_s`` and the settings of
+            ``absent_servers`` when the files change.
+        prefix: Finds the triad's folder in etcd; None if ``--etcd-prefix`` names it.
         on_read: Called whenever `roster` is new.
         names: The ``port@host`` of each server that a license has named since the start.
     """
@@ -56,12 +65,16 @@ class EtcdStore:
     ) -> None:
         self.on_change: Callable[[], None] = lambda: None
         self.on_read = self.on_change
-        self.own, self.lease_s = own, lease_s
-        self.etcd, self.session = etcd, Session(etcd)
-        self.lookout, self.clocks = Lookout(), Clocks(etcd, self.session)
+        self.own = own
+        self.lease_s = lease_s
+        self.etcd = etcd
+        self.session = Session(etcd)
+        self.lookout = Lookout()
+        self.clocks = Clocks(etcd, self.session)
         self.prefix: Prefix | None = None
         self.names: dict[str, str] = {}
-        self._copy, self._health = copy, Health(etcd)
+        self._copy = copy
+        self._health = Health(etcd)
         self._replica = Replica(etcd, copy, dead_s)
         self._refused = RefusedMaster(copy.head)
         self._wake = asyncio.Event()
@@ -70,6 +83,7 @@ class EtcdStore:
         self._health_watch = Watch(self._check_health)
         self._absence_watch = Watch(self._look_out)
         self._watched_url = etcd.url
+        # The replica's last write, and since when the replica has been stuck there behind etcd.
         self._behind = Mark(), NEVER
         self._joined_as = own.server, lease_s
         self._election = Election(
@@ -81,7 +95,8 @@ class EtcdStore:
             wake=self.wake,
             roster=Roster(own=own),
         )
-        # Random, because clients would believe two new servers that name the same cluster.
+        # The cluster id until there is a table. It is random, because clients would believe two new
+        # servers that name the same cluster.
         self._no_cluster = secrets.token_hex(16)
         self._view = self._new_view()
 
@@ -89,7 +104,7 @@ class EtcdStore:
 
     @property
     def roster(self) -> Roster:
-        """As of the last round that etcd answered."""
+        """The triad as of the last round that etcd answered."""
         return self._election.roster
 
     async def lead(self, features: Mapping[str, int]) -> Term:
@@ -97,7 +112,8 @@ class EtcdStore:
         wanted = self._election.next_term()
         self.wake()
         term = await wanted
-        # The round may still be under way, and the first answers must name this term and cluster.
+        # The round that has won may not have published its view yet. With the term and cluster id
+        # from before the election in its first answers, clients would lose their seats.
         self._view = self._new_view()
         term.table.resize(features)
         return term
@@ -110,6 +126,7 @@ class EtcdStore:
         try:
             await self._replica.write(records, self._election.fence)
         except EtcdError as error:
+            # The write may have happened or not, so the master no longer knows the table.
             self._election.end_term()
             self._health.is_full |= error.is_out_of_space
             raise StoreError(f"etcd has not confirmed a write: {error}.", advice=advice) from error
@@ -127,12 +144,12 @@ class EtcdStore:
         return self._replica.stored.table.in_use(feature) if self._replica.stored else 0
 
     def note_search(self, call: ClientCall) -> None:
-        """Note a request that may wait for a master."""
+        """Note a client's search for the master, which may show a reset to snapshots."""
         if self.view().master:
             self._refused.note(call, self.roster.head, is_master=self.is_master())
 
     def view(self) -> View:
-        """See `Store`."""
+        """See `Store`. The quorum ends with the lease, even while a round still waits for etcd."""
         if self._view.quorum and clock.elapsed_s() >= self._election.valid_until:
             self._health.failure = self._health.failure or "no answer within the lease"
             self._view = self._new_view()
@@ -162,7 +179,8 @@ class EtcdStore:
                 self._health.failure = ""
                 pause_s = self._next_round_at(began) - clock.elapsed_s()
             except EtcdError as error:
-                self._health.failure, pause_s = str(error), self._round_s / 2
+                self._health.failure = str(error)
+                pause_s = self._round_s / 2
                 self._health.is_full |= error.is_out_of_space
             except (ValueError, TypeError, KeyError) as error:
                 raise ConfigError(
@@ -191,6 +209,8 @@ class EtcdStore:
         self._health_watch.ensure()
         if self.prefix:
             await self._follow_prefix(self.prefix)
+        # A reread has changed the SERVER line or the length of the lease, so the server joins anew.
+        # It stops serving first, because `leave` lets a successor begin at once.
         if self._joined_as != (self.own.server, self.lease_s):
             self._election.end_term()
             self._joined_as = self.own.server, self.lease_s
@@ -206,6 +226,7 @@ class EtcdStore:
             await self.clocks.tell(self.own.server)
 
     async def _follow_prefix(self, prefix: Prefix) -> None:
+        """Move to another folder of etcd, if the triad turns out to be there."""
         await prefix.note(self.roster)
         found = await prefix.find(self.own, self._replica.head.meta.cluster)
         if found != self.etcd.prefix:
@@ -216,7 +237,10 @@ class EtcdStore:
 
     async def _read(self) -> None:
         """Read the roster, and extend or end the term."""
-        known, asked_at = self._replica.head.mark, clock.elapsed_s()
+        # The replica's last write is taken before the read. Its watch may bring a newer one while
+        # the answer is on its way, and etcd would then seem to have lost that write.
+        known = self._replica.head.mark
+        asked_at = clock.elapsed_s()
         roster = await self.session.read(self.own)
         self._health.note_answer(clock.elapsed_s() - asked_at)
         self.clocks.note(asked_at)
@@ -231,8 +255,13 @@ class EtcdStore:
     # --- watches ----------------------------------------------------------------------------------
 
     async def _keep_watches(self) -> None:
-        """Start the watches anew if their member seems to be lost."""
-        mark, now = self._replica.head.mark, clock.elapsed_s()
+        """Keep the background loops running, and restart a watch whose member seems to be lost.
+
+        A frozen member of etcd leaves a watch open and silent. The signs are that another member
+        now answers the requests, or that the replica stays behind the roster without moving.
+        """
+        mark = self._replica.head.mark
+        now = clock.elapsed_s()
         has_moved, self._watched_url = self._watched_url != self.etcd.url, self.etcd.url
         if mark == self.roster.head.mark or mark != self._behind[0]:
             self._behind = mark, now
@@ -243,11 +272,13 @@ class EtcdStore:
                 await self._table_watch.stop()
         self._roster_watch.ensure()
         self._absence_watch.ensure()
-        # A copy of a foreign table would later be taken for this triad's own.
+        # The table of another triad is not followed: its copy would later be taken for this triad's
+        # own.
         if self._election.is_standby and not self.roster.is_intruder:
             self._table_watch.ensure()
 
     async def _watch_roster(self) -> None:
+        """Begin a round as soon as a server comes or goes, or another key below `LIVE` changes."""
         async with aclosing(self.etcd.watch(LIVE, self.session.revision)) as changes:
             async for _ in changes:
                 self.wake()
@@ -262,6 +293,7 @@ class EtcdStore:
         await asyncio.sleep(LOOK_S)
 
     def _note_progress(self) -> None:
+        """Begin a round if the replica's progress may make this server ready, or a candidate."""
         if self.roster.master in {"", self.own.server} or not self.roster.own.is_ready:
             self.wake()
 
@@ -272,7 +304,9 @@ class EtcdStore:
         self.on_change()
 
     def _new_view(self) -> View:
-        roster, own_head = self.roster, self._replica.head
+        roster = self.roster
+        own_head = self._replica.head
+        # While etcd is empty or lacks writes, clients hear the cluster id and term of the copy.
         head = own_head if roster.own.brings or not roster.head.mark.token else roster.head
         is_current = clock.elapsed_s() < self._election.valid_until
         present = {roster.role_of(each.server) for each in roster.peers if is_current}
@@ -292,7 +326,8 @@ class EtcdStore:
         )
 
     def _alerts(self, head: Head) -> tuple[Alert, ...]:
-        roster, wall_s = self.roster, clock.wall_s()
+        roster = self.roster
+        wall_s = clock.wall_s()
         etcd = [*self._health.warnings(), *repair_alerts(roster, head.meta, wall_s)]
         triad = list(roster.differences())
         triad += growth_alerts(roster, self.names, self.lookout, wall_s)

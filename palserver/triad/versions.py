@@ -71,9 +71,11 @@ def check_fit(own: str, others: Mapping[str, Running]) -> None:
     minors = [_minor(own), *(_minor(each.member) for each in others.values())]
     agreed = max(_minor(each.cluster) for each in others.values())
     if _minor(own) < agreed:
-        why, wanted = f"their cluster takes no member older than {_text(agreed)}", agreed
+        why = f"their cluster takes no member older than {_text(agreed)}"
+        wanted = agreed
     elif any(max(minors[0], each) > _following(min(minors[0], each)) for each in minors):
-        why, wanted = "etcd cannot skip a minor version", _following(min(minors))
+        why = "etcd cannot skip a minor version"
+        wanted = _following(min(minors))
     else:
         return
     running = _listed({host: each.member for host, each in others.items()})

@@ -1,4 +1,4 @@
-"""Keep a watch of etcd running in the background."""
+"""Repeat a job that uses etcd, such as a watch, in the background until it is stopped."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ RETRY_S = 0.2
 
 
 class Watch:
-    """Calls ``follow`` again whenever it returns or etcd fails."""
+    """A task that calls ``job`` again whenever it returns or raises EtcdError."""
 
     def __init__(self, follow: Callable[[], Awaitable[None]]) -> None:
         self._follow = follow
         self._task: asyncio.Task[None] | None = None
 
     def ensure(self) -> None:
-        """Start it unless it runs. Raises any other error that has ended it."""
+        """Start the task unless it runs. If another error has ended it, raise that error here."""
         if self._task is None:
             self._task = asyncio.create_task(self._repeat())
         elif self._task.done():
@@ -28,7 +28,7 @@ class Watch:
             task.result()
 
     async def stop(self) -> None:
-        """Return when it has ended."""
+        """Cancel the task, and return when it has ended."""
         if self._task is not None:
             await end_task(self._task)
             self._task = None
