@@ -63,8 +63,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--ttl",
         metavar="S",
         type=seconds,
-        help=f"how long the seat of a silent client stays taken (default {DEFAULT_TTL_S:g}, and more"
-        " with thousands of desktops on TLS)",
+        help=f"how long the seat of a silent client stays taken (default {DEFAULT_TTL_S:g}, and"
+        " more with thousands of desktops on TLS)",
     )
     add(
         "--max-connections",
