@@ -21,10 +21,10 @@ from palclient.licenses.enforcement import (
 )
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.joining import join_licenses
-from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import entitlements
 from palclient.licenses.file.signing import Signature, check_signature, read_sign
+from palclient.licenses.file.wrong_formats import WORDS, find_quoted_printable
 from palclient.licenses.line_choice import choose_lines
 from palclient.licenses.options.reader import OptionsFile, check_options
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
@@ -47,8 +47,6 @@ _SIGNATURE_ERRORS = {
 _match_newer_sign = re.compile(
     r"(?!ed25519:)[a-z][a-z0-9_.-]*:.+|ed25519(?::[^:]+){3,}", re.ASCII
 ).fullmatch
-# A vendor's signature may begin with 3D, so that alone proves nothing.
-_MAIL = re.compile(r'=3D(?:"|ed25519:)|^(?!#).{60,}[^=\s]=\r?$', re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,8 +67,8 @@ class Finding:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
-    """What a server makes of its files.
+class Judgment:
+    """What a server would serve of its files, and what is wrong with them.
 
     Attributes:
         license: The joined files, with the lines that are served.
@@ -94,7 +92,7 @@ def judge_files(
     today: date,
     publisher: bytes | None = None,
     main: LicenseFile | None = None,
-) -> Verdict:
+) -> Judgment:
     """Say what a server would serve of these files, and what is wrong with them.
 
     Args:
@@ -123,10 +121,10 @@ def judge_files(
     problems = [*served.problems, *sorted_diagnostics(log), *check_license_enforced(served)]
     findings = place_problems(served, problems)
     for file in licenses:
-        findings = _explain_mail(file, findings)
+        findings = _blame_mail(file, findings)
     if options is not None:
         findings += judge_options(options, served, today)
-    return Verdict(license=served, findings=tuple(findings), unchecked=unchecked)
+    return Judgment(license=served, findings=tuple(findings), unchecked=unchecked)
 
 
 def judge_options(
@@ -205,19 +203,18 @@ def _check_pools(served: LicenseFile, log: DiagnosticLog) -> None:
         log.error(Token(line=served.vendors[-1].line), "The file has no FEATURE line.", advice)
 
 
-def _explain_mail(file: LicenseFile, findings: list[Finding]) -> list[Finding]:
-    """Put the cause in the place of the errors that it has led to."""
-    found = _MAIL.search(file.text) if "=3D" in file.text else None
-    if found is None:
+def _blame_mail(file: LicenseFile, findings: list[Finding]) -> list[Finding]:
+    """If a file is the source of a mail, say that in the place of the errors that it has led to.
+
+    The reader does so only for errors that it finds itself. But such a file may fail only beside
+    other files, or not at all, and then has ``3D`` before its values.
+    """
+    line = find_quoted_printable(file.text)
+    if not line:
         return findings
-    errors = {each for each in findings if each.problem.severity == "error"}
-    own = {each for each in errors if each.path == file.path}
+    own = {e for e in findings if e.problem.severity == "error" and e.path == file.path}
+    message, advice = WORDS["mail"]
     cause = Diagnostic(
-        line=len(split_lines(file.text[: found.start()])),
-        column=1,
-        severity="error" if own else "warning",
-        message="This is the source of a mail (quoted-printable): it has =3D in place of =, and"
-        " long lines are broken at a final =.",
-        advice="Save the license from the mail program, or ask for it as an attachment.",
+        line=line, column=1, severity="error" if own else "warning", message=message, advice=advice
     )
     return [Finding(path=file.path, problem=cause), *(e for e in findings if e not in own)]

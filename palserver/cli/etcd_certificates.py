@@ -20,7 +20,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Write an authority, and a certificate with its key for each host."""
-    from palserver.site.licenses import read_servers
+    from palserver.site.license_sources import read_servers
     from palserver.triad.certificates import write_missing
 
     read = read_servers(arguments.license)

@@ -65,7 +65,7 @@ def port(text: str) -> int:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Print the file, and on standard error what is left to do."""
-    from palserver.site.licenses import read_servers
+    from palserver.site.license_sources import read_servers
     from palserver.triad.configuration import find_certificates, lease_s
 
     read = read_servers(arguments.license)

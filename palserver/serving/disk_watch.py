@@ -13,10 +13,11 @@ from palserver.model.alerts import Alert, some_of
 from palserver.model.timing import NEVER
 from palserver.serving.node import Node
 from palserver.site.changes import Served, all_held, compare, list_shrunk
-from palserver.site.disk import OptionsMemory, fingerprint
 from palserver.site.files import Files, public_cause, refusal_alerts
+from palserver.site.fingerprint import fingerprint
 from palserver.site.license_memory import note_served
 from palserver.site.machine import find_place, place_of
+from palserver.site.options_memory import OptionsMemory
 from palserver.site.restart import Plan, Read, make_plan
 from palserver.site.settings import without_folders
 
@@ -67,7 +68,7 @@ class DiskWatch:
     def adopt(self, files: Files, *, is_forced: bool = False) -> None:
         """Note that the files of the last `read` are in force."""
         self._served = (files, self.found)
-        self._outlook = files.outlook
+        self._outlook = files.coming_lines
         self._memory.note(files, forgets=is_forced)
         note_served(self._node.settings.state_dir, files.license_paths)
         self._lost = list(self._memory.alerts(files))
@@ -77,7 +78,7 @@ class DiskWatch:
         """Read the files if they have changed."""
         is_due = clock.elapsed_s() >= self._retry_at
         has_changed = await self._fingerprint() != self._seen
-        if has_changed or is_due or self._node.files.outlook is not self._outlook:
+        if has_changed or is_due or self._node.files.coming_lines is not self._outlook:
             with suppress(PalError):
                 await self.read()
         self._publish(self._alerts, self._unread)
@@ -90,7 +91,7 @@ class DiskWatch:
         node = self._node
         self._seen = await self._fingerprint()
         self._retry_at = clock.elapsed_s() + RETRY_S
-        self._outlook = node.files.outlook
+        self._outlook = node.files.coming_lines
         try:
             self.plan, self.found = await asyncio.to_thread(self._load, self._read)
             files = self.plan.reread

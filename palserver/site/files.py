@@ -19,7 +19,7 @@ from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import read_key
 from palclient.licenses.judgment import (
     RESTORE,
-    Verdict,
+    Judgment,
     place_problems,
 )
 from palclient.licenses.options.reader import OptionsFile
@@ -45,10 +45,10 @@ from palserver.model.roles import Role
 from palserver.model.timing import NEVER
 from palserver.site.access_keys import read_access_keys
 from palserver.site.client_text import write_client_text
+from palserver.site.coming_lines import ComingLines, find_coming_lines
 from palserver.site.license_memory import find_served
-from palserver.site.licenses import Sources, read_sources, utc_day
+from palserver.site.license_sources import Sources, read_sources, utc_day
 from palserver.site.machine import own_hostids, own_line, widen
-from palserver.site.outlook import Outlook, look_ahead
 from palserver.site.settings import KEY_FILE, Settings, without_folders
 from palserver.site.tls import Certificate, RenewableContext, describe_chain, load_certificate
 from palserver.wire.guard import Signer
@@ -90,7 +90,7 @@ class Files:
     license: LicenseFile
     license_of_0_3: LicenseFile
     sources: Sources
-    outlook: Outlook
+    coming_lines: ComingLines
     closed: Mapping[str, str]
     role: Role
     server: ServerLine
@@ -134,8 +134,8 @@ class Files:
         yield from self.alerts
         for use, each in self.certificates.items():
             yield from certificate_alerts(each.until_s, wall_s, use, notice_s=notice_s)
-        yield from license_alerts(self.lines, wall_s, self.outlook.coming, notice_s=notice_s)
-        yield from (Alert(kind="key", text=text) for text in self.outlook.new_keys)
+        yield from license_alerts(self.lines, wall_s, self.coming_lines.pools, notice_s=notice_s)
+        yield from (Alert(kind="key", text=text) for text in self.coming_lines.new_keys)
         if self.closed:
             valid = [f for f, pool in self.lines.items() if has_valid_line({f: pool}, wall_s)]
             if valid and all(feature in self.closed for feature in valid):
@@ -152,31 +152,31 @@ class Files:
 
     def at(self, wall_s: float) -> Files:
         """Return the same files with the lines that count at this time. Reads nothing."""
-        if self.outlook.from_s <= wall_s < self.outlook.until_s:
+        if self.coming_lines.from_s <= wall_s < self.coming_lines.until_s:
             return self
-        verdict = self.sources.judge(wall_s)
-        keys = _check_keys(verdict.license, self.server, self.key_path)
-        client_text = write_client_text(verdict.license, utc_day(wall_s))
+        judgment = self.sources.judge(wall_s)
+        keys = _check_keys(judgment.license, self.server, self.key_path)
+        client_text = write_client_text(judgment.license, utc_day(wall_s))
         others = (each for each in self.alerts if each.kind != "key")
         return replace(
             self,
-            **_choose(self.sources, verdict, wall_s, self.settings.notice_s),
+            **_choose(self.sources, judgment, wall_s, self.settings.notice_s),
             signer=self.signer and replace(self.signer, license_text=client_text),
             alerts=(*(Alert(kind="key", text=text) for text in keys), *others),
         )
 
 
-def _choose(sources: Sources, verdict: Verdict, wall_s: float, notice_s: float) -> dict[str, Any]:
+def _choose(sources: Sources, judgment: Judgment, wall_s: float, notice_s: float) -> dict[str, Any]:
     """Return the members of `Files` that depend on the day."""
-    lines = licensed_lines(verdict.license, strict=True)
+    lines = licensed_lines(judgment.license, strict=True)
     return {
-        "license": verdict.license,
+        "license": judgment.license,
         "license_of_0_3": sources.choose_as_0_3(wall_s),
-        "outlook": look_ahead(sources, verdict.license, wall_s, notice_s),
+        "coming_lines": find_coming_lines(sources, judgment.license, wall_s, notice_s),
         "lines": lines,
         "features": {name: count_seats(all_spans(each)) for name, each in lines.items()},
         "closed": find_closed(sources.options, lines),
-        "remarks": tuple(_list_remarks(verdict)),
+        "remarks": tuple(_list_remarks(judgment)),
     }
 
 
@@ -211,8 +211,8 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
     wall_s = clock.wall_s()
     # First, so that a key that also stands in another file is hidden in the messages about it.
     access_keys, stray_lines = read_access_keys(settings.access_keys)
-    sources, verdict = read_sources(settings, wall_s, only)
-    licenses, options, read = sources.licenses, sources.options, verdict.license
+    sources, judgment = read_sources(settings, wall_s, only)
+    licenses, options, read = sources.licenses, sources.options, judgment.license
     if not read.servers or not read.features:
         raise LicenseFileError(
             f"{read.path} has no {'FEATURE' if read.servers else 'SERVER'} line.",
@@ -231,7 +231,7 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         "options": _check_options(licenses, options),
         "flags": _check_flags(settings, sources),
     }
-    chosen = _choose(sources, verdict, wall_s, settings.notice_s)
+    chosen = _choose(sources, judgment, wall_s, settings.notice_s)
     # Not alerts, which clients without a key can read.
     chosen["remarks"] += tuple(stray_lines)
     return Files(
@@ -272,13 +272,13 @@ def _find_key(licenses: Sequence[LicenseFile], server: ServerLine) -> Path | Non
     return None
 
 
-def _list_remarks(verdict: Verdict) -> Iterator[str]:
-    yield from map(str, verdict.findings)
+def _list_remarks(judgment: Judgment) -> Iterator[str]:
+    yield from map(str, judgment.findings)
     unserved = [
         Diagnostic(line=line, column=1, severity="warning", message=reason, advice="")
-        for line, reason in not_served(verdict.license, strict=True)
+        for line, reason in not_served(judgment.license, strict=True)
     ]
-    for each in place_problems(verdict.license, unserved):
+    for each in place_problems(judgment.license, unserved):
         yield f"{each.path}, line {each.problem.line} is not served: {each.text}."
 
 

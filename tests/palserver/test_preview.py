@@ -6,7 +6,7 @@ import pytest
 
 from palclient import ConfigError, FeatureLine, LicenseFile
 from palclient.licenses.file.signing import new_key
-from palserver.site.terms import compare_terms, list_terms
+from palserver.site.license_terms import compare_terms, list_terms
 from tests.licenses import signed
 from tests.palserver.virtual_site import Site
 

@@ -47,3 +47,11 @@ def find_text_format(text: str, *, has_features: bool) -> tuple[str, int]:
         if found := re.search(trace, text, re.IGNORECASE | re.MULTILINE):
             return key, text.count("\n", 0, found.start()) + 1
     return "", 0
+
+
+def find_quoted_printable(text: str) -> int:
+    """Return the first line that shows a mail's encoding: ``=3D``, or a break at ``=``; else 0."""
+    # A vendor's signature may begin with 3D, so that alone proves nothing.
+    trace = _MARKUP["mail"] + r"|^(?!#).{60,}[^=\s]=\r?$"
+    found = re.search(trace, text, re.MULTILINE) if "=3D" in text else None
+    return text.count("\n", 0, found.start()) + 1 if found else 0

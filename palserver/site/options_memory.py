@@ -1,39 +1,17 @@
-"""Notice that the files of a server change on its disk, and that its options file is gone."""
+"""``options.json``: remember the options file, to warn if it vanishes."""
 
 from __future__ import annotations
 
-import json
-import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from palclient.errors import ConfigError
-from palclient.licenses.site_files import list_licenses
 from palserver.model.alerts import Alert
 from palserver.site.files import Files
-from palserver.state.json_file import write_json
+from palserver.state.json_file import read_json, write_json
 
-MEMORY = "options.json"
-MEMORY_VERSION = 1
-
-
-def fingerprint(*known: Files) -> object:
-    """Return a value that changes with these files. Blocks, but reads none of them."""
-    paths = {str(path) for files in known for path in (*files.paths, *files.settings.paths())}
-    licenses = {path for files in known for path in files.settings.licenses}
-    for folder in filter(os.path.isdir, licenses):
-        with suppress(ConfigError):
-            paths.update(list_licenses(str(folder)))
-    return [_stamp(path) for path in sorted(paths)]
-
-
-def _stamp(path: str) -> object:
-    try:
-        found = Path(path).stat()
-    except (OSError, ValueError):
-        return path
-    return path, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+NAME = "options.json"
+VERSION = 1
 
 
 class OptionsMemory:
@@ -43,9 +21,9 @@ class OptionsMemory:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._path, self._name = folder / MEMORY, ""
+        self._path, self._name = folder / NAME, ""
         with suppress(OSError, ValueError, LookupError, TypeError):
-            self._name = str(json.loads(self._path.read_bytes())["options"])
+            self._name = str(read_json(self._path)["options"])
 
     def note(self, files: Files, *, forgets: bool = False) -> None:
         """Note the files that are in force. A loss is remembered unless it ``forgets``."""
@@ -55,7 +33,7 @@ class OptionsMemory:
         if name != self._name and (forgets or files.has_options):
             self._name = name
             with suppress(OSError):
-                write_json(self._path, {"version": MEMORY_VERSION, "options": name})
+                write_json(self._path, {"version": VERSION, "options": name})
 
     def alerts(self, files: Files) -> Iterator[Alert]:
         """Warn if these files lack the options file."""

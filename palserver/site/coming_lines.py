@@ -14,11 +14,11 @@ from palserver.licensing.served_lines import licensed_lines
 from palserver.model.alerts import Pools, some_of
 from palserver.model.problems import utc_text
 from palserver.model.timing import LONG_AGO, NEVER
-from palserver.site.licenses import Sources, utc_day
+from palserver.site.license_sources import Sources, utc_day
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outlook:
+class ComingLines:
     """Holds, like the choice of lines, from ``from_s`` until ``until_s`` (seconds since 1970).
 
     Attributes:
@@ -28,14 +28,16 @@ class Outlook:
 
     from_s: float = LONG_AGO
     until_s: float = NEVER
-    coming: Mapping[float, Pools] = field(default_factory=dict)
+    pools: Mapping[float, Pools] = field(default_factory=dict)
     new_keys: Sequence[str] = ()
 
 
-def look_ahead(sources: Sources, served: LicenseFile, wall_s: float, notice_s: float) -> Outlook:
+def find_coming_lines(
+    sources: Sources, served: LicenseFile, wall_s: float, notice_s: float
+) -> ComingLines:
     """Return the outlook at a time at which these files serve ``served``."""
     if not served.parts:
-        return Outlook()
+        return ComingLines()
     joined = join_licenses(sources.licenses, sources.main)
     turns = [datetime.combine(day, time(), UTC).timestamp() for day in list_turns(joined)]
     marks = [*turns, *(each - notice_s for each in turns)]
@@ -44,10 +46,10 @@ def look_ahead(sources: Sources, served: LicenseFile, wall_s: float, notice_s: f
         for turn in turns
         if wall_s < turn <= wall_s + notice_s
     }
-    return Outlook(
+    return ComingLines(
         from_s=max((each for each in marks if each <= wall_s), default=LONG_AGO),
         until_s=min((each for each in marks if each > wall_s), default=NEVER),
-        coming={turn: licensed_lines(each, strict=True) for turn, each in chosen.items()},
+        pools={turn: licensed_lines(each, strict=True) for turn, each in chosen.items()},
         new_keys=tuple(_list_new_keys(served, chosen)),
     )
 

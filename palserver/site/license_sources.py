@@ -11,7 +11,7 @@ from pathlib import Path
 from palclient.errors import ConfigError, LicenseFileError
 from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.judgment import RESTORE, Finding, Verdict, judge_files
+from palclient.licenses.judgment import RESTORE, Finding, Judgment, judge_files
 from palclient.licenses.line_choice import choose_as_0_3
 from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palclient.licenses.site_files import find_main, find_options, find_passed_over, read_licenses
@@ -38,10 +38,10 @@ class Sources:
     left_out: Mapping[str, str] = field(default_factory=dict)
     passed_over: Sequence[Finding] = ()
 
-    def judge(self, wall_s: float) -> Verdict:
+    def judge(self, wall_s: float) -> Judgment:
         """Return what these files serve at a time."""
-        verdict = judge_files(self.licenses, self.options, today=utc_day(wall_s), main=self.main)
-        return replace(verdict, findings=(*verdict.findings, *self.passed_over))
+        judgment = judge_files(self.licenses, self.options, today=utc_day(wall_s), main=self.main)
+        return replace(judgment, findings=(*judgment.findings, *self.passed_over))
 
     def choose_as_0_3(self, wall_s: float) -> LicenseFile:
         """Return what release 0.3.0 would serve of these files at a time."""
@@ -60,7 +60,7 @@ def utc_day(wall_s: float) -> date:
 
 def read_sources(
     settings: Settings, wall_s: float, only: Sequence[Path] = ()
-) -> tuple[Sources, Verdict]:
+) -> tuple[Sources, Judgment]:
     """Read the files, or ``only`` these, and judge them for a time. Blocks. Raises ConfigError.
 
     Release 0.2.0 read only the last of repeated flags. So if that is a license for this machine,
@@ -73,15 +73,15 @@ def read_sources(
         if only or len(paths) == 1 or not _last_serves_alone(settings, wall_s):
             raise
     kept = {path for path in paths if path == paths[-1] or _has_licenses(path)}
-    sources, verdict = read([each for each in paths if each in kept])
+    sources, judgment = read([each for each in paths if each in kept])
     left_out = {}
     for path in [each for each in dict.fromkeys(paths) if each not in kept]:
         try:
-            sources, verdict = read([each for each in paths if each in kept or each == path])
+            sources, judgment = read([each for each in paths if each in kept or each == path])
             kept.add(path)
         except ConfigError as error:
             left_out[str(path)] = _explain(error)
-    return replace(sources, left_out=left_out), verdict
+    return replace(sources, left_out=left_out), judgment
 
 
 def read_servers(paths: Sequence[Path]) -> LicenseFile:
@@ -98,7 +98,7 @@ def read_servers(paths: Sequence[Path]) -> LicenseFile:
 
 def _read(
     paths: Sequence[Path], options: Path | None, wall_s: float, only: Sequence[Path] = ()
-) -> tuple[Sources, Verdict]:
+) -> tuple[Sources, Judgment]:
     licenses = read_licenses(only or paths)
     options_path = options or find_options(licenses)
     sources = Sources(
@@ -107,13 +107,13 @@ def _read(
         main=find_main(paths, licenses),
         passed_over=find_passed_over(paths, licenses),
     )
-    verdict = sources.judge(wall_s)
-    if verdict.errors and verdict.license.parts and sources.main is None:
+    judgment = sources.judge(wall_s)
+    if judgment.errors and judgment.license.parts and sources.main is None:
         # Of two files for different servers, the one for this machine is not the one to take away.
         own = (e for e in licenses if e.servers and e.features and not objection(e, own_hostids(e)))
         _refuse_errors(replace(sources, main=next(own, None)).judge(wall_s).errors)
-    _refuse_errors(verdict.errors)
-    return sources, verdict
+    _refuse_errors(judgment.errors)
+    return sources, judgment
 
 
 def _last_serves_alone(settings: Settings, wall_s: float) -> bool:
