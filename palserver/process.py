@@ -107,7 +107,7 @@ class Server:
             node.notices["listen"] = machine.listen_alerts(files.server, settings.listen, addresses)
             node.notices["member"] = member_alerts
             stack.push_async_callback(node.store.close)
-            last.callback(node.history.file.close)
+            last.callback(node.history.close)
             last.push_async_callback(node.history.flush)
             last.callback(node.events.close)
             execute = recording(admin.execute, node.events)

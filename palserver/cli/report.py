@@ -13,6 +13,7 @@ from pathlib import Path
 
 from palclient.errors import ConfigError, PalError
 from palserver.cli.arguments import add_state_dir, administered_dir
+from palserver.history.groups import has_host_groups, recall_groups
 from palserver.history.page import as_html
 from palserver.history.report import as_csv, as_text, gather
 from palserver.state.admin_channel import NotRunning, send_command
@@ -37,6 +38,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add = parser.add_argument
     add("--until", metavar="DATE", type=_day, help="the last day (default: today)")
+    add(
+        "--by-group",
+        action="store_true",
+        help="add the use by each GROUP and HOST_GROUP of the options file",
+    )
     add("--json", action="store_true", help="print the report as JSON")
     add("--csv", metavar="FILE", help="write it for a spreadsheet; - prints it")
     add("--html", metavar="FILE", help="write it as one page with charts")
@@ -56,12 +62,14 @@ def execute(arguments: argparse.Namespace) -> None:
     if since > until > "":
         raise ConfigError(f"--since {since} is after --until {until}.", advice="Swap them.")
     _check_targets(arguments)
+    options = recall_groups(folder) if arguments.by_group else None
     try:
-        others = send_command(folder, "history", since=since, until=until)
+        hosts = has_host_groups(options)
+        others = send_command(folder, "history", since=since, until=until, hosts=hosts)
     except NotRunning:
         alone = "The history of the other two servers is missing: this one does not run."
         others = {"rows": [], "missing": [alone] if (folder / local_copy.FILE).exists() else []}
-    report = gather(folder, others, since, until)
+    report = gather(folder, others, since, until, options)
     for sentence in report.missing:
         print(f"Warning: {sentence}", file=sys.stderr)
     if arguments.csv is not None:
@@ -70,7 +78,10 @@ def execute(arguments: argparse.Namespace) -> None:
     if arguments.html is not None:
         _write(arguments.html, as_html(report), "utf-8")
     if arguments.json:
-        print(json.dumps(asdict(report)))
+        members = asdict(report)
+        if report.groups is None:
+            del members["groups"]
+        print(json.dumps(members))
     elif arguments.csv is None and arguments.html is None:
         print(as_text(report))
 

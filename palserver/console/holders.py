@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from palserver import clock
 from palserver.licensing.lingering import is_lingering
@@ -48,6 +49,24 @@ class Holding(NamedTuple):
     place: int = 0
 
 
+def _as_people_sort(text: str) -> str:
+    """Return a key by which ``ws-9`` comes before ``WS-10``, and 10.0.0.9 before 10.0.0.10."""
+    return _NUMBER.sub(lambda found: found[0].zfill(12), text.casefold())
+
+
+_NUMBER = re.compile("[0-9]+")
+
+ORDERS: Mapping[str, Callable[[Holding], Any]] = {
+    "user": lambda one: _as_people_sort(one.user),
+    "host": lambda one: _as_people_sort(one.host),
+    "address": lambda one: _as_people_sort(one.address),
+    "program": lambda one: _as_people_sort(f"{one.app} {one.version}"),
+    "seats": attrgetter("seats"),
+    "age": lambda one: -one.since_s,
+    "state": attrgetter("state", "until_s", "place"),
+}
+
+
 class Holdings:
     """The checkouts of one feature: the holders, the oldest first, and then the queue.
 
@@ -60,6 +79,7 @@ class Holdings:
         self._queue: list[Holding] = []
         self._all: list[Holding] = []
         self._public: list[Holding] = []
+        self._sorted: dict[tuple[str, bool], list[Holding]] = {}
 
     def add(self, one: Holding) -> None:
         """Add the next checkout."""
@@ -70,13 +90,20 @@ class Holdings:
             self._public += [one] if one.state != "shared" else []
         self.counts[one.state] += 1 if one.state == "queued" else one.seats
 
-    def search(self, words: Sequence[str], *, is_admin: bool) -> list[Holding]:
+    def search(self, words: Sequence[str], order: str, *, is_admin: bool) -> list[Holding]:
         """Return those that have each of these words, or are in that state.
 
-        Only an administrator sees, or can search by, what the usage report leaves out: addresses,
-        shared seats, and the end of a long queue.
+        Only an administrator sees, or can search or sort by, what the usage report leaves out:
+        addresses, shared seats, and the end of a long queue. ``order`` is one of `ORDERS`, after a
+        minus for the reverse; any other leaves the list as it is.
         """
         found = self._all + self._queue if is_admin else self._public + self._queue[:PAGE_LIMIT]
+        column = order.removeprefix("-")
+        if column in ORDERS and (is_admin or column != "address"):
+            if (order, is_admin) not in self._sorted:
+                found.sort(key=ORDERS[column], reverse=column != order)
+                self._sorted[order, is_admin] = found
+            found = self._sorted[order, is_admin]
         for word in words:
             found = [
                 one

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from starlette.responses import Response
@@ -11,6 +12,7 @@ from palserver import clock
 from palserver.console.holders import HolderList, Holdings
 from palserver.console.visit import Visit
 from palserver.licensing.option_rules import rules_of
+from palserver.model.alerts import Condition
 from palserver.model.license_lines import (
     LicensedLine,
     all_spans,
@@ -24,12 +26,18 @@ from palserver.model.requests import Usage
 from palserver.model.roles import Role
 from palserver.serving.node import Node
 
+TILES_SHOWN = 60
+"""Features in the summary: what fits on the first screen."""
+
 FEATURES_SHOWN = 100
 ROWS_SHOWN = 100
 """Holders on a page, shared among its features; but each gets `FEWEST_ROWS`."""
 
 FEWEST_ROWS = 5
 LICENSES_SHOWN = 200
+
+FAULTS = ("unlicensed", "certificate_expired", "read_only")
+"""Why a master grants nothing, or why a standby could not."""
 
 WORDS_LIMIT = 5
 """Each word of a search costs a pass over the holders."""
@@ -49,7 +57,11 @@ class Overview:
         self._node, self._holders = node, HolderList(node)
 
     async def show(self, visit: Visit) -> Response:
-        """Render the page. Its fields are the search ``q``, one ``feature``, and ``skip``."""
+        """Render the page.
+
+        Its fields are the search ``q``, one ``feature``, ``sort`` and ``skip`` for the holders, and
+        ``all`` for a summary without a limit.
+        """
         node, may_see = self._node, may_see_usage(visit)
         is_served = node.state() in {"master", "standby"}
         features, licenses = [], []
@@ -57,19 +69,26 @@ class Overview:
             features = list(_features(visit, await self._holders.read()))
         if visit.token or (may_see and is_served):
             licenses = _licenses(node, is_admin=bool(visit.token))
-        if len(features) > FEATURES_SHOWN:
-            features.sort(key=lambda feature: not feature["found"])
-        shown = features[:FEATURES_SHOWN]
+        if len(features) > TILES_SHOWN:
+            features.sort(key=_urgency, reverse=True)
+        tiles = features if visit.field("all") else features[:TILES_SHOWN]
+        detailed = [each for each in features if each["found"] or each["reserved"]]
+        shown = features if len(features) == 1 else detailed[:FEATURES_SHOWN]
+        conditions = node.conditions()
+        servers = list(_servers(node, conditions))
         return visit.page(
             "overview",
-            health=node.health(),
+            health=_health(node, servers),
             cause=node.store.view().cause,
-            servers=list(_servers(node)),
-            warnings=node.alerts(),
+            servers=servers,
+            warnings=_warnings(servers),
             may_see=may_see,
             is_served=is_served,
             features=shown,
-            more_features=len(features) - len(shown),
+            more_features=len(detailed) - len(shown),
+            tiles=tiles if len(features) > 1 else [],
+            feature_count=len(features),
+            full_count=sum(each["in_use"] >= each["total"] > 0 for each in features),
             rows=max(FEWEST_ROWS, ROWS_SHOWN // max(1, sum(bool(f["found"]) for f in shown))),
             skip=visit.number("skip"),
             licenses=licenses[:LICENSES_SHOWN],
@@ -77,7 +96,26 @@ class Overview:
         )
 
 
-def _servers(node: Node) -> Iterator[dict[str, Any]]:
+def _urgency(feature: Mapping[str, Any]) -> tuple[bool, float]:
+    return bool(feature["queued"]), feature["in_use"] / max(feature["total"], 1)
+
+
+def _health(node: Node, servers: Sequence[Mapping[str, Any]]) -> str:
+    """Return whether seats are served. For a standby, that depends on its master."""
+    master = next((each for each in servers if each["state"] == "master"), None)
+    return str(master["fault"] or "master") if master else node.health()
+
+
+def _warnings(servers: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+    """Return each text once, with the servers that warn of it; with none if all of them do."""
+    names = defaultdict(list)
+    for server in servers:
+        for text in dict.fromkeys(server["warnings"]):
+            names[text].append(server["name"])
+    return {text: " and ".join(of) if len(of) < len(servers) else "" for text, of in names.items()}
+
+
+def _servers(node: Node, conditions: Mapping[str, Condition]) -> Iterator[dict[str, Any]]:
     view, is_triad = node.store.view(), len(node.config.triad) > 1
     for role, name in zip(Role, node.config.triad, strict=False):
         if is_own := role is node.files.role:
@@ -87,10 +125,13 @@ def _servers(node: Node) -> Iterator[dict[str, Any]]:
         else:
             state = "absent"
         port, _, host = name.partition("@")
+        health, warnings = conditions.get(node.name if is_own else name, ("", ()))
         yield {
             "name": node.name if is_own else name,
             "role": role.value if is_triad else "single server",
             "state": state,
+            "fault": health if health in FAULTS else "",
+            "warnings": warnings,
             "is_own": is_own,
             "url": f"{'https' if node.files.tls else 'http'}://{host}:{port}/" if port else "",
         }
@@ -105,7 +146,7 @@ def _features(visit: Visit, holdings: Mapping[str, Holdings]) -> Iterator[dict[s
         if only in {"", name}:
             every = holdings.get(name, nobody)
             others = [word for word in words if word not in name.casefold()]
-            found = every.search(others, is_admin=bool(visit.token))
+            found = every.search(others, visit.field("sort"), is_admin=bool(visit.token))
             if found or only or not others:
                 pool = pools.get(name, {})
                 yield {

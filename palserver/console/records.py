@@ -14,6 +14,7 @@ from starlette.responses import Response
 from palserver import clock
 from palserver.console.visit import Visit
 from palserver.events.event import ACTS, LAST_US, Query, read_time
+from palserver.history.groups import has_host_groups
 from palserver.history.page import LEGEND, by_feature, chart
 from palserver.history.report import Report, as_csv, gather
 from palserver.history.tally import local_day
@@ -61,7 +62,7 @@ async def show_usage(visit: Visit) -> Response:
         since, until = _period(visit)
     except ValueError:
         return _wrong_period(visit)
-    report = await _report(visit, since, until)
+    report = await _report(visit, since, until, by_group=True)
 
     def render() -> Response:
         days, only = by_feature(report.days), visit.field("feature")
@@ -77,6 +78,7 @@ async def show_usage(visit: Visit) -> Response:
             charts=charts,
             legend=Markup(LEGEND),  # noqa: S704
             users=by_feature(report.users),
+            groups=by_feature(report.groups or ()),
         )
 
     return await asyncio.to_thread(render)
@@ -88,7 +90,8 @@ async def send_csv(visit: Visit) -> Response:
         since, until = _period(visit)
     except ValueError:
         return _wrong_period(visit)
-    text = await asyncio.to_thread(as_csv, await _report(visit, since, until))
+    report = await _report(visit, since, until, by_group=visit.field("by") == "group")
+    text = await asyncio.to_thread(as_csv, report)
     saved_as = {"content-disposition": f'attachment; filename="seats-{since}-{until}.csv"'}
     return Response(text.encode("utf-8-sig"), headers=saved_as, media_type="text/csv")
 
@@ -107,6 +110,10 @@ def _wrong_period(visit: Visit) -> Response:
     return visit.message(400, "That is no period", text)
 
 
-async def _report(visit: Visit, since: str, until: str) -> Report:
-    others = await visit.execute("history", {"since": since, "until": until})
-    return await asyncio.to_thread(gather, visit.node.settings.state_dir, others, since, until)
+async def _report(visit: Visit, since: str, until: str, *, by_group: bool) -> Report:
+    node = visit.node
+    options = node.files.options
+    options = options if by_group and options and options.groups else None
+    asked = {"since": since, "until": until, "hosts": has_host_groups(options)}
+    others = await visit.execute("history", asked)
+    return await asyncio.to_thread(gather, node.settings.state_dir, others, since, until, options)

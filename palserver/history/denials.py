@@ -13,6 +13,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import NamedTuple, TypeVar
 
+from palserver.history.groups import host_key
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.timing import HOUR_S, LONG_AGO
 
@@ -37,12 +38,16 @@ Known = TypeVar("Known")
 
 
 class Count(NamedTuple):
-    """What the history counts for an event. ``user`` is None if only the feature has a row."""
+    """What the history counts for an event. ``user`` is None if only the feature has a row.
+
+    ``host`` is a `host_key`, or empty with such a ``user``.
+    """
 
     word: str
     feature: str
     user: str | None
     no_seat: bool = False
+    host: str = ""
 
 
 class _Kind:
@@ -89,12 +94,12 @@ class Denials:
                 no_seat = not is_capped and self._is_new(_job_of(event), now)
                 if self._unnamed.pop(event.checkout.id, None):
                     user = OTHER_USERS
-                counts.append(Count(word, feature, user, no_seat))
+                counts.append(Count(word, feature, user, no_seat, _host_of(event, user)))
             elif word in {"OUT", "QUEUED"}:
                 if word == "QUEUED" and self._kind_of(event, now).is_mixed:
                     user = OTHER_USERS
                     _remember(self._unnamed, event.checkout.id, value=True, now=now)
-                counts.append(Count(word, feature, user))
+                counts.append(Count(word, feature, user, host=_host_of(event, user)))
                 if word == "QUEUED" and problem_of(event) not in SHORTAGES:
                     _remember(self._capped, event.checkout.id, value=True, now=now)
             listed.append(event)
@@ -143,7 +148,7 @@ class Denials:
         if kind.is_mixed:
             user, job = OTHER_USERS, (denial.feature, denial.address)
         no_seat = problem_of(denial) in SHORTAGES and self._is_new(job, now)
-        return Count("DENIED", denial.feature, user, no_seat)
+        return Count("DENIED", denial.feature, user, no_seat, _host_of(denial, user))
 
     def _is_new(self, job: Hashable, now: float) -> bool:
         is_known = _recall(self._jobs, job, now)
@@ -154,6 +159,11 @@ class Denials:
 def problem_of(denial: UsageEvent) -> str:
     """Return why a checkout was denied or queued, such as ``seats-taken``."""
     return str(denial.details["type"]).rpartition(":")[2]
+
+
+def _host_of(event: UsageEvent, user: str) -> str:
+    """A loop over names must not bring a row for each host either."""
+    return host_key(event.address, "" if user == OTHER_USERS else event.holder.get("host", ""))
 
 
 def _job_of(event: UsageEvent) -> Hashable:

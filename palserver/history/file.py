@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import secrets
 import sqlite3
 from collections.abc import Callable, Sequence
@@ -16,6 +17,9 @@ from palclient.platforms.owners import explain_unwritable
 from palserver.history.tally import ALL_USERS, Row, local_day
 
 NAME = "history.db"
+HOSTS = "hosts.db"
+"""Has the same tables, with a host in the place of each user, and no rows for all users."""
+
 SCHEMA_VERSION = 1
 
 RETENTION = timedelta(days=400)
@@ -66,8 +70,8 @@ class HistoryFile:
         on_add: Called with the first day of the rows that have just been written.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / NAME
+    def __init__(self, folder: Path, name: str = NAME) -> None:
+        self.path = folder / name
         self._db: sqlite3.Connection | None = None
         self._unwritten: list[Row] = []
         self.id = ""
@@ -93,8 +97,8 @@ class HistoryFile:
         except (OSError, sqlite3.Error) as error:
             if not self.is_failing:
                 advice = "Free space on this disk. If the file is damaged, move it away."
-                advice = _advise(error, self._path) or advice
-                log.warning("Cannot write %s: %s. %s", self._path, error, advice)
+                advice = _advise(error, self.path) or advice
+                log.warning("Cannot write %s: %s. %s", self.path, error, advice)
             self._unwritten = rows[-UNWRITTEN_LIMIT:]
             self.close()
 
@@ -115,19 +119,21 @@ class HistoryFile:
             self._db = None
 
     def _open(self) -> sqlite3.Connection:
-        create_private_database(self._path)
-        self._db = sqlite3.connect(self._path, timeout=0.1)
+        create_private_database(self.path)
+        self._db = sqlite3.connect(self.path, timeout=0.1)
         _check_version(self._db)
         self._db.executescript(_SCHEMA)
         return self._db
 
 
-def read_rows(folder: Path, since: str = "", until: str = "") -> list[Row]:
+def read_rows(folder: Path, since: str = "", until: str = "", name: str = NAME) -> list[Row]:
     """Return the rows from one day to another, such as ``2026-01-31``. Raises ConfigError.
 
     The days of a user are combined: a year of a large site has a million of them.
     """
-    path = folder / NAME
+    path = folder / name
+    if name == HOSTS and not os.path.exists(path):  # noqa: PTH110 - that one may raise
+        return []
     try:
         path.stat()
         with closing(sqlite3.connect(path)) as db:
@@ -143,6 +149,14 @@ def read_rows(folder: Path, since: str = "", until: str = "") -> list[Row]:
         ) from error
 
 
+def first_day(path: Path) -> str:
+    """Return the oldest day in a file; empty if it has none, or cannot be read."""
+    place = f"{path.absolute().as_uri()}?mode=rw"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(place, uri=True)) as db:
+        return str(db.execute("SELECT min(day) FROM days").fetchone()[0] or "")
+    return ""
+
+
 class _NewerFormat(sqlite3.DatabaseError):
     """The file has a later schema."""
 
@@ -150,7 +164,7 @@ class _NewerFormat(sqlite3.DatabaseError):
 def _advise(error: Exception, path: Path) -> str:
     if isinstance(error, _NewerFormat):
         return _NEWER
-    return explain_unwritable(path.parent, f"{NAME}*")
+    return explain_unwritable(path.parent, f"{path.name}*")
 
 
 def _check_version(db: sqlite3.Connection) -> None:

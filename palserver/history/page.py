@@ -49,12 +49,12 @@ def as_html(report: Report) -> str:
     if not report.features:
         return "\n".join([*parts, f"<p>{NO_USE}</p>", ""])
     parts += [f"<p>{report.since} to {report.until}</p>", *_table(report.features)]
-    users = by_feature(report.users)
+    users, groups = by_feature(report.users), by_feature(report.groups or ())
     for feature, days in by_feature(report.days).items():
         parts.append(f"<h2>{escape(shown(feature))}</h2>")
         if any(day["limit"] or day["peak"] for day in days):
             parts += [LEGEND, *chart(days)]
-        for by, lines in (("user", users[feature]), ("day", days)):
+        for by, lines in (("group", groups[feature]), ("user", users[feature]), ("day", days)):
             if lines:
                 is_open = " open" if len(lines) <= 15 else ""
                 summary = f"<details{is_open}><summary>By {by} ({len(lines)})</summary>"

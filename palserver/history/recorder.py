@@ -8,11 +8,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
 
+from palclient.licenses.options.reader import OptionsFile
 from palserver import clock
 from palserver.history.denials import Count
-from palserver.history.file import HistoryFile
+from palserver.history.file import HOSTS, HistoryFile
+from palserver.history.groups import has_host_groups, host_key, remember_groups
 from palserver.history.tally import ALL_USERS, Tally
 from palserver.model.clock_trust import ClockTrust
+from palserver.model.requests import ADDRESS_MEMBER
 from palserver.model.seats import Record, SeatRecord
 
 STEPS_AT_ONCE = 500
@@ -30,12 +33,29 @@ class Recorder:
     """
 
     def __init__(self, folder: Path, trust: ClockTrust) -> None:
-        self.file = HistoryFile(folder)
+        self.file, self.hosts = HistoryFile(folder), HistoryFile(folder, HOSTS)
         self._trust, self._epoch_s = trust, trust.own.trusted_s
-        self._tally = Tally()
+        # Hosts are always counted, so that a reread with the first HOST_GROUP knows their seats.
+        self._tally, self._by_host = Tally(), Tally()
+        self._writes_hosts = False
         self._limits: Mapping[str, int] = {}
         # Each job yields after each of its steps.
         self._jobs: deque[Iterator[None]] = deque()
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last rows could not be written."""
+        return self.file.is_failing or self.hosts.is_failing
+
+    def configure(self, options: OptionsFile | None) -> None:
+        """Keep what a report by the groups of these options needs."""
+        self._writes_hosts = has_host_groups(options)
+        remember_groups(self.file.path.parent, options)
+
+    def close(self) -> None:
+        """Close the files."""
+        self.file.close()
+        self.hosts.close()
 
     def begin_term(self, records: Sequence[Record]) -> None:
         """Count the seats of this table from now on."""
@@ -76,10 +96,13 @@ class Recorder:
         return self._epoch_s + clock.elapsed_s()
 
     def _write(self) -> None:
-        self.file.add(self._tally.take_rows(), self._trust.safe_epoch_s + clock.elapsed_s())
+        wall_s, host_rows = self._trust.safe_epoch_s + clock.elapsed_s(), self._by_host.take_rows()
+        self.file.add(self._tally.take_rows(), wall_s)
+        self.hosts.add(host_rows if self._writes_hosts else (), wall_s)
 
     def _shift(self, seconds: float) -> Iterator[None]:
         self._tally.shift(seconds)
+        self._by_host.shift(seconds)
         yield
 
     def _count(
@@ -88,18 +111,25 @@ class Recorder:
         for record, seats in changes:
             # Pools with a blank in their name are not features: the wait queue, for one.
             if isinstance(record, SeatRecord) and record.grant and " " not in record.feature:
-                self._tally.change(record.feature, record.grant.client["user"], seats, at_s)
+                client = record.grant.client
+                host = host_key(client.get(ADDRESS_MEMBER, ""), client.get("host", ""))
+                self._by_host.change(record.feature, host, seats, at_s)
+                self._tally.change(record.feature, client["user"], seats, at_s)
                 self._tally.change(record.feature, ALL_USERS, seats, at_s)
                 yield
-        for word, feature, user, no_seat in counts:
+        for word, feature, user, no_seat, host in counts:
+            if host:
+                self._by_host.count(feature, host, word, at_s, no_seat=no_seat)
             for each in (ALL_USERS,) if user is None else (user, ALL_USERS):
                 self._tally.count(feature, each, word, at_s, no_seat=no_seat)
             yield
 
     def _settle(self, limits: Mapping[str, int], at_s: float, *, is_last: bool) -> Iterator[None]:
-        for feature, user in list(self._tally.held):
-            self._tally.change(feature, user, 0, at_s)
-            yield
+        for tally in (self._tally, self._by_host):
+            for feature, user in list(tally.held):
+                tally.change(feature, user, 0, at_s)
+                yield
         self._tally.set_limits(limits, at_s)
         if is_last:
             self._tally.held.clear()
+            self._by_host.held.clear()

@@ -6,13 +6,15 @@ import csv
 import io
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
+from palclient.licenses.options.reader import OptionsFile
 from palclient.text.excerpt import printable
-from palserver.history.file import read_rows
+from palserver.history.file import HOSTS, read_rows
+from palserver.history.groups import group_lines, has_host_groups, missing_hosts
 from palserver.history.tally import ALL_USERS, Row
 from palserver.model.limits import TEXT_LIMIT
 from palserver.model.timing import HOUR_S
@@ -28,7 +30,7 @@ CSV_COLUMNS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """Three tables of the same use. ``missing`` says in sentences what they lack."""
+    """Tables of the same use; ``groups`` only if asked for. ``missing`` says what they lack."""
 
     since: str | None
     until: str | None
@@ -36,10 +38,12 @@ class Report:
     users: list[Line]
     days: list[Line]
     missing: list[str]
+    groups: list[Line] | None = None
 
     def tables(self) -> dict[str, list[Line]]:
         """Return the tables by what they group."""
-        return {"feature": self.features, "user": self.users, "day": self.days}
+        tables = {"feature": self.features, "user": self.users, "day": self.days}
+        return tables if self.groups is None else tables | {"group": self.groups}
 
 
 def summarize(rows: Sequence[Row], missing: Iterable[str] = ()) -> Report:
@@ -63,14 +67,32 @@ def summarize(rows: Sequence[Row], missing: Iterable[str] = ()) -> Report:
     )
 
 
-def gather(folder: Path, others: Mapping[str, Any], since: str, until: str) -> Report:
-    """Return the report of a state folder and of what the ``history`` command gave. Blocks."""
+def gather(
+    folder: Path,
+    others: Mapping[str, Any],
+    since: str,
+    until: str,
+    options: OptionsFile | None = None,
+) -> Report:
+    """Return the report of a state folder and of what the ``history`` command gave. Blocks.
+
+    With ``options``, it also has the use by their groups.
+    """
     theirs, missing = list(map(Row._make, others["rows"])), list(others["missing"])
     # A server of 0.2.0 ignores ``until``, and dates the sum of each user by its last day.
     if any(row.day > until > "" and row.user != ALL_USERS for row in theirs):
         missing.append("The table by user lacks some use: a server runs an older palserver.")
-    rows = [row for row in theirs if not row.day > until > ""]
-    return summarize([*read_rows(folder, since, until), *rows], missing)
+    rows = read_rows(folder, since, until) + [row for row in theirs if not row.day > until > ""]
+    if options is None:
+        return summarize(rows, missing)
+    hosts: list[Row] = []
+    if has_host_groups(options):
+        hosts = [
+            *read_rows(folder, since, until, HOSTS),
+            *map(Row._make, others.get("host_rows", ())),
+        ]
+        missing += missing_hosts(rows, hosts)
+    return replace(summarize(rows, missing), groups=group_lines(options, rows, hosts))
 
 
 def _group(rows: Iterable[Row], *names: str) -> list[Line]:
@@ -119,7 +141,8 @@ def as_csv(report: Report) -> str:
     """Return all tables as one; the column ``by`` tells them apart."""
     text = io.StringIO()
     # All text is quoted: where the separator is a semicolon, one in a name would start a cell.
-    writer = csv.DictWriter(text, CSV_COLUMNS, quoting=csv.QUOTE_NONNUMERIC)
+    columns = CSV_COLUMNS + ([] if report.groups is None else ["type", "group", "percent"])
+    writer = csv.DictWriter(text, columns, quoting=csv.QUOTE_NONNUMERIC)
     writer.writeheader()
     for by, lines in report.tables().items():
         for line in lines:

@@ -182,7 +182,7 @@ class Administration:
         """
         self._node.settle_history()
         await self._node.history.flush()
-        is_behind = self._node.history.file.is_failing
+        is_behind = self._node.history.is_failing
         missing = ["The latest use is missing: the history cannot be written."] if is_behind else []
         return {"rows": [], "missing": missing}
 

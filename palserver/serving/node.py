@@ -105,6 +105,7 @@ class Node:
         self.guard = guard_of(self.settings, files)
         self.digests = digest_configuration(self.config, files.options)
         self.name = named((host_of(files.server), self._port))
+        self.history.configure(files.options)
         if self._master:
             self._master.reconfigure(self.config)
             self.settle_history()
@@ -276,7 +277,7 @@ class Node:
         return [
             *self.store.view().alerts,
             *self.trust.alerts(),
-            *([HISTORY_FAILS] if self.history.file.is_failing else []),
+            *([HISTORY_FAILS] if self.history.is_failing else []),
             *([FAILS] if self.events.is_failing else []),
             *key_alerts(self.settings),
             *self.growing_ttl.alerts,

@@ -12,14 +12,12 @@ from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.events.event import LAST_US, local_time, newest
 from palserver.events.file import first_event_us
-from palserver.history.file import RETENTION, read_rows
-from palserver.history.tally import Row, local_day
+from palserver.history.file import RETENTION
+from palserver.history.tally import local_day
 from palserver.serving.administration import Administration
 from palserver.site.license_lock import LicenseLock
 from palserver.state.admin_channel import result_of
 from palserver.triad.configuration import read_triad_files
-from palserver.triad.etcd import EtcdError
-from palserver.triad.history_copies import list_copies, read_copy
 from palserver.triad.node import TriadNode
 from palserver.triad.password import spread_password
 from palserver.triad.relay import POLL_S, Relay
@@ -109,18 +107,22 @@ class TriadAdministration(Administration):
     ) -> Mapping[str, object]:
         """Add the history of each other server: from itself, or else from its copy in etcd."""
         node = self._node
-        found, silent = {self._history_id(): node.name}, {}
+        answers, silent = {node.name: await node.by_user.describe()}, {}
         for name, outcome in (await self._ask_others("history", arguments)).items():
             if result := outcome.get("result"):
-                found[result["id"]] = name
-                own["rows"] += result["rows"]
+                answers[name] = result
                 own["missing"] += result["missing"]
             else:
                 silent[name] = outcome.get("error", "It does not answer.")
         now_s = clock.wall_s()
-        since = max(arguments.get("since", ""), (local_day(now_s) - RETENTION).isoformat())
-        rows, copied = await self._read_copies(found, since, arguments.get("until", ""))
-        own["rows"] += rows
+        oldest = (local_day(now_s) - RETENTION).isoformat()
+        period = arguments.get("since", ""), arguments.get("until", ""), oldest
+        own["rows"], copied = await node.by_user.complete(answers, *period)
+        if arguments.get("hosts"):
+            hosts = {name: each["hosts"] for name, each in answers.items() if "hosts" in each}
+            hosts[node.name] = await node.by_host.describe()
+            own["host_rows"], _ = await node.by_host.complete(hosts, *period)
+        found, since = {each["id"] for each in answers.values()}, max(period[0], oldest)
         last_days = {
             name: local_day(until_s or now_s).isoformat()
             for history, (name, until_s) in node.store.roster.head.meta.masters.items()
@@ -136,26 +138,6 @@ class TriadAdministration(Administration):
                     " history was replaced. If its state folder survives, --state-dir reads it."
                 )
         return own
-
-    async def _read_copies(
-        self, found: Mapping[str, str], since: str, until: str
-    ) -> tuple[list[Row], dict[str, str]]:
-        """Return the rows of the histories that were not ``found``, and which are complete."""
-        etcd, rows = self._node.store.etcd, []
-        try:
-            copies = await list_copies(etcd)
-            for history, name in copies.items():
-                # A server that could not read its id may have answered with these very rows.
-                if history not in found and name != found.get(""):
-                    rows += await read_copy(etcd, history, since, until)
-        except EtcdError:
-            return [], {}
-        return rows, {history: name for history, name in copies.items() if name}
-
-    def _history_id(self) -> str:
-        """Return that of the file as it is now: it may have been moved away."""
-        self._node.history.file.create()
-        return self._node.history.file.id
 
     async def _reread_others(self, own: dict[str, Any], *, force: bool) -> Mapping[str, object]:
         node = self._node
@@ -207,10 +189,10 @@ class TriadAdministration(Administration):
             folder = self._node.settings.state_dir
             result["first_us"] = await asyncio.to_thread(first_event_us, folder)
         elif command == "history":
-            result["id"] = self._history_id()
-            folder = self._node.settings.state_dir
             period = arguments.get("since", ""), arguments.get("until", "")
-            result["rows"] = await asyncio.to_thread(read_rows, folder, *period)
+            result |= await self._node.by_user.answer(*period)
+            if arguments.get("hosts"):
+                result["hosts"] = await self._node.by_host.answer(*period)
         return result
 
 

@@ -9,6 +9,8 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.platforms.owners import explain_unwritable
+from palserver.history.clones import keep_single_past
+from palserver.history.file import HOSTS, NAME
 from palserver.model.seats import FRESH
 from palserver.store import seat_file
 from palserver.triad.head import Head, Mark, Meta
@@ -45,6 +47,8 @@ def grow(folder: Path) -> None:
     with closing(seat_file.SeatFile(folder)) as single, closing(open_copy(folder)) as copy:
         mark = Mark(term=single.term, token=f"{single.cluster}-{single.term}")
         rows = StoredTable().write(list(single.records()), mark, 0.0, dead_s=0.0)
+        for name in (NAME, HOSTS):
+            keep_single_past(folder, name, single.cluster)
         copy.replace(rows | Head(mark, Meta(cluster=single.cluster)).rows())
         if copy.problem:
             raise ConfigError(f"{folder}: {copy.problem}")

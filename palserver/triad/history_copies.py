@@ -3,6 +3,7 @@
 ``history/ID/DAY/WEIGHT/PART`` has rows of one day. The numbers of a day only grow, and their sum is
 its weight. So a write that comes late or twice replaces nothing, and a reader takes the largest
 value of each number. ``history/ID/server`` names the server, once all its days have been copied.
+The other files of the history have the same keys, under their own names in place of ``history``.
 """
 
 from __future__ import annotations
@@ -16,12 +17,11 @@ from collections.abc import Collection, Iterable
 from contextlib import closing
 from pathlib import Path
 
-from palserver.history.file import NAME, RETENTION, HistoryFile
+from palserver.history.file import HOSTS, NAME, RETENTION, HistoryFile
 from palserver.history.tally import ALL_USERS, Row
 from palserver.model.timing import HOUR_S
 from palserver.triad.etcd import Etcd, EtcdError
 
-HISTORY = "history/"
 SERVER = "server"
 
 PART_ROWS = 1_000
@@ -38,10 +38,10 @@ WHERE day >= ? GROUP BY day
 
 
 class HistoryCopies:
-    """Writes the copy of one server's history. ``name`` is its ``port@host``."""
+    """Writes the copy of one file of a history. `list_copies` returns ``name`` for it."""
 
-    def __init__(self, etcd: Etcd, file: HistoryFile, folder: Path, name: str) -> None:
-        self._etcd, self._file, self._path, self._name = etcd, file, folder / NAME, name
+    def __init__(self, etcd: Etcd, file: HistoryFile, name: str) -> None:
+        self._etcd, self._file, self._path, self._name = etcd, file, file.path, name
         self._changed = asyncio.Event()
         # The first day that may differ: "" for all of them, None for none.
         self._since: str | None = ""
@@ -87,14 +87,19 @@ class HistoryCopies:
         self._since = day if self._since is None else min(self._since, day)
 
     async def _copy(self, since: str) -> int:
-        etcd = self._etcd
+        if self._path.name != NAME and not self._path.exists():
+            return 0
+        etcd, top = self._etcd, _folder_of(self._path)
+        if self._path.name == HOSTS and not self._file.id:
+            # The first rows by host make this file, long after the start.
+            self._file.create()
         history, weights = await asyncio.to_thread(self._read_weights, since)
         if not history:
             # The file was moved away, and the new one must not pass for the old one.
             self._file.create()
             raise sqlite3.DatabaseError("the history has no id")
-        own, written_bytes = f"{HISTORY}{history}/", 0
-        folders = [f"{own}{day}/" for day in weights] if since else [HISTORY]
+        own, written_bytes = f"{top}{history}/", 0
+        folders = [f"{own}{day}/" for day in weights] if since else [top]
         keys = {key for folder in folders for key in await _keys(etcd, folder)}
         by_day = defaultdict(list)
         for key in sorted(keys):
@@ -140,9 +145,9 @@ class HistoryCopies:
             return [zlib.compress(json.dumps(part).encode()) for part in parts]
 
 
-async def list_copies(etcd: Etcd) -> dict[str, str]:
+async def list_copies(etcd: Etcd, file: Path) -> dict[str, str]:
     """Return the id of each copy, with its server; empty if it is incomplete. Raises EtcdError."""
-    keys = await _keys(etcd, HISTORY)
+    keys = await _keys(etcd, _folder_of(file))
     names = {key.split("/")[1]: "" for key in keys}
     for key in keys:
         if key.endswith(f"/{SERVER}"):
@@ -151,10 +156,10 @@ async def list_copies(etcd: Etcd) -> dict[str, str]:
     return names
 
 
-async def read_copy(etcd: Etcd, history: str, since: str, until: str) -> list[Row]:
+async def read_copy(etcd: Etcd, file: Path, history: str, since: str, until: str) -> list[Row]:
     """Return what `read_rows` would find in the original. Raises EtcdError."""
     days = defaultdict(list)
-    async for _, page in etcd.pages(f"{HISTORY}{history}/", sizes=[50]):
+    async for _, page in etcd.pages(f"{_folder_of(file)}{history}/", sizes=[50]):
         for key, entry in page.items():
             day = key.split("/")[2]
             if day != SERVER and since <= day <= (until or day):
@@ -185,6 +190,10 @@ def _latest(parts: Iterable[bytes]) -> Iterable[Row]:
             known = rows.get(row[1:3])
             rows[row[1:3]] = Row._make(map(max, row, known)) if known else row
     return rows.values()
+
+
+def _folder_of(file: Path) -> str:
+    return f"{file.stem}/"
 
 
 async def _keys(etcd: Etcd, folder: str) -> list[str]:

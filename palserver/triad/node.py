@@ -26,7 +26,7 @@ from palserver.triad import configuration
 from palserver.triad.conditions import heard_conditions, tell_condition
 from palserver.triad.gateway import end_task
 from palserver.triad.growth import grow, open_copy
-from palserver.triad.history_copies import HistoryCopies
+from palserver.triad.histories import SharedHistory
 from palserver.triad.prefix import Prefix
 from palserver.triad.store import EtcdStore
 
@@ -71,7 +71,9 @@ class TriadNode(Node):
         super().__init__(settings, files, store, debug_log, port=port)
         self.history.file.create()
         store.own = replace(store.own, history=self.history.file.id)
-        self.copies = HistoryCopies(store.etcd, self.history.file, settings.state_dir, self.name)
+        self.by_user = SharedHistory(store.etcd, self.history.file, self.name)
+        self.by_host = SharedHistory(store.etcd, self.history.hosts, self.name)
+        self._copies = [*self.by_user.copies, *self.by_host.copies]
         self._term, self._last_master = 0, ""
         store.on_change = self.follow_roster
         store.clocks.own = self.trust.own
@@ -124,16 +126,17 @@ class TriadNode(Node):
         """See `Node`. The store works until the last answer has left."""
         working = asyncio.create_task(self.store.run())
         working.add_done_callback(lambda _: self.stop())
-        copying = asyncio.create_task(self.copies.keep())
+        copying = [asyncio.create_task(each.keep()) for each in self._copies]
         try:
             await super().run()
             with suppress(TimeoutError):
                 async with asyncio.timeout(LAST_COPY_S):
                     await self.history.flush()
-                    await self.copies.copy()
+                    for each in self._copies:
+                        await each.copy()
         finally:
-            await end_task(copying)
-            await end_task(working)
+            for task in (*copying, working):
+                await end_task(task)
         if not working.cancelled():
             working.result()
 
@@ -187,7 +190,8 @@ class TriadNode(Node):
         if self._term != roster.head.mark.term:
             # A restored etcd, which may lack days of the history, begins with a new term too.
             self._term = roster.head.mark.term
-            self.copies.note()
+            for each in self._copies:
+                each.note()
         if not self.store.is_master():
             masters = roster.head.meta.masters.values()
             self._last_master = next((name for name, until_s in masters if not until_s), "")

@@ -152,6 +152,50 @@ def test_one_of_ten_thousand_holders_is_found_while_typing(page, server):
     assert search.input_value() == "User9876"
 
 
+def test_a_glance_is_enough_at_a_large_site(page, server):
+    """Each feature is on the first screen, and a full host name is whole and on one line."""
+    server.write_license(**{f"SOLVER_{number}": "permanent 3000" for number in range(40)})
+    set_password(server)
+    server.start("--ttl", "3600", is_quiet=True)
+    for number in range(150):
+        host = f"ws-{number}.engineering.campus.example.edu"
+        holder = {"user": f"firstname.name{number}", "host": host, "app": "studio"}
+        server.take(feature=f"SOLVER_{number // 120}", holder=holder, count=number % 20 + 1)
+    visit(page, server, "/console/login")
+    log_in(page)
+    last = page.get_by_role("list", name="Features").get_by_text("SOLVER_39").bounding_box()
+    assert last["y"] + last["height"] < page.viewport_size["height"]
+    host = page.get_by_text("ws-10.engineering")
+    assert host.evaluate("name => name.scrollWidth <= name.clientWidth && name.clientHeight < 30")
+    for _ in range(2):
+        page.get_by_role("link", name="Host", exact=True).first.click()
+    page.wait_for_url("**sort=-host")
+    page.get_by_role("searchbox").fill("name11")
+    page.get_by_text("ws-149.").wait_for(state="detached")
+    assert "ws-119." in page.locator("#seats tbody tr").first.inner_text()
+    if "PALCLIENT_REWRITE" in os.environ:
+        for width in (1200, 380):
+            page.set_viewport_size({"width": width, "height": 1100})
+            visit(page, server, "/?sort=host")
+            page.screenshot(path=ROOT / "build" / "pictures" / f"large-{width}.png")
+
+
+def test_a_link_from_another_site_keeps_the_login(page, server):
+    """The consoles of a triad link to each other, and their hosts may be different sites."""
+    set_password(server)
+    visit(page, server.start(), "/console/login")
+    log_in(page)
+    page.get_by_role("button", name="Log out").wait_for()
+    link = f'<a href="{page.url}">other console</a>'
+    # The browser answers this itself, and so asks no other host.
+    elsewhere = "http://localhost//127.0.0.1:/"
+    page.route(elsewhere, lambda route: route.fulfill(content_type="text/html", body=link))
+    page.goto(elsewhere)
+    with page.expect_response(lambda answer: answer.request.is_navigation_request()) as first:
+        page.get_by_role("link").click()
+    assert "Log out" in first.value.text()
+
+
 def test_open_pages_follow_a_failover(page, browser, triad):
     primary, _, tertiary = triad.nodes
     triad.start()
@@ -177,6 +221,10 @@ def test_pictures(page, triad):
     today = datetime.now(UTC)
     ending = f"{today + timedelta(days=20):%d-%b-%Y} 25"
     triad.write_license(CAM="permanent 4 BORROW=720", SKETCH=ending)
+    for node in triad.nodes:
+        (node.folder / f"{triad.vendor}.opt").write_text(
+            "GROUP design emil\nHOST_GROUP lab ws-0*\n"
+        )
     master = triad.start()
     for user, host, feature, more in (
         ("bob", "ws-12", "CAM", {"count": 2}),
@@ -199,7 +247,7 @@ def test_pictures(page, triad):
     page.screenshot(path=ROOT / "build" / "pictures" / "login.png")
     log_in(page)
     sees(page, "4 of 4")
-    page.set_viewport_size({"width": 1100, "height": 820})
+    page.set_viewport_size({"width": 1100, "height": 860})
     page.screenshot(path=ROOT / "docs" / "howto" / "console.png")
     triad.write_license(SKETCH="permanent 30", to=[master])
     paths = "", "events", "usage", "reread", "free?feature=CAM&user=chen&host=laptop-3&force=1"

@@ -86,7 +86,7 @@ class Site:
 
     async def _stop(self):
         node, self.node = self.node, None
-        with closing(self._lock), closing(node.history.file), closing(node.events):
+        with closing(self._lock), closing(node.history), closing(node.events):
             node.stop()
             await self._serving
             await node.history.flush()

@@ -2,11 +2,16 @@
 
 import json
 import re
+import shutil
+from datetime import UTC, datetime, timedelta
+
+import trustme
 
 from tests.children import wait_until
 from tests.compat.releases import SERVER_RELEASES, TODAY, released
 from tests.compat.servers import install, new_triad
 from tests.console import Visitor, set_password
+from tests.servers import CONTROLLED, DAY_S
 from tests.triad.servers import LIMIT_S
 
 
@@ -83,3 +88,49 @@ def test_a_new_standby_has_its_console_beside_released_servers(tmp_path):
         assert triad.pool()["total"] == 4
         assert admin.submit("/console/reread").status == 200
         assert triad.pool()["total"] == 9
+
+
+def test_each_console_shows_that_the_certificate_of_the_secondary_expires(triad, tmp_path):
+    primary, secondary, tertiary = triad.nodes
+    authority, end = trustme.CA(), datetime.now(UTC) + timedelta(days=3)
+    for node in triad.nodes:
+        pem = tmp_path / f"{node.role}.pem"
+        issued = authority.issue_cert(node.host, not_after=end if node is secondary else None)
+        issued.private_key_and_cert_chain_pem.write_to_path(pem)
+        node.command += ["--tls-cert", pem, "--allow-plain"]
+    triad.start()
+
+    def wait_for(node, text):
+        wait_until(lambda: text in Visitor(node).read(), text, LIMIT_S)
+
+    for node in triad.nodes:
+        wait_for(node, f"Warning from {secondary.servername}. The TLS certificate expires on")
+    assert secondary.ask("GET", "/healthz").status == 200
+    secondary.stop()
+    secondary.command[1:3] = "-c", CONTROLLED, 4 * DAY_S
+    triad.start(secondary)
+    wait_for(primary, "Secondary standby, certificate expired")
+    assert "Seats are served" in Visitor(secondary).read()
+    assert [node.ask("GET", "/healthz").status for node in triad.nodes] == [200, 503, 200]
+    primary.stop()
+    wait_for(tertiary, "Programs cannot connect: the certificate has expired")
+    assert secondary.ask("GET", "/healthz").body == {"state": "certificate_expired"}
+
+
+def test_a_failover_is_an_event_and_the_events_of_a_replaced_master_are_missed(triad):
+    primary, secondary, tertiary = triad.nodes
+    triad.start()
+    assert triad.take(user="ann", count=6).status == 409
+    primary.kill()
+    assert triad.wait_for_master() is secondary
+    shutil.rmtree(primary.state)
+    triad.start(primary)
+    for node in (primary, tertiary):
+        done = node.administer("events", "--denied", "--user", "ann")
+        assert f"The events of {primary.servername} are missing up to 20" in done.stderr
+    (change,) = json.loads(tertiary.administer("events", "--json").stdout)["events"]
+    took_over = f"{secondary.servername} has become master in place of {primary.servername}"
+    assert (change["kind"], change["detail"].partition(" (")[0]) == ("master", took_over)
+    triad.take(user="bob")
+    for flags in (["--since", "2999-01-01"], ["--last", "1"]):
+        assert "missing" not in tertiary.administer("events", *flags).stderr

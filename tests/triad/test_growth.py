@@ -1,5 +1,7 @@
 """One server grows to three, in each order in which they can start."""
 
+import json
+import shutil
 import socket
 
 import pytest
@@ -162,3 +164,34 @@ def test_an_old_server_that_was_down_joins_late(triad, tmp_path, monkeypatch):
     assert triad.pool()["in_use"] == 2
     assert "joined" not in master.warnings()
     assert "single server" not in master.warnings()
+
+
+def test_clones_of_the_single_server_bring_its_past_once(triad):
+    """Also if it has gone on after it was cloned, and when it is lost later."""
+
+    def past(node):
+        report = json.loads(node.administer("report", "--json", "--by-group").stdout)
+        names = [
+            (e.get("user") or e["group"], e["checkouts"])
+            for e in report["users"] + report["groups"]
+        ]
+        return report["features"][0]["checkouts"], dict(names), report["missing"]
+
+    for node in triad.nodes:
+        (node.folder / f"{triad.vendor}.opt").write_text("HOST_GROUP lab pc*\n")
+    old = Single(triad)
+    for user, clone in zip(("ann", "bob", "ann"), (*old.new, None), strict=True):
+        old.run_alone()
+        old.node.give_back(old.node.take(user=user).body["id"])
+        old.node.stop()
+        if clone:
+            shutil.copytree(old.node.state, clone.state)
+    old.join()
+    assert triad.start(*old.new) is old.node
+    triad.take(user="bob")
+    expected = 4, {"ann": 2, "bob": 2, "lab": 4}, []
+    assert [past(node) for node in triad.nodes] == [expected] * 3
+    events = json.loads(old.new[0].administer("events", "--json").stdout)["events"]
+    assert [each["user"] for each in events if each["kind"] == "checkout"] == ["ann", "bob"] * 2
+    old.node.stop()
+    assert past(triad.wait_until_serving()) == expected

@@ -1,12 +1,15 @@
 """What the console shows and does, as far as that needs no browser. See also tests/page."""
 
+import asyncio
 import csv
 import re
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 
 from palclient import cli
+from palserver.web import app
 from tests.console import Visitor, hidden, set_password, words
 from tests.servers import DAY_S, new_id
 
@@ -192,3 +195,62 @@ def test_it_waits_its_turn_as_a_report(server):
     busy = Visitor(server).get()
     assert (busy.problem, "retry-after" in busy.headers) == ("overloaded", True)
     assert server.ask("GET", "/healthz").status == 200
+
+
+def test_holders_are_sorted_but_by_address_only_after_login(server, admin):
+    server.write_license(F="permanent 9")
+    server.start("--trusted-proxy", "127.0.0.1")
+    for user, host, count, address in (
+        ("u2", "WS-10", 1, 30),
+        ("u3", "ws-9", 3, 4),
+        ("u1", "a", 2, 9),
+    ):
+        server.take(
+            user=user, host=host, count=count, headers={"X-Forwarded-For": f"10.0.0.{address}"}
+        )
+
+    def order(sort):
+        return "".join(re.findall(r" u(\d) ", admin.read(sort=sort)))
+
+    sorts = "", "user", "-user", "host", "-seats", "age", "address", "nonsense"
+    assert list(map(order, sorts)) == ["231", "123", "321", "132", "312", "132", "231", "231"]
+    admin.log_in()
+    assert order("address") == "312"
+
+
+def test_of_thousands_of_features_the_fullest_come_first(server):
+    server.write_license(**{f"F{number}": "permanent 2" for number in range(2_000)})
+    server.start(is_quiet=True).take(feature="F7")
+    server.take(feature="F1999", count=2)
+    page = Visitor(server).read()
+    assert re.search("2,000 features, 1 of them full.* F1999 2 of 2 F7 1 of 2 F0 0 of 2", page)
+    assert "F1998 0 of 2" not in page
+    assert "F1998 0 of 2" in Visitor(server).read(all=1)
+
+
+def test_the_usage_page_has_the_departments(server, admin):
+    server.options.write_text("GROUP <b>design ann\nHOST_GROUP lab pc*\n")
+    server.start().take()
+    admin.log_in()
+    page = admin.read("/console/usage")
+    assert re.search(r"By group .* <b>design users 0.0 100 % 1 0 0 lab hosts 0.0 100 % 1", page)
+    assert "lack some use" not in page
+    assert '"HOST_GROUP","lab"' in admin.get("/console/usage.csv", by="group").body
+    assert "lab" not in admin.get("/console/usage.csv").body
+
+
+def test_a_page_is_charged_for_all_its_work_and_not_for_waiting(monkeypatch):
+    now_s, costs_s = [0.0], []
+    monkeypatch.setattr(app, "perf_counter", lambda: now_s[0])
+
+    async def page(*_):
+        now_s[0] += 0.2
+        asyncio.get_running_loop().call_soon(lambda: now_s.append(now_s.pop() + 30))
+        await asyncio.sleep(0)
+        now_s[0] += 0.1
+
+    account = SimpleNamespace(note_cost=costs_s.append)
+    shares = SimpleNamespace(account=lambda *_: account)
+    scheduler = SimpleNamespace(shares=shares, take_turn=lambda _: asyncio.sleep(0, result=True))
+    asyncio.run(app.in_turn(page, None, None, scheduler)({"client": ("::1", 1)}, None, None))
+    assert costs_s == [pytest.approx(0.3 + app.WAIT_COST_LIMIT_S)]

@@ -131,3 +131,42 @@ def test_several_forms_at_once(server, tmp_path):
     assert json.loads(done.stdout)["users"][0]["user"] == "ann"
     assert '"ann"' in table.read_text("utf-8-sig")
     assert "ann" in Page(page.read_text("utf-8")).texts
+
+
+def test_the_use_by_department(server):
+    """GROUP applies to the past too; hosts are recorded from the first HOST_GROUP on."""
+
+    def by_group():
+        report = json.loads(server.command("report", "--by-group", "--json").stdout)
+        members = ("type", "group", "checkouts", "no_seat")
+        lines = {(*map(e.get, members), round(e["hours"])) for e in report["groups"]}
+        return lines, " ".join(report["missing"])
+
+    server.start("--ttl", DAY_S, "--trusted-proxy", "127.0.0.1", ahead_s=0)
+    server.take(user="Ann", host="lab1.example.edu", count=2)
+    server.execute("ahead_s += 3600")
+    refused = server.command("report", "--by-group")
+    assert (refused.returncode, "no GROUP or HOST_GROUP" in refused.stderr) == (2, True)
+    users = "GROUPCASEINSENSITIVE ON\nGROUP design ann bob\nGROUP leads ann\n"
+    server.options.write_text(users + "HOST_GROUP lab lab*\nHOST_GROUP vpn 10.8.*.*\n")
+    assert server.command("reread").returncode == 0
+    server.take(user="bob", headers={"X-Forwarded-For": "10.8.0.7"})
+    assert server.take(user="cy", host="10.8.0.9").status == 409
+    server.execute("ahead_s += 7200")
+    lines, missing = by_group()
+    assert lines == {
+        ("GROUP", "design", 2, 0, 8),
+        ("GROUP", "leads", 1, 0, 6),
+        ("GROUP", "(no group)", 0, 1, 0),
+        ("HOST_GROUP", "lab", 0, 0, 4),
+        ("HOST_GROUP", "vpn", 1, 0, 2),
+        ("HOST_GROUP", "(no group)", 0, 1, 0),
+    }
+    assert "HOST_GROUP lack some use" in missing
+    server.kill()
+    assert by_group() == (lines, missing)
+    table = csv.DictReader(server.command("report", "--by-group", "--csv", "-").stdout.splitlines())
+    assert [round(float(row["percent"])) for row in table if row["group"] == "leads"] == [75]
+    assert "vpn" in Page(server.command("report", "--by-group", "--html", "-").stdout).texts
+    assert "By group" in server.command("report", "--by-group").stdout
+    assert "groups" not in json.loads(server.command("report", "--json").stdout)

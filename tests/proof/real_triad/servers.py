@@ -266,5 +266,5 @@ async def _close(node):
         node.store._copy.close()
     else:
         await node.store.close()
-    node.history.file.close()
+    node.history.close()
     node.events.close()
