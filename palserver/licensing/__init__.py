@@ -1,5 +1,38 @@
 """Who gets a seat. Pure.
 
-Belongs here: the license service of a master, the wait queue, license and options rules.
-Does not: whether this node is master at all.
+A *pool* is the seats of one feature. They are numbered, and each license line stands for a range of
+the numbers (``model.license_lines``). The *seat table* has at most one record for each number
+(``model.seats``), so two checkouts cannot hold the same seat.
+
+The way of one checkout::
+
+    service          is this id returned, or granted already? Then refuse it, or answer again.
+       |
+    eligibility      which seats could it ever take?            None: denied.
+       |                 asks option_rules (INCLUDE, EXCLUDE) and borrowing
+    allocation       may it take any now?                       No: denied, or put into the queue.
+       |                 asks sharing (DUP_GROUP), seat_counts (MAX),
+       |                 free_seats (how many are left by RESERVE and the queue)
+       |                 and seat_choice (which numbers, and who moves to make way)
+    write_planner    the records that give it these seats
+       |
+    Decision         the reply, the records, and the events for usage_log
+
+Nothing here changes the seat table. ``serving.master`` applies the records of a decision before it
+asks for the next one, stores them, and only then sends the reply. The store refuses the writes of a
+deposed master, so no grant of such a master reaches a client.
+
+Seats come back by a return (`service`, `lingering`), when renewals stop (`expiry`), and when the
+server ends a checkout (`removal`). A renewal is not stored, unless it changes the ttl
+(`longer_ttl`).
+
+The other modules work outside a checkout:
+
+- `license_check` refuses a license file that is altered or for another machine.
+- `served_lines` turns a license file into the lines behind each pool.
+- `lockout` and `rehearsal` tell whom new files would shut out.
+- `usage_report` lists the holders.
+
+docs/reference/licensing-rules.md has the rules as users see them. Citations such as G3 or B7 refer
+to docs/explanation/triad.md.
 """

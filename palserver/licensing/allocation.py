@@ -1,4 +1,8 @@
-"""Choose the seats of a new checkout, or say why there are none now. Changes nothing."""
+"""Decide whether a checkout gets seats now, and which ones. Changes nothing.
+
+`eligibility` has said which seats fit. Here the present holders count: a checkout joins its group
+(DUP_GROUP), or it must pass MAX, BORROW_LOWWATER, RESERVE and those ahead of it in the queue.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ from palserver.model.seats import SeatRecord, Table, grant_of
 
 @fast_dataclass
 class Allocation:
-    """What a checkout takes of one pool.
+    """The seats that a checkout gets in one pool. A component of a suite has two of these.
 
     Attributes:
         indexes: The seats that it adds to those in use; none if its group has enough.
@@ -45,7 +49,10 @@ class Allocation:
 
 @fast_dataclass
 class Allocator:
-    """The state of a serving master at ``wall_s``. ``counts`` is None if no rule needs them."""
+    """Finds the seats for a checkout, given what is held and queued at ``wall_s``.
+
+    ``counts`` is None if no rule of the options file depends on who holds what.
+    """
 
     config: NodeConfig
     rules: OptionRules | None
@@ -58,10 +65,11 @@ class Allocator:
     def plan(
         self, request: Checkout, eligible: Mapping[str, list[Span]]
     ) -> list[Allocation] | Outcome:
-        """Return the claim of the feature, and that of its suite if it needs one; or the refusal.
+        """Return the allocation in the feature's pool, then any in its suite's; or the refusal.
 
-        Of several ways, the first that adds the fewest seats is taken. A way that only the rivals
-        of a FEATURE line offer comes after all others.
+        Each entry of ``eligible`` is one *way* to get the feature: through a suite, or without one.
+        The first way that adds the fewest seats is taken. A way that only the rivals of a FEATURE
+        line offer comes after all others.
         """
         ways = [self._plan_way(request, suite, spans) for suite, spans in eligible.items()]
         if len(ways) == 1:
@@ -77,16 +85,18 @@ class Allocator:
         ]
         if possible:
             return min(possible, key=lambda each: each[:2])[2]
-        # 503 and 409 may pass, 403 is final.
+        # Prefer a refusal that waiting can cure (503, 409) to a final one (403).
         refusals = [way for way in ways if isinstance(way, Outcome)]
         return max(refusals, key=lambda refusal: refusal.status)
 
     def plan_conversion(
         self, request: Checkout, eligible: Mapping[str, list[Span]]
     ) -> list[Allocation] | Outcome | None:
-        """Return the claims of a checkout that takes the place of ``request.replaces`` (B7).
+        """Return the allocations of a checkout that takes over from ``request.replaces`` (B7).
 
-        None if it cannot take that place, or is a lease whose group has enough seats already.
+        So a lease becomes a loan, or a loan a lease, also in a full pool, and nobody can take the
+        seats in between. None if the checkout cannot take that place, or is a lease whose group has
+        enough seats already: `plan` then treats it like any other.
         """
         if not request.for_s:
             usual = self.plan(request, eligible)
@@ -115,15 +125,17 @@ class Allocator:
         if not held or held[0].feature != feature:
             return None
         grant = grant_of(held[0])
+        # The other members of a group go on using a shared seat, so it cannot be taken along.
         if not may_take_over(request, grant) or self.groups.is_shared(held[0]):
             return None
         licensed = self._licensed(feature)
+        # The license has shrunk below its use. No seat is granted anew until the two fit again.
         if self.table.in_use(feature) > count_seats(licensed):
             return None
         if not grant.borrowed_until and self._exceeds_loans(request, licensed):
             return None
         if self.counts is not None:
-            # No seat is added to those in use, so MAX refuses only who is over it.
+            # No seat is added to those in use, so MAX refuses only a holder who is already over it.
             lent = 0 if grant.borrowed_until else request.count
             refused = self._refuse_by_counts(replace(request, count=0), self.counts, licensed)
             if refused := refused or self._below_lowwater(replace(request, count=lent), licensed):
@@ -163,6 +175,7 @@ class Allocator:
     def _plan_way(
         self, request: Checkout, suite: str, spans: list[Span]
     ) -> list[Allocation] | Outcome:
+        """Allocate in the feature's pool and in that of ``suite``: in both, or in neither."""
         parts = self._list_parts(request, suite, spans)
         if isinstance(parts, Outcome):
             return parts
@@ -209,8 +222,9 @@ class Allocator:
         return group if is_alike and self.groups.owner(group) is None else ""
 
     def _take(self, request: Checkout, spans: list[Span]) -> Allocation | Outcome:
-        """Choose the seats that linger for this holder, then free ones."""
-        feature, counts = request.feature, self.counts
+        """Choose seats that no group gives: those that linger for this holder, then free ones."""
+        feature = request.feature
+        counts = self.counts
         licensed = self._licensed(feature)
         own: list[int] = []
         if counts is not None:
@@ -222,7 +236,9 @@ class Allocator:
         offer = free_seats.offer(request)
         if offer.allowed < request.count <= offer.free:
             return self._refuse_as_reserved(request, offer, licensed)
-        # A long queue means a full pool, so this loop is usually short.
+        # Set seats aside for those who were queued earlier, or a newcomer would take each seat that
+        # is returned between their polls. A long queue means a full pool, so this loop is usually
+        # short.
         for other in self._queued_ahead(request) if offer.allowed >= request.count else ():
             theirs = free_seats.offer(other)
             # One that RESERVE holds back does not block those behind it.
@@ -242,10 +258,11 @@ class Allocator:
         return self._refuse_as_taken(request, choice)
 
     def _exceeds_loans(self, request: Checkout, licensed: list[Span]) -> bool:
-        """Whether rival orders would lend more seats than their lines allow.
+        """Whether this loan would make rival orders lend more seats than their lines allow.
 
-        A free seat of such a line is no proof: each new order gives the rivals other numbers, and
-        the loans keep the old ones.
+        A free number on a line with BORROW does not prove that the line can lend one more. Each new
+        order renumbers the seats of the rivals, while the running loans keep their old numbers. So
+        the loans are counted.
         """
         if not (request.for_s and has_rivals(span.line for span in licensed)):
             return False
@@ -258,10 +275,14 @@ class Allocator:
         return licensed_spans(feature, self.config, self.rules, self.wall_s)
 
     def _refuse_as_taken(self, request: Checkout, choice: SeatChoice) -> Outcome:
-        feature, fitting = request.feature, ""
-        total, in_use = count_seats(choice.licensed), self.table.in_use(feature)
+        """Refuse for lack of seats. The numbers in the reply are of the seats that fit."""
+        feature = request.feature
+        fitting = ""
+        total = count_seats(choice.licensed)
+        in_use = self.table.in_use(feature)
         if (that_fit := count_seats(choice.fitting, choice.licensed)) < total:
-            total, fitting = that_fit, describe_fitting(request)
+            total = that_fit
+            fitting = describe_fitting(request)
             free = sum(self.table.count_free(feature, span.seats) for span in choice.fitting)
             offer = FreeSeats(self.table, feature, choice.licensed, None).offer(request)
             in_use = total - max(0, min(free, offer.free))
@@ -274,7 +295,9 @@ class Allocator:
         )
 
     def _refuse_as_reserved(self, request: Checkout, offer: Offer, licensed: list[Span]) -> Outcome:
-        feature, total = request.feature, count_seats(licensed)
+        """Refuse because RESERVE keeps the free seats for others."""
+        feature = request.feature
+        total = count_seats(licensed)
         line = self.counts.reservations(feature).first_keeping() if self.counts else 0
         detail = (
             f"{offer.free} seats of {feature!r} are free, {offer.free - offer.allowed} of them"
@@ -291,7 +314,8 @@ class Allocator:
         """
         if not self.queue.by_feature:
             return
-        pool, own = request.feature, self._queued_at(request.id.removeprefix(SUITE_PREFIX))
+        pool = request.feature
+        own = self._queued_at(request.id.removeprefix(SUITE_PREFIX))
         for feature, entries in self.queue.by_feature.items():
             suites = [line.suite for line in self.config.lines.get(feature, ())]
             for entry in entries.values() if feature == pool or pool in suites else ():
@@ -302,6 +326,7 @@ class Allocator:
                     yield other if feature == pool else replace(other, feature=pool, version="0")
 
     def _queued_at(self, checkout_id: str) -> float:
+        """Return a number that sorts the queue; infinite for a checkout that is not queued."""
         place = self.table.holding(QUEUED_PREFIX + checkout_id)
         return place.seq if place else inf
 
@@ -317,6 +342,8 @@ class Allocator:
     def _refuse_by_counts(
         self, request: Checkout, counts: SeatCounts, licensed: list[Span]
     ) -> Outcome | None:
+        """Refuse what MAX or BORROW_LOWWATER does not allow."""
+        # With only some holders counted, a limit could be exceeded, or a reserved seat given away.
         if not counts.is_complete and counts.rules.needs_counts_of(request.feature):
             detail = "This new master still counts who holds which seats, for its options file."
             return self._refuse_for_now("overloaded", detail)
@@ -331,7 +358,8 @@ class Allocator:
 
     def _is_held_back(self, request: Checkout) -> bool:
         """Whether MAX or RESERVE of the options file does not allow a checkout now."""
-        feature, counts = request.feature, self.counts
+        feature = request.feature
+        counts = self.counts
         if counts is None or not counts.rules.is_counting(feature):
             return False
         if self._over_max(request, counts):
@@ -341,7 +369,9 @@ class Allocator:
 
     def _over_max(self, request: Checkout, counts: SeatCounts | None) -> Outcome | None:
         """Refuse what a MAX does not allow beside the held seats; without ``counts``, alone."""
-        feature, rules, client = request.feature, self.rules, request.client
+        feature = request.feature
+        rules = self.rules
+        client = request.client
         if rules is None or not rules.is_counting(feature):
             return None
         for limit in rules.kind(feature, client).limits:
@@ -357,4 +387,5 @@ class Allocator:
         return None
 
     def _refuse_for_now(self, name: str, detail: str, **members: object) -> Outcome:
+        """Return a refusal with ``retry_after_s``, which lets the checkout wait in the queue."""
         return problem(name, detail, **members, retry_after_s=timing.poll_s(self.config.ttl_s))

@@ -1,7 +1,7 @@
-"""Which seats may be borrowed, and until when (B1, B4).
+"""Who may borrow seats, and until when (B1, B4).
 
-A borrowed seat is a record of the seat table like any other, but needs no renewals until an instant
-that the master chose. It is on the disks of two nodes before the answer leaves.
+A borrowed seat is a record of the seat table like any other, but it needs no renewals until a time
+that the master has chosen.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ def borrow_refusal(
     request: Checkout, config: NodeConfig, rules: OptionRules | None
 ) -> Outcome | None:
     """Say why this client may not borrow seats of a pool at all; None if it may."""
-    feature, lines = request.feature, config.lines.get(request.feature, ())
+    feature = request.feature
+    lines = config.lines.get(request.feature, ())
+    # Borrowers do not renew, so a master that starts with an empty table would never learn of the
+    # loan, and would grant its seat again.
     if config.grants == FLEXNET:
         detail = "The next master would not know of the seat (grants='flexnet')."
         return problem("not-borrowable", detail, feature=feature)

@@ -1,4 +1,8 @@
-"""Which seats a checkout may take at all: features, counts, license lines, options file (G7)."""
+"""Which seats a checkout could take if all were free.
+
+That depends on the license lines, on INCLUDE and EXCLUDE (G7), and on the rules for borrowing, but
+not on the present holders. So a refusal from here is final, and its checkout is never queued.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +17,8 @@ from palserver.model.problems import Outcome, problem
 from palserver.model.requests import Checkout
 
 _NO_LINE = LicensedLine(version="0", seats=0)
+"""Stands in for the line of a pool that has only a size, and no license file."""
+
 _SEE_LOG = "the server's log says why."
 
 
@@ -41,7 +47,8 @@ def eligible_seats(
         The seats by the suite that they need, empty for none; a checkout takes all of its own from
         one entry. Or, when no return of a seat could ever help, the refusal.
     """
-    feature, lines = request.feature, config.lines.get(request.feature)
+    feature = request.feature
+    lines = config.lines.get(request.feature)
     if feature not in config.features:
         return _refuse_feature(feature, config)
     if request.count < 1:
@@ -85,6 +92,7 @@ def _refuse_lines(request: Checkout, config: NodeConfig, wall_s: float) -> Outco
 
 
 def _is_usable(line: LicensedLine, request: Checkout) -> bool:
+    """Whether a line covers the version, and can lend seats if the request is for a loan."""
     return license_lines.covers(line, request.version) and (line.borrow_s > 0 or not request.for_s)
 
 

@@ -1,4 +1,4 @@
-"""When each lease and each place in a queue ends. What has ended is found without a scan."""
+"""Keep track of when each lease and each place in a queue ends, without scanning them all."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from heapq import heapify, heappop, heappush, heapreplace
 from palserver.model.timing import NEVER
 
 STEPS_LIMIT = 1_000
-"""Entries looked at in one call: about a millisecond, so that no heartbeat is late."""
+"""Entries that one call looks at: about a millisecond, for which no request is served."""
 
 
 class EndTimes:

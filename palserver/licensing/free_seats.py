@@ -1,7 +1,9 @@
-"""How many seats a checkout may add to a pool: by the license, by RESERVE, and by the queue.
+"""Count how many seats of a pool a checkout may take, given the license, RESERVE and the queue.
 
-Free numbers are not enough, for the held seats may be of a line that has expired or shrunk. So
-seats are counted, by version.
+A free seat number is not enough for a grant. After a line has expired or shrunk, its holders keep
+numbers that no valid line has, and the free numbers of the other lines would let use exceed the
+license. So this module counts held seats against licensed ones, for each version, and `seat_choice`
+picks the numbers afterwards.
 """
 
 from __future__ import annotations
@@ -20,12 +22,12 @@ from palserver.model.seats import Table, grant_of
 
 
 class Offer(NamedTuple):
-    """What a pool has for one checkout.
+    """How many seats a pool has for one checkout.
 
     Attributes:
         free: The free seats for its version.
-        allowed: Those of them that are not reserved for others.
-        kept: The seats of the highest versions that stay reserved.
+        allowed: How many of the free seats are not reserved for others.
+        kept: How many seats of the highest versions must stay free for reservations.
     """
 
     free: int
@@ -34,7 +36,12 @@ class Offer(NamedTuple):
 
 
 class FreeSeats:
-    """The ``licensed`` seats of a pool, of which the held ones in ``own`` count as free."""
+    """A tally of the free seats of one pool, made for one decision.
+
+    Args:
+        licensed: The seats that are valid now.
+        own: Held seats that count as free, since they linger for the client that asks.
+    """
 
     def __init__(
         self,
@@ -68,14 +75,17 @@ class FreeSeats:
 
     def offer(self, request: Checkout) -> Offer:
         """Count the seats for a checkout. A reservation keeps a seat of the highest version."""
-        of_version, counts = self._free_for(request.version), self._counts
+        of_version = self._free_for(request.version)
+        counts = self._counts
         free = min(self._free, self._free if of_version is None else of_version)
         if counts is None or free <= 0:
             return Offer(free, free)
         reservations = counts.reservations(self._feature)
-        count, lines = request.count, self._lines_of(request.client)
+        count = request.count
+        lines = self._lines_of(request.client)
         if len(self._versions) == 1 and not self._pending:
-            # Enough to know, and it does not depend on the number of holders.
+            # A shortcut: if the seats suffice however the reservations are dealt out, they need not
+            # be dealt out, which takes longer with more holders.
             is_spare = free - reservations.total >= count
             if is_spare or reservations.surely_has(lines, count):
                 return Offer(free, min(free, count))
@@ -87,8 +97,14 @@ class FreeSeats:
         return Offer(free, min(free, max(own, spare)), highest)
 
     def _free_for(self, version: str) -> int | None:
-        """Count the free seats of the lines that cover a version; None if all do."""
-        asked, above, found = version_key(version), 0, []
+        """Count the free seats of the lines that cover a version; None if all lines cover it.
+
+        Holders of an old version may sit on the seats of a newer line, so the count is the least of
+        those above each older line.
+        """
+        asked = version_key(version)
+        above = 0
+        found = []
         for older in sorted(self._by_version, reverse=True):
             if older < asked and older in self._versions:
                 found.append(above)
@@ -96,6 +112,7 @@ class FreeSeats:
         return min(found, default=None)
 
     def _count(self, version: str, lines: ReserveLines, seats: int) -> None:
+        """Count further seats as held, or as free if ``seats`` is negative."""
         self._free -= seats
         if len(self._versions) > 1:
             self._by_version[version_key(version)] -= seats

@@ -1,4 +1,4 @@
-"""Check a license file as a node does at its start (T12).
+"""Refuse a license file that is for another machine, or was altered (T12).
 
 Signatures are verified here a second time, independently of the code that signs, so that the two
 cannot share a mistake.
@@ -17,13 +17,15 @@ from palclient.licenses.file.signing import (
     signed_text,
 )
 
-BAD_FILE, BAD_SIGNATURE, WRONG_HOST = -2, -8, -9
-"""FLEXnet's error numbers."""
+# FLEXnet's error numbers.
+BAD_FILE = -2
+BAD_SIGNATURE = -8
+WRONG_HOST = -9
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Objection:
-    """Why a node does not start.
+    """Why a server does not start with a license file.
 
     Attributes:
         code: FLEXnet's error number.
@@ -65,7 +67,8 @@ def objection(license_file: LicenseFile, own_hostids: Collection[str]) -> Object
 def _server_error(license_file: LicenseFile) -> Objection | None:
     """The first error on a SERVER line."""
     for error in license_file.server_errors:
-        path, line = license_file.path, error.line
+        path = license_file.path
+        line = error.line
         return Objection(code=BAD_FILE, path=path, line=line, reason=error.message)
     return None
 

@@ -1,4 +1,7 @@
-"""LINGER: returned seats stay taken for a while, but their user on their host gets them back."""
+"""LINGER: returned seats stay taken for a while, and only their user on their host gets them.
+
+They are held under a changed id, which nobody renews, so they expire like any lease.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ class LingeringSeats:
         return self._seats.get((feature, holder.get("user"), holder.get("host")), ())
 
     def flip(self, feature: str, holder: Mapping[str, object], index: int) -> None:
-        """Note that a seat begins or ends to linger."""
+        """Note that a seat begins to linger, or that it stops if it was lingering."""
         owner = feature, holder.get("user"), holder.get("host")
         seats = self._seats.setdefault(owner, set())
         seats ^= {index}

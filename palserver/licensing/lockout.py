@@ -1,7 +1,7 @@
-"""Find the features of which an options file gives a seat to nobody.
+"""Find the features of which an options file gives a seat to nobody, to warn of such a file.
 
-The rules are tried on made-up clients: strangers, and those whom a line names. Where that proves
-nothing, a feature counts as open.
+The rules are tried on made-up clients: on strangers, and on those whom a line names. If that proves
+nothing, for example because a name has a wildcard, the feature counts as open.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ CLIENTS_LIMIT = 200
 
 _ADMITTING = frozenset({"INCLUDE", "INCLUDEALL", "MAX", "RESERVE"})
 _MEMBERS = {"USER": "user", "HOST": "host", "DISPLAY": "display", "INTERNET": ADDRESS_MEMBER}
-# They have no part in common, so only a rule for everybody means both.
+# Clients that no line names. They have no part in common, so only a rule for everybody matches
+# both.
 _STRANGERS = (
     {"user": "q7zk", "host": "q7zk", "display": "", ADDRESS_MEMBER: "192.0.2.77"},
     {"user": "Wx9", "host": "Wx9", "display": "", ADDRESS_MEMBER: "203.5.113.4"},
@@ -36,7 +37,8 @@ def find_closed(
     """Return each feature that nobody gets, with a sentence that names a line."""
     if options is None:
         return {}
-    rules, closed = rules_of(options, pools), {}
+    rules = rules_of(options, pools)
+    closed = {}
     groups = {(each.kind, each.name): each.members for each in reversed(options.groups)}
     admitting = defaultdict[str | None, list[OptionRule]](list)
     for rule in options.enforced_rules:
@@ -77,7 +79,8 @@ def _list_names(
 ) -> Iterator[tuple[str, str]]:
     """Yield the names in these rules, each with the member of a client that would have it."""
     for rule in rules:
-        kind, name = rule.type or "", rule.name or ""
+        kind = rule.type or ""
+        name = rule.name or ""
         plain = {"GROUP": "USER", "HOST_GROUP": "HOST"}.get(kind, kind)
         for each in (name,) if kind == plain else groups.get((kind, name), ()):
             if plain in _MEMBERS and not matches_nobody(plain, each):

@@ -1,7 +1,8 @@
-"""Give held leases the longer ttl of a site that has grown.
+"""Give held leases a longer ttl, when the site has grown (``serving.growing_ttl``).
 
-A new master waits for the ttl in a seat's record, so the record is written before a client hears
-the new ttl. For the same reason no ttl is shortened: its client may never get that answer.
+A new master keeps a seat for the ttl in its record. If a client had heard a longer one, its seat
+would be freed, and granted again, while it is in use. So the record is stored before the client
+hears the new ttl. For the same reason no ttl is shortened: the client may never get that answer.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""Apply the rules of an options file (G7).
+"""Look up which rules of an options file apply to a feature and a client (G7).
 
-The order is EXCLUDE, then INCLUDE where a feature has such a list, then MAX, then RESERVE.
+A checkout must pass EXCLUDE, then INCLUDE where its feature has such a list, then MAX, then
+RESERVE. The first two are decided here. The others depend on the held seats, so `allocation`
+decides them.
 """
 
 from __future__ import annotations
@@ -22,18 +24,23 @@ from palserver.model.requests import ADDRESS_MEMBER, Checkout
 from palserver.model.timing import HOUR_S
 
 Holder = Mapping[str, object]
+"""A client as the rules see it: its user, host, display and address."""
 
 _MEMBERS = ("user", "host", "display", ADDRESS_MEMBER)
 _line = attrgetter("line")
 
 COUNTING = ("MAX", "RESERVE", "LINGER", "BORROW_LOWWATER")
+"""The keywords whose effect depends on who holds which seats."""
 
 DEFAULT_ADDRESS = "127.0.0.1"
-"""The address of a client for which the server has noted none, as the fake triad does."""
+"""The address of a client for which the server has noted none."""
 
 
 class Limit(NamedTuple):
-    """What one MAX counts together. A line for ALL_USERS or ALL_GROUPS has one for each name."""
+    """One limit of a MAX line: the holders that it names may have ``seats`` together.
+
+    A line for ALL_USERS or ALL_GROUPS makes a limit for each user or group.
+    """
 
     line: int
     type: str
@@ -85,7 +92,8 @@ class OptionRules:
         suites: Mapping[str, Collection[str]] | None = None,
     ) -> None:
         self._versions = {name: set(map(version_key, each)) for name, each in versions.items()}
-        self._packages, self._suites = packages or {}, suites or {}
+        self._packages = packages or {}
+        self._suites = suites or {}
         self._by_keyword: dict[tuple[str | None, str], list[OptionRule]] = {}
         self._by_target: dict[tuple[str | None, str, Target], list[OptionRule]] = {}
         self._for_each: dict[str | None, list[OptionRule]] = {}
@@ -112,7 +120,8 @@ class OptionRules:
     def _barred(
         self, feature: str, holder: Holder, exclude: tuple[str, ...], include: tuple[str, ...]
     ) -> Outcome | None:
-        excluded, included = self._rules_for(feature, *exclude), self._rules_for(feature, *include)
+        excluded = self._rules_for(feature, *exclude)
+        included = self._rules_for(feature, *include)
         if not (excluded or included):
             return None
         targets = self._targets(*map(holder.get, _MEMBERS))
@@ -167,6 +176,7 @@ class OptionRules:
         return self._kind(feature, *map(holder.get, _MEMBERS))
 
     def _find_targets(self, *values: object) -> Collection[Target]:
+        """Return all names by which the file knows a client, including its groups."""
         return tuple(self._matcher.find(_describe(dict(zip(_MEMBERS, values, strict=True)))))
 
     def _find_kind(self, feature: str, *values: object) -> HolderKind:
@@ -178,7 +188,8 @@ class OptionRules:
         # A MAX for a user or a group takes the place of a later one for all of them.
         limited: set[Target] = set()
         for rule in sorted([*self._matching(feature, ["MAX"], targets), *for_each], key=_line):
-            kind, names = rule.type or "", [rule.name or ""]
+            kind = rule.type or ""
+            names = [rule.name or ""]
             if not rule.limits_each:
                 limited.add((kind, str(values[0]) if kind == "USER" else names[0]))
             else:
@@ -214,6 +225,7 @@ class OptionRules:
     def _matching(
         self, feature: str, keywords: Sequence[str], targets: Collection[Target]
     ) -> Iterator[OptionRule]:
+        """Yield the rules with these keywords that name one of ``targets``."""
         for keyword in keywords:
             for name in self._scopes(feature, keyword):
                 for target in targets:

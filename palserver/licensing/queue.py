@@ -1,9 +1,12 @@
 """The wait queues in front of full pools: first come, first served.
 
-A checkout keeps its place while its client polls, and loses it by a return or by silence. Places
-survive a failover because they are records of the seat table, on two nodes before the client hears
-of them (E4): a seat of a pool beside the real one, held by the queued checkout. The next master
-restores the order from their ``seq`` numbers.
+A checkout keeps its *place* while its client polls, and loses it by a return or by silence. No seat
+is handed to it: it takes one at its next poll, and until then `allocation` keeps later checkouts
+from that seat.
+
+Places survive a failover because they are records of the seat table, in a pool of their own beside
+the real one. They are stored before the client hears of them. The next master restores the order
+from their ``seq`` numbers.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Try a license and an options file on the present holders, as if each asked for its seats again.
+"""Find the present holders whom new license and options files would deny, for a preview.
 
-The real service decides, on a table of its own. So every rule is tried, also a later one.
+Each holder asks for its seats again, at a `LicenseService` with an empty table of its own. So the
+preview applies the same rules as a checkout, also those that are added later.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from palserver.model.seats import SeatRecord, Table, Version, grant_of
 
 
 class Denial(NamedTuple):
-    """A holder's request, the name of the problem that it would get, and the words of that."""
+    """A holder's request that would be denied, with the name and the text of its problem."""
 
     request: Checkout
     reason: str
@@ -41,7 +42,8 @@ def rehearse(config: NodeConfig, held: Iterable[SeatRecord], wall_s: float) -> d
 
     The holders ask in the order in which they came, so a limit denies the latest ones.
     """
-    table, log = Table(config.features, now=0.0), _NoLog()
+    table = Table(config.features, now=0.0)
+    log = _NoLog()
     rules = rules_of(config.options, config.lines) if config.options else None
     config = replace(config, wall_epoch_s=wall_s)
     service = LicenseService(config, table, log, failover=0.0, now=0.0, rules=rules)

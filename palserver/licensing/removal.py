@@ -1,4 +1,8 @@
-"""Checkouts that the server ends: removed by the administrator, or long after their license."""
+"""End checkouts against their client's will: for the administrator, or long after a license.
+
+A client that has lost its lease claims it again under the same id. So a removed id gets a
+*tombstone*, a record in a pool of its own, and is refused while that lasts.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +36,10 @@ def held_by(table: Table, feature: str, user: str, host: str | None) -> Iterator
 def tombstones(
     table: Table, ids: Iterable[str], version: Version, wall_s: float
 ) -> Iterator[SeatRecord]:
-    """Yield the records that refuse these ids.
+    """Yield the tombstones of these ids.
 
-    They have the form of borrowed seats, which end by the wall clock whatever restarts meanwhile.
+    They have the form of borrowed seats, which end by the wall clock. A record with a ttl would
+    begin its week again at each restart.
     """
     for checkout_id, index in zip(ids, table.free(REMOVED_POOL), strict=False):
         grant = Grant(
@@ -64,7 +69,8 @@ def outlived(
         seat = table.holding(checkout_id)
         if seat is None or grant_of(seat).borrowed_until:
             continue
-        grant, feature = grant_of(seat), feature_of(seat)
+        grant = grant_of(seat)
+        feature = feature_of(seat)
         lines = config.lines.get(feature, ())
         last_s = max([line.until_s for line in lines], default=NEVER)
         if min(grant.license_ends, last_s) > since_s:

@@ -1,4 +1,4 @@
-"""RESERVE: how many free seats of one pool are kept, and for which lines of the options file."""
+"""RESERVE: count how many free seats of a pool are kept for each line of the options file."""
 
 from __future__ import annotations
 
@@ -6,15 +6,16 @@ from collections import Counter
 from collections.abc import Mapping
 
 ReserveLines = tuple[int, ...]
-"""The RESERVE lines that apply to a holder, in order."""
+"""The numbers of the RESERVE lines that apply to a holder, in the order of the file."""
 
 
 class Reservations:
-    """Follows the held seats. ``sizes`` has the seats of each line.
+    """How much of each reservation is used. ``sizes`` has the seats of each RESERVE line.
 
     A held seat uses up the first reservation for its holder that has room. Holders with the fewest
-    reservations choose first, so the result does not depend on who came first. Most have one, and
-    are counted as they come; only the others are dealt out anew for each question.
+    reservations choose first, so the result does not depend on who came first. Most holders match
+    one line, and are counted as they come. Those that match several are dealt out to their lines
+    anew for each question.
 
     Attributes:
         total: The reserved seats, used or not.
@@ -72,9 +73,11 @@ class Reservations:
         return own, before - own
 
     def _left(self, line: int, more: int = 0) -> int:
+        """Count what a line keeps after the holders that match only it, and ``more`` seats."""
         return max(0, self._sizes[line] - self._of_one[line] - more)
 
     def _sum(self, left: Mapping[int, int]) -> int:
+        """Count the seats that all lines keep, given what `_deal` has left of some."""
         return self._unused + sum(seats - self._left(line) for line, seats in left.items())
 
     def _deal(self, pending: Counter[ReserveLines]) -> dict[int, int]:

@@ -1,4 +1,7 @@
-"""Count held seats by what the options file asks about, so that no checkout scans the table."""
+"""Keep running counts of the held seats for MAX, RESERVE, LINGER and BORROW_LOWWATER.
+
+Without them, each checkout under such a rule would scan the seat table.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,9 @@ COUNTED_AT_ONCE = 200
 
 
 class SeatCounts:
-    """The held seats of ``table``, for the ``rules`` of one options file.
+    """The counts of the held seats of ``table``, for the ``rules`` of one options file.
 
-    A large table is counted in steps, so that no heartbeat is late: call `count_some` until
+    A large table is counted in steps, so that the server goes on answering: call `count_some` until
     `is_complete`.
 
     Attributes:
@@ -31,7 +34,8 @@ class SeatCounts:
         self._limited = Counter[tuple[str, Limit]]()
         self._reservations: dict[str, Reservations] = {}
         self._lingering = LingeringSeats()
-        # By identity: a seat that changes before it is counted has another record then.
+        # By the identity of the record. If a seat changes before it is counted, `update` finds its
+        # old record here, and does not subtract what was never added.
         self._uncounted = {
             id(record): record
             for record in table.records()
@@ -78,7 +82,8 @@ class SeatCounts:
         return self._lingering.of(feature, holder) if self.rules.linger_s(feature) else ()
 
     def _count(self, seat: SeatRecord, change: int) -> None:
-        grant, feature = seat.grant, seat.feature
+        grant = seat.grant
+        feature = seat.feature
         if grant is None:
             return
         client = grant.client

@@ -1,7 +1,7 @@
 """Turn the lines of a license file into the lines behind each pool.
 
-``strict`` is the policy of palserver: a line with a restriction that is not enforced licenses
-nothing, and denials name no path. The fake triad serves such a line without its restriction.
+palserver always passes ``strict``: a line with a restriction that it does not enforce then licenses
+nothing, and denials name no path. Without ``strict`` such a line is served without its restriction.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ _HOLDER_MEMBERS = {"U": "user", "H": "host", "D": "display"}
 def licensed_lines(
     license_file: LicenseFile, *, strict: bool = False
 ) -> dict[str, tuple[LicensedLine, ...]]:
-    """The lines behind each pool, as its seats are numbered: its own, of packages, overdraft.
+    """Return the lines behind each pool, in the order in which their seats are numbered.
 
-    Rivals follow them all, so that the held seats keep their lines when a rival comes or goes.
+    The feature's own lines and those of packages come first, then overdraft. Rivals follow them
+    all, so that the held seats keep their lines when a rival comes or goes.
     """
     rivalries = find_rivalries(license_file)
     unserved = {line for line, _ in not_served(license_file, strict=strict)}
@@ -71,6 +72,7 @@ def unserved_features(license_file: LicenseFile) -> frozenset[str]:
 
 
 def _source(license_file: LicenseFile, number: int, *, strict: bool) -> str:
+    """Return the place of a line as denials name it to clients."""
     path, line = license_file.locate(number)
     if strict:
         path = re.split(r"[/\\]", path)[-1] if path and license_file.parts else None
@@ -78,6 +80,7 @@ def _source(license_file: LicenseFile, number: int, *, strict: bool) -> str:
 
 
 def _licensed(each: Entitlement, source: str, daemon: str, *, of_suite: bool) -> LicensedLine:
+    """Read the dates and keywords of a line."""
     line = each.line
     start = parse_date(line.attribute("START") or "")
     sort = line.attribute("sort") or ""

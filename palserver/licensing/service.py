@@ -1,7 +1,16 @@
-"""Decide on checkouts, renewals and returns as the serving master (G2, G3, G6, E3, E4).
+"""Decide on checkouts, renewals and returns, for the master of one term.
 
-Created once the recovery barrier is passed and discarded on step-down. Does not check whether this
-node may serve; the caller does.
+A master creates its service when it has the whole seat table, and discards it when the term ends.
+The service does not know whether this server is still master: its caller checks that.
+
+Three rules keep a seat from being granted twice:
+
+- No reply leaves before the records that it relies on are stored (`Decision.needs_op`). So the next
+  master knows each grant that a client has heard of (G2).
+- A new master keeps each seat that it finds for a whole ttl, since its holder may have renewed it
+  just before the change (`_schedule_some`).
+- The client chooses the id of a checkout. A request that is sent again gets the seats that its id
+  holds, and no further ones (G3).
 """
 
 from __future__ import annotations
@@ -38,12 +47,13 @@ RENEWALS_PER_TTL = 3
 """A client should renew often enough that three tries fit into one ttl."""
 
 EXPIRED_AT_ONCE = 100
-"""Leases expired per event: about 5 ms including logging. A heartbeat takes several events."""
+"""Leases that one call of `expire` ends: about 5 ms, for which no request is served."""
 
 BACKLOG_LIMIT = SEATS_LIMIT // 2
-"""With this many unreplicated records, only single seats are granted and returned.
+"""While so many records wait to be stored, only single seats are granted and returned.
 
-Otherwise a few requests could delay a master's heartbeats for seconds.
+Otherwise a few requests for thousands of seats could occupy the master for seconds, and its peers
+would take it for lost.
 """
 
 LICENSE_ENDED = "LICENSE ENDED"
@@ -54,22 +64,29 @@ BUSY = problem("overloaded", "Thousands of seats wait to be stored.", retry_afte
 
 
 class WriteLog(Protocol):
-    """What the service needs to know of the writes in its term."""
+    """How far the master has got with storing the decisions of its term.
+
+    Attributes:
+        next_version: The version for the records of the next decision. Each decision with records
+            is one *operation*, and `Version.op` counts them.
+    """
 
     term: int
     next_version: Version
 
     def unconfirmed_records(self) -> int:
-        """Count the records that were decided and are not safe yet."""
+        """Count the records that are decided and not stored yet."""
 
 
 @fast_dataclass
 class Decision:
-    """The result of a request.
+    """The reply to a request, and what must be stored before it is sent.
 
     Attributes:
         reply: What to answer.
-        needs_op: The operation that must be on two nodes before the reply may leave (E4).
+        needs_op: The operation that must be stored before the reply may leave; 0 for none. If the
+            reply left earlier and the master failed, the next master would grant the same seats to
+            somebody else.
         records: The records to write first, as a new operation.
         usage: What to log when the reply leaves.
     """
@@ -81,12 +98,18 @@ class Decision:
 
 
 class LicenseService:
-    """Serve clients in one term. ``now`` is the master's clock, ``failover`` is E, in seconds.
+    """Decides the requests of one term, one at a time. ``now`` is the master's elapsed time.
 
-    The service reads ``table``; the caller writes it, with the versions of ``replication``.
-    ``expired`` are features whose licenses a test has declared expired. Leases renew for
-    ``grace_s`` seconds after the end of their license. The caller sets ``grown_ttl_s`` while leases
-    are to last longer than the ttl of ``config``.
+    The service only reads ``table``. The caller applies the records of each decision to it before
+    the next call, or the next checkout would find the same seats free.
+
+    Args:
+        failover: How long a change of master may take, in seconds.
+        expired: Features whose checkouts are denied as expired, whatever their license says.
+        grace_s: How long leases are still renewed after the end of their license.
+
+    Attributes:
+        grown_ttl_s: Set by the caller while leases are to last longer than the ttl of ``config``.
     """
 
     def __init__(
@@ -109,7 +132,8 @@ class LicenseService:
         self.grown_ttl_s = 0.0
         self._failover = failover
         self._poll_s = timing.poll_s(config.ttl_s)
-        self._grace_s, self._has_cutoff = grace_s, grace_s != timing.NEVER
+        self._grace_s = grace_s
+        self._has_cutoff = grace_s != timing.NEVER
         self._groups = Groups(table)
         self._ends = EndTimes()
         self._entries: MadeEntries = {}
@@ -127,7 +151,7 @@ class LicenseService:
         return self._began if self._unscheduled or is_counting else self._ends.next_check_at
 
     def serve(self, request: Request, *, waited_s: float, now: float) -> Decision:
-        """Decide on a request. The caller writes and replicates the decision's records at once."""
+        """Decide on a request. The caller applies and stores the records of the decision."""
         decision = self._decide(request, waited_s, now)
         self._update_indexes(decision.records)
         return decision
@@ -169,7 +193,7 @@ class LicenseService:
         return self._report(shows_ids=False).pools(now)
 
     def _update_indexes(self, records: Sequence[Record]) -> None:
-        """Bring what is derived from the table up to date, before the table has these records."""
+        """Update the groups and the counts. They need the table as it is before these records."""
         self._groups.update(records)
         if self._counts is not None:
             self._counts.update(records)
@@ -225,6 +249,8 @@ class LicenseService:
         for checkout_id in self._ends.take_ended(now):
             seat = self._table.holding(checkout_id)
             if seat and self._is_on_loan(grant_of(seat), now):
+                # The clock was set back since the end was computed. The borrower may still use the
+                # seat, so it must not go to anybody else.
                 # The clock was set back since the end was computed.
                 self._extend(grant_of(seat), now)
                 continue
@@ -252,10 +278,11 @@ class LicenseService:
         return self._counts
 
     def _schedule_some(self) -> None:
-        """Give a full ttl from the start of the term to leases of earlier terms (E3).
+        """Give some more of the leases of earlier terms a full ttl from the start of this one.
 
-        Renewals are not replicated, so it is not known when a seat was last renewed, or a place
-        polled.
+        Renewals are not stored, so nobody knows when a seat was last renewed. The last master may
+        have confirmed a renewal just before it failed, and that client goes on for a whole ttl. The
+        same holds for the polls that keep a place in a queue.
         """
         some = self._unscheduled[-STEPS_LIMIT:]
         del self._unscheduled[-STEPS_LIMIT:]
@@ -270,6 +297,9 @@ class LicenseService:
     # --- checkouts --------------------------------------------------------------------------------
 
     def _checkout(self, request: Checkout, waited_s: float, now: float) -> Decision:
+        """Refuse an id that has ended, repeat the grant of a held id, or decide on a new one."""
+        # A checkout can arrive after its own return. If it were granted, its seats would stay taken
+        # for a ttl by a client that no longer wants them.
         dead = self._table.holding(REMOVED_PREFIX + request.id) or self._table.dead(request.id)
         if dead is not None:
             how = (
@@ -285,7 +315,7 @@ class LicenseService:
         return self._decide_new(request, waited_s, now)
 
     def _decide_new(self, request: Checkout, waited_s: float, now: float) -> Decision:
-        """Decide on a checkout without seats."""
+        """Grant, queue or deny a checkout whose id holds no seats."""
         plan = self._plan(request, now)
         if isinstance(plan, Decision):
             is_denied = request.queue and any(each.word == "DENIED" for each in plan.usage)
@@ -310,16 +340,22 @@ class LicenseService:
         if replaced:
             reason = NOW_BORROWED if request.for_s else NOW_A_LEASE
             freed, ended = self._release((replaced,), now, reason=reason)
+            # A seat that passes to the new checkout must not get a second record that frees it.
             kept = {(seat.feature, seat.index) for seat in records}
             seats = [each for each in freed if isinstance(each, SeatRecord)]
             records += [seat for seat in seats if (seat.feature, seat.index) not in kept]
-            usage, body["replaced"] = [*ended, *usage], replaced
+            usage = [*ended, *usage]
+            body["replaced"] = replaced
         dead = self._bar_replaced(request) if "replaced" in body else ()
         reply = Outcome(status=201, body=body)
         return self._written(reply, (*records, *left, *dead), (*dequeued, *usage))
 
     def _bar_replaced(self, request: Checkout) -> tuple[DeadId, ...]:
-        """Return the record that keeps a late request for a loan from taking its lease's seats."""
+        """Return the record that ends the id of the loan which this lease replaces (B9).
+
+        The request for that loan may still be on its way. Without the record it would be granted,
+        and take the seats of the lease.
+        """
         if request.for_s:
             return ()
         return (DeadId(id=request.replaces, version=self.write_log.next_version),)
@@ -344,7 +380,10 @@ class LicenseService:
         return body
 
     def _plan(self, request: Checkout, now: float) -> tuple[list[Allocation], str] | Decision:
-        """Return the seats for a new checkout, and whose they were; or else deny or queue it."""
+        """Return the seats for a new checkout, or the decision that denies or queues it.
+
+        The seats come with the id of the checkout that they replace, or with an empty one.
+        """
         wall_s = self.config.wall_epoch_s + now
         eligible = eligible_seats(request, self.config, self.rules, wall_s)
         if request.feature in self.expired:
@@ -374,13 +413,19 @@ class LicenseService:
         return plan, request.replaces if conversion else ""
 
     def _refuse(self, request: Checkout, refused: Outcome, now: float) -> Decision:
+        """Queue a checkout that may wait for what it lacks, and deny any other."""
+        # A busy server has denied nothing: the client asks again.
         if refused.status == BUSY.status:
             return Decision(reply=refused)
         may_wait = request.queue and "retry_after_s" in refused.body
         return self._enqueue(request, refused, now) if may_wait else deny(request, refused)
 
     def _repeat(self, request: Checkout, held: SeatRecord, waited_s: float, now: float) -> Decision:
-        """Answer a repeated checkout with the seats that it holds, renewed (G3)."""
+        """Answer a repeated checkout with the seats that it holds, and renew them (G3).
+
+        The client counts its ttl from this request, so without the renewal the seats would be freed
+        while it uses them. The reply waits for the first grant, which may not be stored yet.
+        """
         grant = grant_of(held)
         is_same = _is_same(request, feature_of(held), grant.version, grant.count, grant.holder)
         if not is_same or bool(request.for_s) != bool(grant.borrowed_until):
@@ -406,7 +451,7 @@ class LicenseService:
     def _enqueue(self, request: Checkout, shortage: Outcome, now: float) -> Decision:
         """Add the request to the queue, or keep its place.
 
-        The place is on two nodes before the reply leaves (E4), so the next master knows it.
+        The place is stored before the reply leaves, so the next master knows it.
         """
         place = self._table.holding(QUEUED_PREFIX + request.id)
         new: tuple[SeatRecord, ...] = ()
@@ -424,7 +469,8 @@ class LicenseService:
             )
             new = (place,)
         self._extend(grant_of(place), now)
-        position, cause = self._queue.position(request), shortage.body["type"]
+        position = self._queue.position(request)
+        cause = shortage.body["type"]
         body = {
             "id": request.id,
             "position": position,
@@ -452,6 +498,7 @@ class LicenseService:
     # --- renewals, returns, usage -----------------------------------------------------------------
 
     def _renew(self, request: Renew, waited_s: float, now: float) -> Decision:
+        """Extend each lease that is held, and tell the client which ids are unknown."""
         results: dict[str, object] = {}
         needs_op = 0
         ended = self._outlived(request.ids, now)
@@ -465,7 +512,7 @@ class LicenseService:
                 continue
             grant = grant_of(longer[checkout_id][0] if checkout_id in longer else seat)
             self._extend(grant, now)
-            # A seat that is not on two nodes yet must not be reported as held.
+            # Confirm no seat whose grant is not stored yet: the next master might not know it.
             needs_op = max(needs_op, self._op_of(seat))
             results[checkout_id] = {"ttl_s": grant.ttl_s}
         body = {"results": results, "waited_s": waited_s}
@@ -476,11 +523,16 @@ class LicenseService:
     def _lengthened(self, ids: Iterable[str]) -> Mapping[str, Sequence[SeatRecord]]:
         if not self.grown_ttl_s or self.write_log.unconfirmed_records() >= BACKLOG_LIMIT:
             return {}
-        version, usual_s = self.write_log.next_version, self.config.ttl_s
+        version = self.write_log.next_version
+        usual_s = self.config.ttl_s
         return lengthened(self._table, ids, version, usual_s=usual_s, grown_s=self.grown_ttl_s)
 
     def _return(self, request: Return, now: float) -> Decision:
-        """Free the seats, and record every id as dead, known or not: its checkout may be late."""
+        """Free the seats, and record each id as returned.
+
+        An unknown id is recorded too: its checkout may still be on its way, and would take seats
+        that nobody returns.
+        """
         version = self.write_log.next_version
         results: dict[str, bool] = {}
         needs_op = 0
@@ -492,7 +544,8 @@ class LicenseService:
             idle = request.idle | {SUITE_PREFIX + each for each in request.idle}
             usage = [replace(e, reason="IDLE") if e.checkout.id in idle else e for e in usage]
         for checkout_id in returnable:
-            seat, dead = self._table.holding(checkout_id), self._table.dead(checkout_id)
+            seat = self._table.holding(checkout_id)
+            dead = self._table.dead(checkout_id)
             results[checkout_id] = seat is not None
             freed, left = self._leave_queue(checkout_id, "GIVEN UP")
             records += freed
@@ -536,6 +589,7 @@ class LicenseService:
         return [*seats], usage
 
     def _outlived(self, ids: Iterable[str], now: float) -> Collection[str]:
+        """Return those of these leases whose license has ended, and whose grace is over."""
         if not self._has_cutoff:
             return ()
         wall_s = self.config.safe_epoch_s + now
@@ -556,10 +610,11 @@ class LicenseService:
     # --- leases -----------------------------------------------------------------------------------
 
     def _extend(self, grant: Grant, now: float) -> None:
-        """Keep the seats of a checkout, or its place, for another ttl.
+        """Keep the seats of a checkout, or its place in a queue, for another ttl.
 
-        For a borrowed seat the ttl starts when borrowing ends, to allow for clock differences. No
-        client keeps it for longer than it was lent, whatever the clock showed at that time.
+        The ttl of a borrowed seat starts when the loan ends, since the borrower's clock may be
+        behind (B5). But the wait for that end is never longer than the loan was: a loan dated by a
+        clock that was years ahead would otherwise keep its seat for years.
         """
         lent_s = grant.borrowed_until - grant.granted_at
         since = max(now, min(grant.borrowed_until - self.config.safe_epoch_s, now + lent_s))
@@ -569,11 +624,14 @@ class LicenseService:
         return grant.borrowed_until > self.config.safe_epoch_s + now
 
     def _is_on_loan(self, grant: Grant, now: float) -> bool:
-        """Whether it is borrowed, and not just dated by a clock that was ahead."""
+        """Whether a loan lasts now. One that begins in the future was dated by a wrong clock."""
         return grant.granted_at <= self.config.safe_epoch_s + now < grant.borrowed_until
 
     def _op_of(self, record: Record) -> int:
-        """The operation that wrote a record; 0 for older terms, which the barrier replicated."""
+        """Return the operation that a reply about this record must wait for.
+
+        That is 0 for a record of an earlier term: it was stored before this term began.
+        """
         return record.version.op if record.version.term == self.write_log.term else 0
 
 
@@ -596,10 +654,12 @@ def _is_same(
 
 
 def deny(request: Checkout, refused: Outcome) -> Decision:
-    """Refuse a checkout, and log it."""
+    """Return the decision that refuses a checkout for good, with its event for the log."""
     body = {**refused.body, "detail": f"{refused.body['detail']} {describe_seen(request)}"}
     refused = replace(refused, body=body)
-    reason, kind, code = str(body["title"]), body["type"], body["code"]
+    reason = str(body["title"])
+    kind = body["type"]
+    code = body["code"]
     event = request_event("DENIED", request, reason=reason, type=kind, code=code)
     return Decision(reply=refused, usage=(event,))
 
@@ -609,6 +669,7 @@ def _refuse_other_request(state: str) -> Decision:
 
 
 def _lease_body(seat: SeatRecord, line: LicensedLine | None, waited_s: float) -> dict[str, object]:
+    """Return the members that every grant has in the protocol."""
     grant = grant_of(seat)
     more = {"borrowed_until": utc_text(grant.borrowed_until)} if grant.borrowed_until else {}
     if line is not None and line.shows_terms:

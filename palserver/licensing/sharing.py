@@ -1,8 +1,9 @@
-"""DUP_GROUP: the checkouts of a group take as many seats as the largest of them.
+"""DUP_GROUP: the checkouts of a group together take as many seats as the largest of them.
 
-That one, the owner, holds the seats. Each other one, a guest, has one record in a pool beside the
-real one. All carry the name of their group, so the next master finds them in the table. When the
-owner leaves, its seats pass to the largest guest in the same write.
+The largest checkout, the *owner*, holds the seats. Each other one, a *guest*, has one record in a
+pool beside the real one. All carry the name of their group, so the next master finds them in the
+table. When the owner leaves, its seats pass to the largest guest in the same write. So they are
+never free while a guest uses them.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def is_guest(seat: SeatRecord) -> bool:
 
 
 class Groups:
-    """The owners and guests of ``table``."""
+    """An index of the seat table: the owner and the guests of each group."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -102,7 +103,8 @@ class Groups:
         seats = self._table.seats_of(grant.id)[: grant_of(heir).count]
         return (
             *[replace(seat, version=version, seq=heir.seq, grant=heir.grant) for seat in seats],
-            # The highest number must remain in the table.
+            # The owner's ``seq`` stays in the table. A master that loads the table goes on from the
+            # highest one, and must not give a fencing token twice.
             replace(heir, version=version, seq=max(heir.seq, owner.seq), grant=None),
         )
 

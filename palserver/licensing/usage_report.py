@@ -1,7 +1,7 @@
 """The usage report: who holds, keeps and waits for seats, in pages of bounded size.
 
 A page is found without a scan of the table. It continues at a seat, which has the same number at
-each node, so a report can be continued after a failover.
+each server, so a report can be continued after a failover.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import Grant, SeatRecord, Table
 
 PAGE_LIMIT = 500
-"""Entries on one page: 10 ms of a master's time, so that no heartbeat is late."""
+"""Entries on one page: about 10 ms, for which the master serves no other request."""
 
 REMEMBERED_ENTRIES = 10 * PAGE_LIMIT
 """Monitors ask for the same pages again and again, and most of an entry's cost is in making it."""
@@ -44,7 +44,7 @@ MadeEntries = dict[int, tuple[SeatRecord, Mapping[str, object]]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsageReport:
-    """The report of a serving master.
+    """Makes the pages of the report from the present state of a master.
 
     Attributes:
         counts: The held seats, if the options file needs them.
