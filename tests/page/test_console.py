@@ -247,7 +247,7 @@ def test_pictures(page, triad):
     page.screenshot(path=ROOT / "build" / "pictures" / "login.png")
     log_in(page)
     sees(page, "4 of 4")
-    page.set_viewport_size({"width": 1100, "height": 860})
+    page.set_viewport_size({"width": 1100, "height": 830})
     page.screenshot(path=ROOT / "docs" / "howto" / "console.png")
     triad.write_license(SKETCH="permanent 30", to=[master])
     paths = "", "events", "usage", "reread", "free?feature=CAM&user=chen&host=laptop-3&force=1"
