@@ -19,60 +19,69 @@ $(shell test ! -e $(READY) || $(BIN)/python -c '' 2>/dev/null || rm -rf $(VENV))
 .PHONY: test-lowest test-newest test-pythons test-desktop test-frozen test-hosts test-page
 .PHONY: test-unit test-compat test-engines docs linkcheck release-check lock clean venv venv-demo
 
+define HELP
+Usage: make TARGET
+
+Every day
+  demo                  start three servers, kill the master, check that the seat is kept
+  test                  run all checks and the fast tests
+  test-unit             run only the unit tests, which start no process
+  lint                  run only the checks: ruff, import-linter, mypy
+  fmt                   format the code, and apply the fixes of ruff
+  clean                 remove .venv and all generated files
+
+Build
+  bundle                the server as a zip that needs no Python, in dist; ETCD=PATH adds etcd
+  pyz                   the redirect tool as one file, for Python 3.11 or later
+  docs                  the manual as a site, with a search
+
+Test one part; each target installs the tools that it needs
+  test-compat           programs and files of all releases (3 min)
+  test-triad            three servers on etcd
+  test-hosts            three servers on virtual hosts of their own (Linux, root; 5 min)
+  test-proxies          checkouts through tinyproxy, nginx and haproxy
+  test-page             the console and the page of the fake triad, in Chromium
+  test-dialogs          the license dialogs of Tk and Qt, on a virtual screen
+  test-desktop          the dialogs, and the example programs with windows
+  test-frozen           frozen programs (PyInstaller, cx_Freeze)
+  test-engines          process pools, Dask, Ray, gunicorn and Celery (5 min), and Slurm
+                        if it is installed (Debian: apt install slurm-wlm munge)
+  test-bundle           the zip for Linux
+  test-systemd          that zip in an emulated Debian, through a reboot (root; 10 min)
+
+Test for Windows; all but the last run under Wine
+  test-windows          the fast tests
+  test-windows-system   only those that touch the operating system
+  test-dialogs-windows  the frozen Tk and Qt examples (5 min)
+  test-bundle-windows   the zip for Windows
+  test-powershell       the scripts for Intune, in PowerShell 7
+
+Look for rare faults
+  prove                 simulate thousands of failure histories, and test the checkers (25 min)
+  prove-triad           only those of palserver on etcd (15 min)
+  mutants               plant bugs in the rules for seats and logins, list those that tests miss
+  soak                  run two hundred clients with failing servers, look for leaks (30 min)
+
+Measure
+  bench                 run the benchmarks, and print a table
+  load                  run users of Locust on a triad while its servers fail (1 min)
+  compare               compare the failovers of palserver with Redis and etcd (20 min)
+
+Prepare a release
+  test-all              run all checks and all tests
+  test-lowest           run the fast tests with the oldest packages that pyproject.toml admits
+  test-newest           the same with the newest packages
+  test-pythons          the same with the other Pythons of this machine
+  linkcheck             check the links of the manual to other sites (needs the internet)
+  release-check         build the packages, and try them in new environments
+  lock                  update the pinned requirements
+
+PYTHON=python3.13 selects the Python from which .venv is created.
+endef
+
+help: export HELP_TEXT = $(HELP)
 help:
-	@echo 'make demo      start three servers, kill the master, check that the seat is kept'
-	@echo 'make test      run all checks and the fast tests'
-	@echo 'make test-unit run only the unit tests, which start no process'
-	@echo 'make test-all  run all checks and all tests'
-	@echo 'make test-lowest, test-newest, test-pythons'
-	@echo '               run the fast tests with the oldest packages that pyproject.toml admits,'
-	@echo '               with the newest ones, and with the other Pythons of this machine'
-	@echo 'make test-dialogs'
-	@echo '               work the license dialogs of Tk and Qt on a virtual screen, which it installs'
-	@echo 'make test-dialogs-windows'
-	@echo '               freeze the Tk and Qt examples for Windows, and work them under Wine (5 min)'
-	@echo 'make test-desktop, test-frozen'
-	@echo '               test programs with windows (Qt, Tk), and frozen ones (PyInstaller, ...)'
-	@echo 'make test-page use the console and the page of the fake triad in Chromium'
-	@echo 'make test-compat'
-	@echo '               check that the programs and files of all releases still work (3 min)'
-	@echo 'make test-triad'
-	@echo '               run three servers on etcd, which it unpacks in build/etcd'
-	@echo 'make test-proxies'
-	@echo '               check out through tinyproxy, nginx and haproxy, which it installs'
-	@echo 'make test-windows, test-windows-system'
-	@echo '               run the fast tests on Python for Windows under Wine, which it installs;'
-	@echo '               or only those that touch the operating system'
-	@echo 'make test-powershell'
-	@echo '               run the scripts for Intune in PowerShell, which it puts in build/powershell'
-	@echo 'make test-hosts'
-	@echo '               run the three servers on virtual hosts of their own (Linux, root; 5 min)'
-	@echo 'make test-engines'
-	@echo '               run the recipes for process pools, Dask, Ray, gunicorn and Celery (5 min),'
-	@echo '               and for Slurm, if it is installed (Debian: apt install slurm-wlm munge)'
-	@echo 'make lint      run the checks only: ruff, import-linter, mypy'
-	@echo 'make fmt       format the code and apply the fixes of ruff'
-	@echo 'make bench     run the benchmarks and print a table'
-	@echo 'make load      run users of Locust on a triad while its servers fail (1 min)'
-	@echo 'make prove     simulate thousands of failure histories, and test the checkers (25 min)'
-	@echo 'make prove-triad'
-	@echo '               only those of palserver on etcd (15 min)'
-	@echo 'make soak      run two hundred clients with failing servers, look for leaks (30 min)'
-	@echo 'make compare   compare the failovers of palserver with Redis and etcd (20 min)'
-	@echo 'make docs      build the documentation as a site, with a search'
-	@echo 'make linkcheck check its links to other sites (needs the internet)'
-	@echo 'make release-check'
-	@echo '               build the packages, and try them in new environments'
-	@echo 'make bundle    build the server as a zip that needs no Python, in dist'
-	@echo 'make test-bundle, test-bundle-windows'
-	@echo '               build and test that zip for Linux, or for Windows under Wine'
-	@echo 'make test-systemd'
-	@echo '               install it in an emulated Debian, and reboot that (root; 10 min)'
-	@echo 'make pyz       build the redirect tool as one file, for Python 3.11 or later'
-	@echo 'make lock      update the pinned requirements'
-	@echo 'make clean     remove .venv and all generated files'
-	@echo
-	@echo 'PYTHON=python3.13 selects the Python from which .venv is created.'
+	@printf '%s\n' "$$HELP_TEXT"
 
 # ------------------------------------------------------------------------------------------- set-up
 
