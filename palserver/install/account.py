@@ -69,7 +69,8 @@ def _is_denied(name: str, test: str, path: Path) -> bool:
 
         with suppress(KeyError, OSError, subprocess.SubprocessError):
             group = pwd.getpwnam(name).pw_gid
-            groups, command = os.getgrouplist(name, group), ["test", test, str(path)]
+            groups = os.getgrouplist(name, group)
+            command = ["test", test, str(path)]
             return bool(
                 subprocess.call(
                     command, user=name, group=group, extra_groups=groups, timeout=COMMAND_S

@@ -1,4 +1,4 @@
-"""How this program is started, from a Python environment or from the bundle."""
+"""Find the command that starts palserver, in a Python environment or the bundle, and find etcd."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from palclient.folders import is_frozen
 
 
 class Installed(NamedTuple):
-    """A service that exists: its flags of ``run``, and its account."""
+    """A service that is already installed: its flags of ``run``, and its account."""
 
     flags: list[str]
     user: str

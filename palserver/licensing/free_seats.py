@@ -99,8 +99,9 @@ class FreeSeats:
     def _free_for(self, version: str) -> int | None:
         """Count the free seats of the lines that cover a version; None if all lines cover it.
 
-        Holders of an old version may sit on the seats of a newer line, so the count is the least of
-        those above each older line.
+        A holder whose version is above that of a line can only use higher lines. So for each line
+        that is too old, the seats above it are counted against the holders above it, and the least
+        result holds. Holders of older versions are left out, since they can make way.
         """
         asked = version_key(version)
         above = 0

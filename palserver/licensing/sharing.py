@@ -103,8 +103,8 @@ class Groups:
         seats = self._table.seats_of(grant.id)[: grant_of(heir).count]
         return (
             *[replace(seat, version=version, seq=heir.seq, grant=heir.grant) for seat in seats],
-            # The owner's ``seq`` stays in the table. A master that loads the table goes on from the
-            # highest one, and must not give a fencing token twice.
+            # Keep the owner's ``seq`` in a record: a table that is loaded takes its highest ``seq``
+            # for the last fencing token that was given.
             replace(heir, version=version, seq=max(heir.seq, owner.seq), grant=None),
         )
 

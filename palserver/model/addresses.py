@@ -1,4 +1,4 @@
-"""The addresses of license servers and their clients."""
+"""Read and write the network addresses of license servers and their clients."""
 
 from __future__ import annotations
 

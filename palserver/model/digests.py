@@ -1,4 +1,8 @@
-"""What the three nodes of a triad must have in common, as short digests that they can compare."""
+"""What the three servers of a triad must have in common, as short digests that they can compare.
+
+Servers of different releases compare them during an upgrade, so the digest of the same files must
+never change.
+"""
 
 from __future__ import annotations
 
@@ -79,7 +83,7 @@ def _effective(options: OptionsFile) -> Iterator[object]:
 
 
 def differing_parts(digests: str, others: str) -> tuple[str, ...]:
-    """Return the parts that differ between two nodes; none while one of them is unknown.
+    """Return the parts in which two servers differ; none while either is unknown.
 
     >>> differing_parts("1 2 3", "1 9 8"), differing_parts("1 2 3", "")
     (('licenses', 'options'), ())
@@ -98,7 +102,7 @@ def with_access_keys(digests: str, keys: Iterable[bytes]) -> str:
 
 
 def have_other_keys(digests: str, others: str) -> bool:
-    """Return whether two nodes differ in their access keys, or in whether they need any."""
+    """Return whether two servers differ in their access keys, or in whether they need any."""
     return bool(digests and others) and digests.split()[3:] != others.split()[3:]
 
 

@@ -1,4 +1,4 @@
-"""Values of which a node creates many: several for each request, or one for each seat."""
+"""A cheaper dataclass, for values that are made for each request or for each seat."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def fast_dataclass(cls: type[Instance]) -> type[Instance]:
     """Make a slotted, keyword-only dataclass that is frozen for the type checker only.
 
     With the guard of ``frozen=True`` it takes twice as long to create an instance. Only
-    ``__init__`` is generated: compiling the other methods would delay the start of each triad.
+    ``__init__`` is generated: compiling the other methods would delay each start.
     All members are compared and shown.
     """
     made: Any = dataclass(slots=True, kw_only=True, eq=False, repr=False)(cls)

@@ -147,7 +147,8 @@ def read_members(
     value: object, name: str, *, readers: Mapping[str, Reader], needed: Collection[str] = ()
 ) -> dict[str, Any]:
     """Read an object, each member with its reader. Members without a reader are dropped."""
-    members, prefix = read_object(value, name), f"{name}." if name else ""
+    members = read_object(value, name)
+    prefix = f"{name}." if name else ""
     for member in needed:
         if member not in members:
             raise FieldError(f"{prefix}{member} is missing.")

@@ -1,10 +1,11 @@
-"""The license lines behind a pool, and which of its seats they cover now (-10, -21, -31).
+"""The license lines behind a pool, and which seats they give for a version at a time.
 
-Each line adds its seats, in the order of the file: the first five seats of a pool may end this
-year, and its last two may be for an older version.
+Each line adds a range of seat numbers, its `Span`, in the order of the file: the first five seats
+of a pool may end this year, and its last two may be for an older version.
 
-Rival orders (``palclient.licenses.rivals``) have numbered seats like all lines, but not all of
-them can be held at a time. So count seats with `count_seats`, and never as a sum.
+*Rival orders* are FEATURE lines of one name in different files (``palclient.licenses.rivals``).
+Each has its own seat numbers, but together they give only as many seats as the largest. So count
+seats with `count_seats`: a sum would grant more than was bought.
 """
 
 from __future__ import annotations
@@ -41,8 +42,8 @@ class LicensedLine:
         is_overdraft: These are the extra seats of the line's OVERDRAFT.
         shows_terms: Whether grants name its end and its ``vendor_string``.
         sort: Lines with a lower number are used first.
-        rivalry: The name of its FEATURE line, if that shares its seats with those of other files.
-        rival: Tells these lines apart: 0 for the winner, and for a line without rivals.
+        rivalry: Names the set of rival orders that the line belongs to; empty if it has no rivals.
+        rival: Tells the orders of a set apart: 0 for the winner, and for a line without rivals.
     """
 
     version: str
@@ -68,7 +69,7 @@ class LicensedLine:
 
 
 class Span(NamedTuple):
-    """A line, and the numbers of its seats in the pool."""
+    """A license line, and the numbers of its seats in the pool."""
 
     line: LicensedLine
     seats: range
@@ -76,7 +77,8 @@ class Span(NamedTuple):
 
 def all_spans(lines: Iterable[LicensedLine]) -> list[Span]:
     """Number the seats of a pool's lines."""
-    spans, first = [], 0
+    spans = []
+    first = 0
     for line in lines:
         spans.append(Span(line, range(first, first + line.seats)))
         first += line.seats
@@ -142,7 +144,7 @@ def count_for_version(pool: Sequence[Span], version: str) -> int:
 
 
 def has_rivals(lines: Iterable[LicensedLine]) -> bool:
-    """Whether some lines of a pool share their seats."""
+    """Whether some of these lines are rival orders."""
     return any(line.rival for line in lines)
 
 

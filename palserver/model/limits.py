@@ -1,6 +1,6 @@
-"""Bounds on what a node accepts from outside, each in one place.
+"""The limits on what a server accepts from its clients.
 
-They come from the protocol page unless a comment says otherwise.
+They are those of docs/reference/protocol.md, unless they are marked as our choice.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ IDS_LIMIT = 1_000
 """Ids in one renewal or return."""
 
 SEATS_LIMIT = 10_000
-"""Our choice: seats of one checkout. A master writes them between two heartbeats."""
+"""Our choice: seats of one checkout. The master serves nobody else while it makes their records."""
 
 PARK_LIMIT_S = 30
 """The longest `Prefer: wait`, in seconds."""

@@ -1,4 +1,4 @@
-"""What a node serves, and with which timing."""
+"""What the licensing rules need to know of a server: its pools, its options and its times."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ from palserver.model.roles import Role
 from palserver.model.timing import DEFAULT_INTERVAL_S
 
 REPLICATED, FLEXNET = "replicated", "flexnet"
-"""What happens to grants when mastership moves.
+"""Whether the next master knows the grants of the last one.
 
-Replicated: the next master knows them (G2). FLEXnet: it starts empty and grants at once (G5, E9).
+palserver is always ``REPLICATED`` (G2). With ``FLEXNET`` a new master starts empty, as FLEXnet's
+own servers do (G5).
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """The configuration of a node. Times in seconds.
+    """The configuration of one server. Times are in seconds.
 
     Attributes:
         triad: ``port@host`` of the three nodes in role order.
@@ -31,8 +32,9 @@ class NodeConfig:
         unserved: The features with a license line that is not served.
         server_lines: What the SERVER lines of its own license file say, to compare with others.
         options: The options file (G7).
-        grants: ``REPLICATED`` or ``FLEXNET`` (E9).
-        piece_records: The records in one piece of a table that is sent to another node.
+        grants: ``REPLICATED`` or ``FLEXNET``. It is part of the digest that servers compare.
+        piece_records: For nodes that send each other their tables: the records in one piece.
+            palserver has no use for it.
     """
 
     role: Role
@@ -55,5 +57,8 @@ class NodeConfig:
 
     @property
     def safe_epoch_s(self) -> float:
-        """The ``wall_epoch_s`` by which seats may be taken from their holders."""
+        """The ``wall_epoch_s`` by which seats may be taken from their holders.
+
+        It leaves out a jump of the clock that is in doubt, which would end loans too early.
+        """
         return self.wall_epoch_s - self.ahead_s

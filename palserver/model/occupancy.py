@@ -1,4 +1,4 @@
-"""Which seats of one pool are held."""
+"""An index of the seat table that finds the free and the held seats of one pool quickly."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 
 class Occupancy:
-    """One byte for each seat up to the highest that was held: searching 100,000 takes 1 us.
+    """Which seat numbers of a pool are held, as one byte for each: searching 100,000 takes 1 us.
 
-    The size of the pool is the license's business, so a new license changes nothing here.
+    It does not know the size of the pool, so a new license changes nothing here.
 
     Attributes:
         count: The held seats.
@@ -23,7 +23,8 @@ class Occupancy:
     def copy(self) -> Occupancy:
         """Return an independent copy."""
         made = Occupancy()
-        made.count, made.by_version = self.count, self.by_version.copy()
+        made.count = self.count
+        made.by_version = self.by_version.copy()
         made._held = self._held.copy()
         return made
 

@@ -1,8 +1,9 @@
-"""Requests that are parked at a node until there is a master.
+"""Hold a client's request until there is a master, instead of refusing it.
 
-`ParkedRequests` wait for a master, never for a seat. A new master serves them in order of arrival,
-and newcomers after them; then it parks nothing, for any ``After-Term``. Another node's mastership
-ends the wait only in a term above ``After-Term``.
+A *parked* request waits for a master, never for a seat. If this server becomes master, it serves
+the parked requests in order of arrival, and newcomers after them. If another server does, the
+client is sent there. But that must be in a term above the client's ``After-Term``: otherwise the
+client would be sent back to the master that it has just seen fail.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ from palserver.model.roles import Role
 from palserver.model.timing import NEVER
 
 CALLS_LIMIT = 10_000
-"""Parked requests, and unacknowledged replies. One master is built for 1,000 clients."""
+"""The most requests that are parked at a time. One master is built for 1,000 clients."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MasterHint:
-    """What a node that does not serve reports to clients: the master if known, and the quorum."""
+    """What a server that is not master tells clients: the master if it is known, and the quorum."""
 
     master: Role | None
     master_term: int

@@ -1,4 +1,4 @@
-"""The problems of the protocol by name, and how their bodies and dates are written."""
+"""The refusals of the protocol, which it calls problems (RFC 9457), and its form of a time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from palserver.model.fast_dataclass import fast_dataclass
 
 @fast_dataclass
 class Outcome:
-    """An HTTP status and a body, still without the members that every reply has."""
+    """The status and the body of any reply, still without the members that every reply has."""
 
     status: int
     body: Mapping[str, object] = field(default_factory=dict)
@@ -20,7 +20,7 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """A problem type: HTTP status, FLEXnet error number, and title."""
+    """One kind of refusal: its HTTP status, its FLEXnet error number, and its title."""
 
     status: int
     code: int

@@ -1,4 +1,7 @@
-"""The records of the seat table as JSON, for the disk and for other nodes."""
+"""Write the records of the seat table as JSON, and read them back.
+
+This is a stored format: ``seats.db`` and etcd have it, so every later release must read it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The requests of a client, decoded."""
+"""The requests of clients, as ``wire.codec`` has decoded and checked them."""
 
 from __future__ import annotations
 
@@ -7,16 +7,23 @@ from collections.abc import Mapping
 from palserver.model.fast_dataclass import fast_dataclass
 
 ADDRESS_MEMBER = "_address"
+"""The member under which the server adds the client's IP address to a holder."""
 
 
 @fast_dataclass
 class Checkout:
-    """``PUT /v1/checkouts/{id}``, or (``for_s``) ``PUT /v1/borrows/{id}``.
+    """A request for seats: ``PUT /v1/checkouts/{id}``, or ``PUT /v1/borrows/{id}`` for a loan.
 
-    ``holder`` has the members that the client sent. Seats are borrowed for ``for_s`` seconds; 0: a
-    lease. ``address`` is the client's IP address, which the server adds. Without ``may_share`` it
-    takes seats of its own in spite of DUP_GROUP. ``replaces`` is the id of a checkout whose seats
-    this one takes over: a loan those of a lease or a loan, a lease those of a loan.
+    Attributes:
+        holder: The user, the host and the other members that the client sent.
+        queue: Whether it waits in the queue of a full pool.
+        ttl_s: The ttl that the client asks for; None leaves that to the server.
+        reclaim: What the client knows of a lease that it has lost. No rule uses it.
+        for_s: How long the seats are to be borrowed, in seconds; 0 for a lease.
+        address: The client's IP address, which the server adds.
+        may_share: If false, it takes seats of its own in spite of DUP_GROUP.
+        replaces: The id of a checkout whose seats this one takes over. A loan can replace a lease
+            or a loan, and a lease can replace a loan.
     """
 
     id: str
@@ -41,16 +48,18 @@ class Checkout:
 
 @fast_dataclass
 class Renew:
-    """``POST /v1/renewals``."""
+    """A request to keep leases for another ttl: ``POST /v1/renewals``."""
 
     ids: tuple[str, ...]
 
 
 @fast_dataclass
 class Return:
-    """``POST /v1/returns``, or (``single``) ``DELETE /v1/checkouts/{id}``, whose reply differs.
+    """A request to end checkouts: ``POST /v1/returns``.
 
-    ``idle`` has the ids that the client returns because of TIMEOUT.
+    Attributes:
+        single: It came as ``DELETE /v1/checkouts/{id}``, whose reply has another form.
+        idle: The ids that the client returns because of TIMEOUT.
     """
 
     ids: tuple[str, ...]
@@ -60,14 +69,16 @@ class Return:
 
 @fast_dataclass
 class Status:
-    """``GET /v1/status``. Every node answers it, in every state."""
+    """A request for the state of a server: ``GET /v1/status``. Each server always answers it."""
 
 
 @fast_dataclass
 class Usage:
-    """``GET /v1/usage``. ``after`` says which page; None if the client does not paginate.
+    """A request for the usage report: ``GET /v1/usage``.
 
-    Clients see no ids: whoever knows one can return the seat.
+    Attributes:
+        after: Where the page begins; None if the client does not paginate.
+        shows_ids: False for clients, since whoever knows the id of a checkout can return it.
     """
 
     after: int | None = None
@@ -79,7 +90,7 @@ Request = Checkout | Renew | Return | Status | Usage
 
 @fast_dataclass
 class ClientCall:
-    """A client's request.
+    """A client's request, and how long it may wait for a master.
 
     Attributes:
         token: The server's name for it while it waits for its answer.

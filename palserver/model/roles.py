@@ -6,7 +6,7 @@ from enum import Enum
 
 
 class Role(Enum):
-    """The role of a node. It decides whether the node may become master (T2)."""
+    """The place of a server in its triad. The tertiary never becomes master (T2)."""
 
     PRIMARY = "primary"
     SECONDARY = "secondary"

@@ -1,8 +1,12 @@
-"""The seat table (E8): one versioned record per seat; the newest version of a record wins.
+"""The seat table: who holds which seat. Each seat has one record, and its newest version wins.
 
-A pool of five has room for five records, so it cannot hold six leases, whatever is lost or doubled.
-A seat has no record before its first grant. Returned ids are records too (`DeadId`): a request that
-arrives late must not revive a returned checkout.
+The table keeps no counter that a lost or repeated write could falsify. A pool of five seats has
+five numbers, each record names one holder, and applying a record twice changes nothing. A seat has
+no record before its first grant.
+
+Returned ids are records too (`DeadId`): a request that arrives late must not revive a returned
+checkout. ``licensing`` also keeps places in queues, guests of groups and removed ids here, in pools
+whose names no feature can have. So they are stored, and survive a failover, like seats.
 """
 
 from __future__ import annotations
@@ -33,9 +37,10 @@ class Version(NamedTuple):
 
 @fast_dataclass
 class Grant:
-    """What a seat was granted for. All seats of a checkout carry the same grant.
+    """The checkout that holds a seat. All seats of a checkout carry the same grant.
 
     Attributes:
+        version: The version of the feature that was asked for.
         count: Seats of the checkout.
         holder_json: Who has the seats. As text it takes a quarter of the memory of an object.
         ttl_s: Seconds that a renewal lasts.
@@ -92,7 +97,7 @@ def encode_holder(
 
 @fast_dataclass
 class SeatRecord:
-    """One seat.
+    """The state of one seat: held under a grant, or free.
 
     Attributes:
         index: The seat's number in the pool of ``feature``, from 0.
@@ -110,7 +115,7 @@ class SeatRecord:
 
 @fast_dataclass
 class DeadId:
-    """A checkout id that was returned or given up."""
+    """The record that a checkout id was returned or given up, and may not be granted again."""
 
     id: str
     version: Version
@@ -127,9 +132,10 @@ def grant_of(seat: SeatRecord) -> Grant:
 
 
 def has_borrowed(records: Iterable[Record]) -> bool:
-    """Whether a seat is borrowed among these records.
+    """Whether any of these records is a borrowed seat.
 
-    It must survive a power cut: no master waits until such a seat has ended (B1, E2).
+    Such a record must not be lost. A lease that the servers forget ends within a ttl, but a
+    borrower goes on for days without asking them (B1).
     """
     return any(
         isinstance(record, SeatRecord) and record.grant and record.grant.borrowed_until
@@ -174,27 +180,29 @@ DEAD_LIMIT = 10_000
 """Dead ids that are kept; the oldest go first. They are about 2 MB of JSON in a whole table."""
 
 NUMBERS_PER_TERM = 10**9
-"""How far apart the first grant numbers of two terms are.
+"""How far apart the first fencing tokens (``seq``) of two terms are.
 
-A grant's record can be lost when one node loses power and another dies (E2). Its number must not be
-given again. A master that grants ten thousand times a second needs a day to use them up.
+A new master may not know the last token of its predecessor, for example after a restore from a
+backup. It must not give that token again, so it begins a range of its own. A master that grants ten
+thousand times a second needs a day to use one up.
 """
 
 FRESH = Version(0, 0)
+"""The version before any write."""
 
 ANY_SEAT = range(NUMBER_LIMIT)
 _UNUSED = Occupancy()
 
 
 def first_number(term: int) -> int:
-    """A number above all grants of earlier terms, capped after nine million terms."""
+    """Return a fencing token above all those of earlier terms, capped after nine million terms."""
     return min((term - 1) * NUMBERS_PER_TERM, NUMBER_LIMIT - NUMBERS_PER_TERM)
 
 
 class Table:
-    """The seats that were ever granted and the dead ids, as one node knows them.
+    """The seats that were ever granted and the dead ids, as one server knows them.
 
-    ``now`` (seconds) dates dead ids.
+    Only `apply` changes who holds a seat. ``now`` is elapsed time in seconds, which dates dead ids.
 
     Attributes:
         seq: The number of the last grant.
@@ -221,10 +229,12 @@ class Table:
         """A copy that lacks these records: their seats are free, their ids are not dead."""
         copy = Table(self._features, now=0.0)
         copy._seats = {feature: seats.copy() for feature, seats in self._seats.items()}
-        copy._held, copy._more = self._held.copy(), self._more.copy()
+        copy._held = self._held.copy()
+        copy._more = self._more.copy()
         copy._pools.update({feature: pool.copy() for feature, pool in self._pools.items()})
         copy._dead = self._dead.copy()
-        copy.seq, copy.has_groups = self.seq, self.has_groups
+        copy.seq = self.seq
+        copy.has_groups = self.has_groups
         seats = [record for record in records if isinstance(record, SeatRecord)]
         for record in records:
             if isinstance(record, DeadId):
@@ -243,7 +253,7 @@ class Table:
         return sum(map(len, self._seats.values())) + len(self._dead)
 
     def records(self) -> tuple[Record, ...]:
-        """All records, as they are sent to another node or written to the disk."""
+        """All records of seats and of dead ids."""
         seats = chain.from_iterable([seats.values() for seats in self._seats.values()])
         return (*seats, *[dead for dead, _ in self._dead.values()])
 
@@ -304,7 +314,7 @@ class Table:
         return self._pools.get(feature, _UNUSED).by_version
 
     def other_pools(self) -> tuple[str, ...]:
-        """The names of pools with records that this node's license file lacks, and of queues."""
+        """The pools that the license lacks: former features, queues, guests and tombstones."""
         return tuple([feature for feature in self._seats if feature not in self._features])
 
     # --- planning a write: returns the records to apply and changes nothing -----------------------
@@ -312,7 +322,7 @@ class Table:
     def granted(
         self, grant: Grant, feature: str, version: Version, indexes: Iterable[int]
     ) -> tuple[SeatRecord, ...]:
-        """These seats, taken."""
+        """Return the records that give these seats to a grant, with the next fencing token."""
         seq = self.seq + 1
         return tuple(
             [
@@ -324,7 +334,7 @@ class Table:
     def freed(
         self, checkout_id: str, version: Version, grant: Grant | None = None
     ) -> tuple[SeatRecord, ...]:
-        """All seats of this id, free, or held under another ``grant`` from now on."""
+        """Return the records that free all seats of an id, or pass them to another ``grant``."""
         return tuple(
             [
                 SeatRecord(
@@ -349,7 +359,9 @@ class Table:
                 self._put_dead(record, now)
                 continue
             seats = self._seats.setdefault(record.feature, {})
-            known, grant = seats.get(record.index), record.grant
+            known = seats.get(record.index)
+            grant = record.grant
+            # An old record that comes late must not give a seat back to its former holder.
             if known is not None and record.version <= known.version:
                 continue
             before = known.grant if known else None

@@ -1,4 +1,4 @@
-"""Time arithmetic of a triad: failover, leases, polls. All times in seconds."""
+"""How long a failover, a lease and the pause between polls last. All times are in seconds."""
 
 from __future__ import annotations
 
@@ -21,9 +21,11 @@ POLL_LIMIT_S = 5.0
 """The longest time between two polls of a queued checkout."""
 
 LEASE_SHARE = 0.95
-"""A master's lease as a share of E.
+"""For which share of the failover time a master serves after its mastership was confirmed.
 
-One clock 2 % fast and another 2 % slow leave 0.98 / 1.02 = 0.96 of it.
+Its successor waits for the whole failover time, by another clock. If one clock is 2 % fast and the
+other 2 % slow, 0.98 / 1.02 = 0.96 of that time is left. With a larger share both could serve at
+once.
 """
 
 SILENCE_SHARE = 0.646
@@ -31,7 +33,7 @@ SILENCE_SHARE = 0.646
 
 
 def failover_s(heartbeat_s: float, interval_s: float = DEFAULT_INTERVAL_S) -> float:
-    """E: how long a peer must be silent to count as lost (T10).
+    """Return the failover time E: how long a server must be silent to count as lost (T10).
 
     Args:
         heartbeat_s: Real seconds between two heartbeats.
@@ -58,14 +60,17 @@ def smallest_ttl_s(failover_s: float) -> float:
 def lease_ttl_s(asked_s: float, *, ttl_s: float, failover_s: float) -> float:
     """The ttl to grant: the requested one, at least what outlives a failover, at most ``ttl_s``.
 
-    The server's own ttl is the longest, because a node that may have lost records waits for it
-    before it votes (E2).
+    A client cannot get more than the server's ttl, which bounds how long a seat stays in use after
+    the server has freed or forgotten it.
     """
     return min(max(asked_s, smallest_ttl_s(failover_s)), ttl_s)
 
 
 def held_s(ttl_s: float) -> float:
-    """How long a seat stays taken after a renewal, by the master's clock."""
+    """How long a seat stays taken after a renewal, by the master's clock.
+
+    That is longer than the ttl, or a client with a slow clock would still use a seat that is free.
+    """
     return ttl_s * (1 + CLOCK_MARGIN)
 
 

@@ -26,7 +26,7 @@ FORCE = "If this is meant, run `palserver reread --force`."
 
 
 class Seats(NamedTuple):
-    """The seats of one license line. Times are in seconds since 1970."""
+    """The count, version and dates of one license line. Times are in seconds since 1970."""
 
     seats: int
     version: str
@@ -35,7 +35,7 @@ class Seats(NamedTuple):
 
 
 class Held(NamedTuple):
-    """The checkouts of one version of a feature, and the first of their holders."""
+    """How many checkouts hold one version of a feature, and the names of their first holders."""
 
     feature: str
     version: str
@@ -45,7 +45,10 @@ class Held(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Served:
-    """What files mean for clients. ``palserver check`` gets it from a running server as JSON.
+    """A summary of a server's files, with all that `compare` needs.
+
+    ``palserver check`` gets it from a running server as JSON, so the names of its members must
+    stay.
 
     Attributes:
         signers: The public keys behind each feature; an empty one stands for unsigned lines.
@@ -135,14 +138,17 @@ class Served:
 
 
 class Comparison(NamedTuple):
-    """Sentences. ``harms`` would take seats from running programs, or lock clients out."""
+    """What new files would do, in sentences for the administrator.
+
+    ``harms`` would take seats from running programs, or lock clients out.
+    """
 
     changes: list[str]
     harms: list[str]
 
 
 def count_held(seats: Iterable[SeatRecord]) -> list[Held]:
-    """Sum up the first seats of checkouts."""
+    """Count the checkouts of each feature and version. ``seats`` has the first seat of each."""
     counts = Counter[tuple[str, str]]()
     holders: dict[tuple[str, str], list[str]] = {}
     for seat in seats:
@@ -214,7 +220,7 @@ def _list_license_changes(old: Served, new: Served) -> Iterator[str]:
 
 
 def _describe_certificate(use: str, old: Certificate | None, new: Certificate) -> Iterator[str]:
-    """Also name what locks out some clients or all; only they know."""
+    """Describe a new certificate, and warn of what may lock out clients that we cannot see."""
     if old is None or old.digest != new.digest:
         yield f"The {use} certificate is new, and lasts until {last_day(new.until_s)}."
     if old is None or use != "TLS":
@@ -258,12 +264,15 @@ def _harm_to_holders(
 
 
 def _needs_other_key(old: Served, new: Served, feature: str) -> bool:
-    """Applications with keys hold no seat of a feature that has an unsigned line."""
+    """Whether a publisher's key is new, which the applications of the holders may not know.
+
+    If the feature had an unsigned line, no application that checks keys holds a seat of it.
+    """
     return all(old.signers[feature]) and not {*new.signers[feature]} <= {*old.signers[feature]}
 
 
 def _harm_to_all(old: Served, new: Served, wall_s: float) -> Iterator[str]:
-    """Find what nobody means, even while no seat is held."""
+    """Find changes that would leave all clients without a seat, even if none is held now."""
     working = [feature for feature in old.pools if old.valid(feature, wall_s)]
     kept = [feature for feature in working if feature in new.pools]
     if ended := [feature for feature in kept if not new.valid(feature, wall_s)]:

@@ -52,7 +52,8 @@ def _order_packages(served: LicenseFile, today: date) -> list[PackageLine]:
     first_in_files = {_identify(package): package for package in reversed(served.packages)}
 
     def rank(package: PackageLine) -> tuple[bool, int, int, int]:
-        own, earlier = _factors(package), _factors(first_in_files[_identify(package)])
+        own = _factors(package)
+        earlier = _factors(first_in_files[_identify(package)])
         kept = sum(own.get(name, 0) >= factor for name, factor in earlier.items())
         return package.line not in valid, -kept, -len(own), package.line
 

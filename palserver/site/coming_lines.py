@@ -1,4 +1,9 @@
-"""When other lines of several license files will count, and what they will serve. No I/O."""
+"""Look ahead to the days on which other lines of the license files take over. No I/O.
+
+With several files, the day decides which FEATURE lines count: a renewal replaces the old order when
+it starts. So a server must choose its lines again on such a day, and must not warn of an end that a
+renewal covers.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +24,12 @@ from palserver.site.license_sources import Sources, utc_day
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ComingLines:
-    """Holds, like the choice of lines, from ``from_s`` until ``until_s`` (seconds since 1970).
+    """The coming changes of the served lines. Times are in seconds since 1970.
 
     Attributes:
-        coming: What is served from each time on at which the choice may change within the notice.
-        new_keys: A sentence for each of these times at which another publisher's key takes over.
+        from_s: With ``until_s``, the period in which this value and the served lines stay right.
+        pools: For each change within the notice of ``--warn-days``, what is served from then on.
+        new_keys: A warning for each of these changes that brings another publisher's key.
     """
 
     from_s: float = LONG_AGO
@@ -35,11 +41,12 @@ class ComingLines:
 def find_coming_lines(
     sources: Sources, served: LicenseFile, wall_s: float, notice_s: float
 ) -> ComingLines:
-    """Return the outlook at a time at which these files serve ``served``."""
+    """Return what follows ``served``, which is what these files serve at ``wall_s``."""
     if not served.parts:
         return ComingLines()
     joined = join_licenses(sources.licenses, sources.main)
     turns = [datetime.combine(day, time(), UTC).timestamp() for day in list_turns(joined)]
+    # The result also changes when a turn comes within the notice.
     marks = [*turns, *(each - notice_s for each in turns)]
     chosen = {
         turn: choose_lines(joined, utc_day(turn), has_main=sources.main is not None)

@@ -1,4 +1,4 @@
-"""Addresses that a machine gets after the server has started, as from DHCP at boot."""
+"""Listen on addresses that the machine gets after the server has started, as from DHCP at boot."""
 
 from __future__ import annotations
 
@@ -41,7 +41,8 @@ async def wait_for_address(host: str, stop: asyncio.Event, on_wait: Callable[[],
 
 async def new_sockets(host: str, port: int, bound: Collection[str]) -> AsyncIterator[socket.socket]:
     """Yield a listening socket for each further address of this machine that ``host`` gets."""
-    known, began_at = set(bound), clock.elapsed_s()
+    known = set(bound)
+    began_at = clock.elapsed_s()
     while host not in known and not is_loopback(host):
         await asyncio.sleep(SOON_S if clock.elapsed_s() < began_at + BOOT_S else LATER_S)
         for address in await asyncio.to_thread(machine.own_addresses, host):

@@ -1,8 +1,9 @@
 """Keep a second server on this machine from granting the same seats.
 
-Each feature has a lock, named after what its signature covers. So another port, folder, user,
+Two servers with one license would each grant all its seats. So each feature has a lock, whose name
+is made of parts that the signature covers and nobody can change. Another port, folder, user,
 selection of lines or publisher's key makes no difference, and a license cannot run beside its
-successor.
+renewal.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from palserver.site.machine import place_of
 
 
 class LicenseLock:
-    """The locks of this process. The system releases them when it ends."""
+    """The locks on the features that this process serves. The system releases them when it ends."""
 
     def __init__(self) -> None:
         self._held: dict[str, Callable[[], None]] = {}
@@ -34,10 +35,14 @@ class LicenseLock:
     def hold(self, license_file: LicenseFile, server: ServerLine) -> None:
         """Hold the locks of this license only. Raises ConfigError, and then changes nothing."""
         alike = [each for each in license_file.servers if _identity(each) == _identity(server)]
-        # Host and port are not signed, so a machine has as many slots as it has lines. A slot is
-        # not tied to the position of a line, which a new license may change.
+        # A license may name one machine on several SERVER lines, and so allow it several servers.
+        # Hosts and ports are not signed, so they cannot tell these servers apart: each takes one of
+        # as many slots as there are such lines. A slot is not tied to the position of a line, which
+        # a new license may change.
         choices = [_lock_names(license_file, server, slot) for slot in range(len(alike))]
+        # At a reread, keep the slot that is held already.
         choices.sort(key=lambda names: names.keys().isdisjoint(self._held))
+        # A further lock keeps two of these servers from taking the same line.
         twins = [each for each in alike if place_of(each) == place_of(server)]
         line = _lock_names(license_file, server, (place_of(server), twins.index(server)))
         for names in choices[:-1]:
@@ -46,6 +51,7 @@ class LicenseLock:
         return self._hold(choices[-1] | (line if len(alike) > 1 else {}))
 
     def _hold(self, wanted: dict[str, str]) -> None:
+        """Take the new locks before the old ones are released, so that no other server gets in."""
         with ExitStack() as undo:
             for name, feature in wanted.items():
                 if name not in self._held:
@@ -77,6 +83,7 @@ def _lock_names(license_file: LicenseFile, server: ServerLine, slot: object) -> 
 
 
 def _identity(server: ServerLine) -> object:
+    """Return the signed parts of a SERVER line: its host IDs and its key."""
     return sorted(map(normalize_hostid, server.hostid.split())), server.key
 
 

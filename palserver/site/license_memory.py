@@ -27,11 +27,12 @@ def note_served(folder: Path, paths: Collection[str]) -> None:
 
 
 def find_served(settings: Settings) -> list[Path]:
-    """Return those files if they are what the flags stand for, apart from new files in folders.
+    """Return the files that were last in force, if the flags still stand for them; else none.
 
-    Raises ConfigError.
+    New files in a folder make no difference. Raises ConfigError.
     """
-    served, found = _read(settings.state_dir), []
+    served = _read(settings.state_dir)
+    found = []
     for path in map(str, settings.licenses):
         is_folder = os.path.isdir(path)  # noqa: PTH112 - that of Path may raise
         found += [each for each in list_licenses(path) if each in served] if is_folder else [path]

@@ -24,12 +24,12 @@ ERRORS_SHOWN = 10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sources:
-    """The files as they were read.
+    """The license files and the options file as they were read, before a day chooses their lines.
 
     Attributes:
-        main: See `judge_files`.
+        main: The file whose SERVER lines and valid FEATURE lines outrank those of the others.
         left_out: The files that are named and not among ``licenses``, with what is wrong.
-        passed_over: See `find_passed_over`.
+        passed_over: Warnings of the files in a folder that were not read; see `find_passed_over`.
     """
 
     licenses: Sequence[LicenseFile]
@@ -66,7 +66,8 @@ def read_sources(
     Release 0.2.0 read only the last of repeated flags. So if that is a license for this machine,
     a file of an earlier flag that cannot be served with it is left out.
     """
-    paths, read = settings.licenses, partial(_read, options=settings.options, wall_s=wall_s)
+    paths = settings.licenses
+    read = partial(_read, options=settings.options, wall_s=wall_s)
     try:
         return read(paths, only=only)
     except ConfigError:
@@ -117,6 +118,7 @@ def _read(
 
 
 def _last_serves_alone(settings: Settings, wall_s: float) -> bool:
+    """Whether the last ``--license`` by itself is one with which this machine could start."""
     try:
         main = _read(settings.licenses[-1:], settings.options, wall_s)[0].main
         if main is None or objection(main, own_hostids(main)):

@@ -1,7 +1,8 @@
-"""Say in which terms the lines of new license files differ from the old ones. No I/O.
+"""Say how the lines of new license files differ from the old ones, for a preview. No I/O.
 
-The terms are read from the members of each line, and not from a list of known keywords. So a
-keyword that a later version understands is compared too.
+A *term* is here anything that a line says, such as its count or its BORROW. The terms are read from
+the members of each line, and not from a list of known keywords. So a keyword that a later version
+understands is compared too.
 """
 
 from __future__ import annotations

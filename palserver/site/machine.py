@@ -142,7 +142,10 @@ def listen_alerts(server: ServerLine, wanted: str | None, addresses: Sequence[st
 
 
 def widen(server: ServerLine) -> str | None:
-    """Return a ``--listen`` for all addresses if the SERVER line would cause `listen_alerts`."""
+    """Return ``0.0.0.0`` if the host of the SERVER line is only a loopback address by mistake.
+
+    Other computers could not reach such a server; see `listen_alerts`. Otherwise returns None.
+    """
     addresses = own_addresses(host_of(server))
     return "0.0.0.0" if addresses and listen_alerts(server, None, addresses) else None  # noqa: S104
 

@@ -21,12 +21,13 @@ class OptionsMemory:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._path, self._name = folder / NAME, ""
+        self._path = folder / NAME
+        self._name = ""
         with suppress(OSError, ValueError, LookupError, TypeError):
             self._name = str(read_json(self._path)["options"])
 
     def note(self, files: Files, *, forgets: bool = False) -> None:
-        """Note the files that are in force. A loss is remembered unless it ``forgets``."""
+        """Note the files in force. A vanished options file stays noted, unless ``forgets``."""
         options = files.options
         has_rules = options is not None and bool(options.rules or options.others)
         name = Path(options.path or "").name if options and has_rules else ""

@@ -1,4 +1,4 @@
-"""The settings of ``palserver run``."""
+"""The settings of ``palserver run``, and which of them a running server can change."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ REREAD = ("license", "more_licenses", "options", "access_keys", "alias", "warn_d
 
 
 class Origin(NamedTuple):
-    """Where settings come from.
+    """Where the settings came from, and how to read them again.
 
     Attributes:
         flags: The names of those that the command line gave.
@@ -37,7 +37,7 @@ class Origin(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """One member for each flag, under its name. Paths are absolute.
+    """The settings of a server: one member for each flag, under its name. Paths are absolute.
 
     Attributes:
         license: A file or a folder; ``more_licenses`` are those of a repeated ``--license``.

@@ -30,12 +30,14 @@ Extension = TypeVar("Extension", bound=x509.ExtensionType)
 
 
 class Certificate(NamedTuple):
-    """When a chain is valid, in seconds since 1970, and for which hosts and addresses.
+    """What matters of a certificate chain: when it is valid, and for which hosts and addresses.
+
+    Times are in seconds since 1970.
 
     Attributes:
         sides: Who may show it: ``servers``, ``clients``, or both.
         issuer: The name of the authority, and what identifies its key.
-        has_intermediate: Whether that is no root, and its certificate is in the chain.
+        has_intermediate: Whether the authority is no root, and its certificate is in the chain.
     """
 
     from_s: float
@@ -56,7 +58,10 @@ class Certificate(NamedTuple):
 
 
 class RenewableContext(ssl.SSLContext):
-    """The context of a client on an event loop. New connections use ``current``."""
+    """A client's TLS context whose certificate can be replaced while an event loop uses it.
+
+    New connections use ``current``.
+    """
 
     current: ssl.SSLContext
 
@@ -66,7 +71,7 @@ class RenewableContext(ssl.SSLContext):
 
 
 def describe_chain(chain: Sequence[x509.Certificate]) -> Certificate:
-    """Return what matters to a client."""
+    """Return the summary of a chain, whose first certificate is the server's own."""
     own = chain[0]
     found = _find_extension(own, x509.SubjectAlternativeName) or ()
     names = [str(e.value) for e in found if isinstance(e, x509.DNSName | x509.IPAddress)]
@@ -105,7 +110,8 @@ def load_certificate(
     """
     chain = read_chain(path)
     private = read_private_key(str(key or path), _FORMS)
-    # `ssl` loads only files, and only plain PEM. The copy of the key is useless without this.
+    # `ssl` loads only files, and only PEM. So the key is copied to a temporary file, encrypted with
+    # a password that never leaves this process.
     password = secrets.token_hex(32).encode()
     locked = BestAvailableEncryption(password)
     content = b"".join(each.public_bytes(Encoding.PEM) for each in chain)

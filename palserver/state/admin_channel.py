@@ -28,6 +28,7 @@ REQUEST_S = 5.0
 ANSWER_S = 60.0
 
 Execute = Callable[[str, Mapping[str, Any]], Awaitable[Mapping[str, object]]]
+"""Runs a command, given its name and its arguments, and returns the result."""
 
 
 class NotRunning(PalError):

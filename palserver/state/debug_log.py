@@ -24,7 +24,7 @@ LINE_LIMIT = 2_000
 
 
 class DebugLog(RotatingFileHandler):
-    """Writes ``debug.log`` and rotates it. A log that cannot be written stops nothing."""
+    """Writes ``debug.log`` and rotates it. A failed write never stops the server."""
 
     def __init__(self, folder: Path, vendor: str) -> None:
         super().__init__(folder / "debug.log", maxBytes=LIMIT_BYTES, backupCount=OLD_FILES)
@@ -92,10 +92,12 @@ class DebugLog(RotatingFileHandler):
                 self._rotate()
 
     def _rotate(self) -> None:
-        # Windows cannot rename a file that a viewer has open. Each try drops the oldest log.
+        # Windows cannot rename a file that a viewer has open, and each try drops the oldest log. So
+        # if this one fails, the next comes only after another LIMIT_BYTES.
         self.maxBytes += LIMIT_BYTES
         self.doRollover()
-        self.maxBytes, self._hour = LIMIT_BYTES, ()
+        self.maxBytes = LIMIT_BYTES
+        self._hour = ()
 
     def _open(self) -> TextIOWrapper:
         return open(self.baseFilename, "a", buffering=1, encoding="utf-8", opener=open_private)

@@ -18,13 +18,14 @@ from palserver.state.json_file import read_json, write_json
 NAME = "password.json"
 FORMAT_VERSION = 1
 
-SHORTEST, LONGEST = 8, 256
+SHORTEST = 8
+LONGEST = 256
 MEMORY_LIMIT_BYTES = 256 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Password:
-    """A salted scrypt hash in hexadecimal digits, or an empty one for "no password".
+    """The console's password as a salted scrypt hash in hexadecimal digits; empty if none is set.
 
     Attributes:
         serial: Rises with each change. The servers of a triad keep the highest.

@@ -20,13 +20,17 @@ CLOSING_S = 1.0
 
 
 class StandardError:
-    """A stream that can block gets a thread. A Windows service has no stream."""
+    """Writes the log to ``stream``, through a thread if that stream can block.
+
+    ``stream`` is None in a Windows service, which has no standard error.
+    """
 
     def __init__(self, stream: TextIO | None) -> None:
         self._stream = stream
         self._changed = threading.Condition()
         self._waiting: list[str] = []
-        self._characters = self._left_out = 0  # the first includes what is being written
+        self._characters = 0  # waiting, or being written
+        self._left_out = 0
         self._is_closed = False
         self._thread: threading.Thread | None = None
         if stream is not None and _can_block(stream):
@@ -83,7 +87,9 @@ class StandardError:
             text = "".join(self._waiting)
             if self._left_out:
                 text += f"WARNING: {self._left_out} lines are left out here; debug.log has them.\n"
-            self._waiting, self._characters, self._left_out = [], len(text), 0
+            self._waiting = []
+            self._characters = len(text)
+            self._left_out = 0
             return text
 
 

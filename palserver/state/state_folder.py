@@ -19,7 +19,7 @@ SERVICE_FOLDER = (
     if os.name == "nt"
     else Path("/var/lib/palserver")
 )
-"""That of a service with an account of its own."""
+"""The state folder of a service that has an account of its own."""
 
 _OTHER_FOLDER = "The folder of --state-dir must be on a local disk, and belong to this user."
 
@@ -53,7 +53,10 @@ def make_own_folder(folder: Path) -> None:
 
 @contextmanager
 def claim_folder(folder: Path) -> Iterator[None]:
-    """Create the folder if it is missing, and keep other servers out. Raises ConfigError."""
+    """Create the folder if it is missing, and keep other servers out. Raises ConfigError.
+
+    Two servers with one folder would overwrite each other's seats.
+    """
     try:
         make_own_folder(folder)
         # A folder that has other uses keeps its permissions. Each file of the server is private.

@@ -1,4 +1,8 @@
-"""On Windows any user can make a folder first, and as its owner change its access list for good."""
+"""Make sure that no other user owns the state folder, on Windows.
+
+Any user can create the folder before the server does. As its owner, that user could change its
+access list at any time, and so read and change the seats.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +38,10 @@ def take_over(folder: Path, services_folder: Path) -> None:
 
 
 def _take(path: Path, *, is_ours: bool) -> None:
+    """Take an object from a foreign owner, or raise ConfigError.
+
+    ``is_ours`` says that only palserver uses this place. Then only an empty folder is taken.
+    """
     if not path.exists() or not _is_foreign(path):
         return
     # Through a link, its owner could have any other folder changed.

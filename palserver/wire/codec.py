@@ -23,8 +23,7 @@ Headers = Iterable[tuple[bytes, bytes]]
 """Names are in lower case, as in ASGI."""
 
 REQUEST_LIMIT_BYTES = 64 * 1024  # limit of the protocol for a client's request
-# An append has up to 10,000 seats of about 300 bytes each, with a margin.
-TTL_LIMIT_S = 24 * 3600.0  # the fake server grants shorter leases anyway
+TTL_LIMIT_S = 24 * 3600.0  # that a client may ask for; it gets the server's ttl at most
 BORROW_LIMIT_S = 10 * 365 * 24 * 3600.0  # far above any useful borrowing time
 
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
@@ -33,10 +32,10 @@ _VERSION = re.compile(r"v[0-9]+")
 
 
 class Refused(Exception):
-    """The refusal of a request, instead of an answer of the node.
+    """A request is refused before the licensing rules see it, for example as unreadable.
 
-    ``name`` is a key of ``PROBLEMS``, whose status ``status`` replaces. ``allow`` lists the allowed
-    methods.
+    ``name`` is a key of ``PROBLEMS``. ``status`` replaces the HTTP status of that problem.
+    ``allow`` lists the methods that the path accepts.
     """
 
     def __init__(
@@ -141,7 +140,8 @@ def _resource(path: str) -> tuple[str, str]:
 
 def _wait_limits(headers: Headers) -> tuple[float, int]:
     """Decode ``Prefer: wait=S`` (RFC 7240) and ``After-Term: N``. Ignore other preferences."""
-    park_s, after_term = 0, 0
+    park_s = 0
+    after_term = 0
     for name, value in headers:
         if name == b"prefer":
             for preference in value.decode("latin-1").split(","):
@@ -213,9 +213,11 @@ _BORROW = partial(
 
 
 def _read_checkout(checkout_id: str, body: bytes, address: str) -> Checkout:
-    checkout_id, members = _checkout_id(checkout_id), read_object(body)
+    checkout_id = _checkout_id(checkout_id)
+    members = read_object(body)
     given = _CHECKOUT(members, "")
-    given["id"], given["nonce"] = checkout_id, given.get("nonce") or ""
+    given["id"] = checkout_id
+    given["nonce"] = given.get("nonce") or ""
     # Anything but another id is ignored: to earlier servers this is an unknown member.
     if isinstance(held := members.get("replaces"), str) and _UUID.fullmatch(held):
         given["replaces"] = "" if held == checkout_id else held
@@ -225,7 +227,8 @@ def _read_checkout(checkout_id: str, body: bytes, address: str) -> Checkout:
 def _read_borrow(checkout_id: str, body: bytes, address: str) -> Checkout:
     read = _read_checkout(checkout_id, body, address)
     members = read_object(body)
-    for_s, held = _BORROW(members, "")["for_s"], members.get("replaces")
+    for_s = _BORROW(members, "")["for_s"]
+    held = members.get("replaces")
     replaces = "" if held is None else _checkout_id(held)
     # Nobody renews a borrowed seat, so it cannot wait in a queue either.
     return replace(read, for_s=for_s, replaces=replaces, queue=False, ttl_s=None, reclaim=None)
@@ -240,7 +243,8 @@ def _ids(body: bytes) -> tuple[str, ...]:
 
 
 def _read_return(body: bytes) -> Return:
-    ids, idle = _ids(body), read_object(body).get("idle")
+    ids = _ids(body)
+    idle = read_object(body).get("idle")
     # Earlier releases ignored this member, so no value of it may keep seats from coming back.
     named = [each for each in idle if isinstance(each, str)] if isinstance(idle, list) else ()
     return Return(ids=ids, idle=frozenset(named))

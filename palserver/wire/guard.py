@@ -1,6 +1,8 @@
-"""Refuse requests that a foreign web page makes a browser send, and sign the replies.
+"""Decide who may ask a server, and sign its replies.
 
-Every page in a browser can reach a node, even on the loopback interface.
+Any web page can make a browser send requests to a server, even on the loopback interface. `Guard`
+refuses those, and requests that lack an access key. `Signer` proves to a client that a reply comes
+from the server that the license names.
 """
 
 from __future__ import annotations
@@ -31,12 +33,12 @@ BORROWS_PATH = "/v1/borrows/"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Guard:
-    """What a node checks before it reads a request, and proves by its replies.
+    """The checks that a request must pass before it is served, and the signer of the replies.
 
     Attributes:
-        names: the hosts of the node, as ``comparable_host`` returns them.
-        signer: signs the replies to clients that ask for it; None for a node without a key.
-        access_keys: the `digest_key` of each access key; none if the node serves everybody.
+        names: The host names of this server, as ``comparable_host`` returns them.
+        signer: Signs the replies to clients that ask for it; None for a server without a key.
+        access_keys: The `digest_key` of each access key; none if the server serves everybody.
     """
 
     names: Collection[str] = ()
@@ -56,7 +58,8 @@ class Guard:
     def check(self, headers: Headers) -> None:
         """Raise Refused for a request that is meant for another host, or comes from its pages."""
         fields = dict(headers)
-        host, origin = fields.get(b"host", b""), fields.get(b"origin")
+        host = fields.get(b"host", b"")
+        origin = fields.get(b"origin")
         if host and CLIENT_HEADER not in fields and not self._is_own(host.decode("latin-1")):
             raise _foreign("Host", host)
         # Also "null", which each page can send, and other ports of this machine.
@@ -83,8 +86,8 @@ def refuse_stranger(headers: Headers, *, is_master: bool) -> Outcome:
     """Return the reply to a request that `Guard.admits` does not admit."""
     is_given = b"authorization" in dict(headers)
     detail = "The access key is not valid." if is_given else "The server needs an access key."
-    # Clients of 0.2.0 take whoever denies for the master of its term. With two such nodes they
-    # would trust neither, and lose their seats.
+    # A client of 0.2.0 takes any server that denies for the master of its term. If two servers
+    # denied in one term, it would trust neither, and lose its seats. So a standby names term 0.
     term = {} if is_master else {"term": 0}
     return problem("unauthorized", detail, **term)
 
@@ -141,10 +144,12 @@ class Signer:
 
         ``asked`` has the method, the path and the body of the request.
         """
-        (method, path, content), fields = asked, dict(headers)
+        (method, path, content) = asked
+        fields = dict(headers)
         if path.startswith(BORROWS_PATH) and reply.status in (200, 201):
             # A borrower keeps the answer as evidence, so it is always signed.
-            subject, fields = path.removeprefix(BORROWS_PATH).encode(), {}
+            subject = path.removeprefix(BORROWS_PATH).encode()
+            fields = {}
         elif b"nonce" in fields:
             request = b"\n".join((fields[b"nonce"], method.encode(), path.encode(), content))
             subject = b"request " + sha256(request).hexdigest().encode("ascii")
