@@ -18,8 +18,8 @@ from palclient.platforms.loops import new_server_loop
 from palclient.platforms.owners import explain_unwritable
 from palserver.model.addresses import is_loopback, named
 from palserver.model.alerts import Alert
-from palserver.serving.acts import recording
 from palserver.serving.administration import Administration
+from palserver.serving.audit import recording
 from palserver.serving.node import Node
 from palserver.site import late_addresses, machine
 from palserver.site.files import Files, read_files, with_defaults
@@ -126,7 +126,7 @@ class Server:
                 group.create_task(node.run())
                 if not node.files.license.is_triad:
                     await node.has_served.wait()
-                chores = (web.serve(sockets), node.keep_house(), self._reread_on_demand(execute))
+                chores = (web.serve(sockets), node.tick_forever(), self._reread_on_demand(execute))
                 upkeep = (node.events.keep(), admin.follow_others(), admin.watch_files())
                 tasks = [group.create_task(chore) for chore in (*chores, *upkeep)]
                 tasks.append(group.create_task(node.share_condition()))

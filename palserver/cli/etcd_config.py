@@ -102,7 +102,7 @@ async def _join(
 ) -> None:
     from palserver.triad.configuration import read_tls
     from palserver.triad.etcd import Etcd
-    from palserver.triad.membership import make_room
+    from palserver.triad.membership import replace_lost_member
     from palserver.triad.versions import ask_peers
 
     # Without this check a member that is merely stopped would remove itself.
@@ -120,6 +120,6 @@ async def _join(
         _say(f"{name} runs etcd {running.member}. The new member needs the same minor version.")
     etcd = Etcd([each.url() for each in others], "", timeout_s=TIMEOUT_S, tls=tls)
     try:
-        await make_room(etcd, own, members, _say)
+        await replace_lost_member(etcd, own, members, _say)
     finally:
         await etcd.close()

@@ -32,8 +32,8 @@ class Epochs(NamedTuple):
     trusted_s: float
 
 
-class Mark(NamedTuple):
-    """What a server remembers of its clock, in seconds since 1970."""
+class SavedClock(NamedTuple):
+    """What a server saves of its clock for its next run, in seconds since 1970."""
 
     wall_s: float
     trusted_s: float
@@ -41,26 +41,26 @@ class Mark(NamedTuple):
 
 
 class ClockTrust:
-    """Follows one wall clock. ``mark`` is from the last run.
+    """Follows one wall clock. ``saved`` is from the last run.
 
     Attributes:
         others: The clocks of the other servers, by name.
     """
 
-    def __init__(self, wall_s: float, elapsed_s: float, mark: Mark | None = None) -> None:
+    def __init__(self, wall_s: float, elapsed_s: float, saved: SavedClock | None = None) -> None:
         self.own = Epochs(wall_s - elapsed_s, wall_s - elapsed_s)
         self.others: Mapping[str, Epochs] = {}
         self._doubted_until = 0.0
         # The trusted clock has stood still while the server was down.
         self._lacks_downtime = False
-        if mark is None:
+        if saved is None:
             return
-        ahead_s = mark.wall_s - mark.trusted_s
-        if ahead_s and -JUMP_S < wall_s - mark.wall_s < abs(ahead_s) - JUMP_S:
+        ahead_s = saved.wall_s - saved.trusted_s
+        if ahead_s and -JUMP_S < wall_s - saved.wall_s < abs(ahead_s) - JUMP_S:
             self.own = self.own._replace(trusted_s=self.own.wall_s - ahead_s)
-            self._doubted_until = mark.doubted_until_s - self.own.wall_s
-        elif not _is_downtime(wall_s - mark.trusted_s):
-            self._doubt(Epochs(self.own.wall_s, mark.trusted_s - elapsed_s), elapsed_s)
+            self._doubted_until = saved.doubted_until_s - self.own.wall_s
+        elif not _is_downtime(wall_s - saved.trusted_s):
+            self._doubt(Epochs(self.own.wall_s, saved.trusted_s - elapsed_s), elapsed_s)
             self._lacks_downtime = True
 
     @property
@@ -91,10 +91,10 @@ class ClockTrust:
         if is_confirmed or elapsed_s >= self._doubted_until:
             self.own, self._lacks_downtime = Epochs(epoch_s, epoch_s), False
 
-    def mark(self, elapsed_s: float) -> Mark:
+    def to_save(self, elapsed_s: float) -> SavedClock:
         """Return what the next run needs to know."""
         wall_s, trusted_s = self.own
-        return Mark(wall_s + elapsed_s, trusted_s + elapsed_s, wall_s + self._doubted_until)
+        return SavedClock(wall_s + elapsed_s, trusted_s + elapsed_s, wall_s + self._doubted_until)
 
     def alerts(self) -> Iterator[Alert]:
         """Warn of a jump while it is in doubt, and of other servers whose clocks differ."""

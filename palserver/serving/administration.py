@@ -15,9 +15,9 @@ from palserver.events.event import Query
 from palserver.model.alerts import Alert
 from palserver.model.license_lines import count_seats, describe_seats, valid_spans
 from palserver.serving.disk_watch import DiskWatch
-from palserver.serving.late_harm import LateHarm
 from palserver.serving.master import UNSTORED, Pending
 from palserver.serving.node import Node
+from palserver.serving.reread_warnings import RereadWarnings
 from palserver.site.access_keys import key_alerts
 from palserver.site.changes import FORCE, compare, count_held
 from palserver.site.files import Files, read_files
@@ -35,15 +35,17 @@ log = logging.getLogger("palserver")
 
 
 class Administration:
-    """The commands of one server. The caller has checked who asks."""
+    """Runs the administrator's commands on one server. The caller has checked who asks."""
 
     def __init__(self, node: Node, lock: LicenseLock, read: Read = read_files) -> None:
-        self._node, self._lock = node, lock
+        self._node = node
+        self._lock = lock
         self._port = int(node.name.partition("@")[0])
         self.disk = DiskWatch(node, read)
-        self._late_harm = LateHarm(node)
-        self._late_harm.look(self.disk.served.signers)
-        self._rereading, self._setting_password = asyncio.Lock(), asyncio.Lock()
+        self._reread_warnings = RereadWarnings(node)
+        self._reread_warnings.look(self.disk.served.signers)
+        self._rereading = asyncio.Lock()
+        self._setting_password = asyncio.Lock()
 
     async def execute(self, command: str, arguments: Mapping[str, Any]) -> Mapping[str, object]:
         """Run a command by its name."""
@@ -52,7 +54,8 @@ class Administration:
                 flags = {name: bool(arguments.get(name)) for name in ("force", "preview")}
                 return await self.reread(**flags)
             case "served":
-                key, held = self._node.settings.server_key, count_held(self._node.held())
+                key = self._node.settings.server_key
+                held = count_held(self._node.held())
                 served = {"served": asdict(self.disk.served), "held": held}
                 return served | {"key": key and str(key), "port": self._port}
             case "remove":
@@ -92,9 +95,9 @@ class Administration:
                 held = count_held(node.held())
                 changes, harms = compare(self.disk.served, self.disk.found, held, clock.wall_s())
                 changes += _list_settings(self.disk.plan)
-                denied = await self._late_harm.find_denied(files)
+                denied = await self._reread_warnings.find_denied(files)
                 if preview:
-                    late = self._late_harm.foresee(denied, self.disk.found.signers)
+                    late = self._reread_warnings.foresee(denied, self.disk.found.signers)
                     alerts = [*late, *self.disk.notes, *files.alerts_at(clock.wall_s())]
                     return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
                 if harms and not force:
@@ -115,9 +118,9 @@ class Administration:
             self.disk.adopt(files, is_forced=force)
             node.settings = files.settings
             node.configure(files)
-            self._late_harm.adopt(files, denied, is_forced=force)
-            self._late_harm.look(self.disk.served.signers)
-        alerts = [*self._late_harm.foresee(denied, {}), *node.alerts()]
+            self._reread_warnings.adopt(files, denied, is_forced=force)
+            self._reread_warnings.look(self.disk.served.signers)
+        alerts = [*self._reread_warnings.foresee(denied, {}), *node.alerts()]
         return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
 
     async def check(self, flags: Sequence[str], read: Read) -> Mapping[str, object]:
@@ -125,15 +128,19 @@ class Administration:
 
         The result is that of a preview. Raises PalError for files that cannot be used.
         """
-        node, wall_s = self._node, clock.wall_s()
+        node = self._node
+        wall_s = clock.wall_s()
         plan, found, notes = await self.disk.try_flags(flags, read)
         changes, harms = compare(self.disk.served, found, count_held(node.held()), wall_s)
         changes += _list_settings(plan)
-        files, settings = plan.restart, plan.restart.settings
+        files = plan.restart
+        settings = plan.restart.settings
         notes += await asyncio.to_thread(
             check_next_place, files.server, settings.listen, self._port
         )
-        late = self._late_harm.foresee(await self._late_harm.find_denied(files), found.signers)
+        late = self._reread_warnings.foresee(
+            await self._reread_warnings.find_denied(files), found.signers
+        )
         alerts = [*late, *key_alerts(settings), *files.alerts_at(wall_s), *notes]
         return describe_files(files, changes, harms, alerts, plan.waiting)
 
@@ -144,7 +151,7 @@ class Administration:
             async with self._rereading:
                 self._node.debug_log.reopen()
                 await self.disk.look()
-                self._late_harm.look(self.disk.served.signers)
+                self._reread_warnings.look(self.disk.served.signers)
 
     async def remove(
         self, *, feature: str, user: str, host: str | None, force: bool
@@ -162,7 +169,8 @@ class Administration:
         for start in range(0, len(ids), REMOVED_AT_ONCE):
             answer: Pending = asyncio.get_running_loop().create_future()
             if master.is_serving:
-                part, now = ids[start : start + REMOVED_AT_ONCE], clock.elapsed_s()
+                part = ids[start : start + REMOVED_AT_ONCE]
+                now = clock.elapsed_s()
                 master.submit(master.service.remove_ids(part, force=force, now=now), answer)
             else:
                 answer.set_result(UNSTORED)
@@ -188,7 +196,10 @@ class Administration:
 
 
 def _similar(holders: Iterable[Mapping[str, Any]], user: str, host: str | None) -> list[list[str]]:
-    """Logs show a blank as ``_``, and Windows ignores the case of names."""
+    """Return the user and host of each holder whom the administrator may have meant.
+
+    Logs show a blank as ``_``, and Windows ignores the case of names.
+    """
 
     def is_like(name: str, given: str | None) -> bool:
         return given is None or as_word(name).casefold() == as_word(given).casefold()
@@ -209,7 +220,8 @@ def describe_files(
     waiting: Mapping[str, str] | None = None,
 ) -> dict[str, object]:
     """Return the result of ``reread`` and ``check``. The settings in ``waiting`` need a restart."""
-    pools, wall_s = files.lines.items(), clock.wall_s()
+    pools = files.lines.items()
+    wall_s = clock.wall_s()
     return {
         "license": files.license.path,
         "licenses": files.license_paths,

@@ -68,7 +68,7 @@ class DiskWatch:
     def adopt(self, files: Files, *, is_forced: bool = False) -> None:
         """Note that the files of the last `read` are in force."""
         self._served = (files, self.found)
-        self._outlook = files.coming_lines
+        self._coming_lines = files.coming_lines
         self._memory.note(files, forgets=is_forced)
         note_served(self._node.settings.state_dir, files.license_paths)
         self._lost = list(self._memory.alerts(files))
@@ -78,7 +78,7 @@ class DiskWatch:
         """Read the files if they have changed."""
         is_due = clock.elapsed_s() >= self._retry_at
         has_changed = await self._fingerprint() != self._seen
-        if has_changed or is_due or self._node.files.coming_lines is not self._outlook:
+        if has_changed or is_due or self._node.files.coming_lines is not self._coming_lines:
             with suppress(PalError):
                 await self.read()
         self._publish(self._alerts, self._unread)
@@ -91,7 +91,7 @@ class DiskWatch:
         node = self._node
         self._seen = await self._fingerprint()
         self._retry_at = clock.elapsed_s() + RETRY_S
-        self._outlook = node.files.coming_lines
+        self._coming_lines = node.files.coming_lines
         try:
             self.plan, self.found = await asyncio.to_thread(self._load, self._read)
             files = self.plan.reread

@@ -1,4 +1,8 @@
-"""One license server through all its terms: it serves as master, and else parks or refers."""
+"""One license server through all its terms.
+
+While it is master, it passes requests to its `Master`. Otherwise it names the master to the client,
+or *parks* the request: it keeps it unanswered for a while, until there is a master.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ from palserver.site.access_keys import key_alerts
 from palserver.site.files import Files
 from palserver.site.machine import host_of
 from palserver.site.settings import Settings
-from palserver.state.clock_file import read_mark, write_mark
+from palserver.state.clock_file import read_saved_clock, write_saved_clock
 from palserver.state.debug_log import DebugLog
 from palserver.store.base import Store, StoreError, Term
 from palserver.wire.codec import Headers
@@ -69,8 +73,11 @@ class Node:
     def __init__(
         self, settings: Settings, files: Files, store: Store, debug_log: DebugLog, *, port: int
     ) -> None:
-        self.settings, self.store = settings, store
-        self.trust = ClockTrust(clock.wall_s(), clock.elapsed_s(), read_mark(settings.state_dir))
+        self.settings = settings
+        self.store = store
+        self.trust = ClockTrust(
+            clock.wall_s(), clock.elapsed_s(), read_saved_clock(settings.state_dir)
+        )
         self.trust.follow(clock.wall_s(), clock.elapsed_s())
         self.history = Recorder(settings.state_dir, self.trust)
         self.events = EventLog(settings.state_dir)
@@ -79,7 +86,8 @@ class Node:
         self.growing_ttl = GrowingTtl(is_given=settings.ttl is not None)
         self.plain_clients = plain_clients.PlainClients()
         self.notices: dict[str, Sequence[Alert]] = {}
-        self.debug_log, self._port = debug_log, port
+        self.debug_log = debug_log
+        self._port = port
         self._master: Master | None = None
         self._leading: asyncio.Task[Term] | None = None
         self.has_served = asyncio.Event()
@@ -168,7 +176,9 @@ class Node:
         """Note a change of master as an event. A single server has none."""
 
     def _follow_store(self) -> None:
-        now, master = clock.elapsed_s(), self.master
+        """Serve the parked requests if this server is master; else answer those that are due."""
+        now = clock.elapsed_s()
+        master = self.master
         if master:
             for parked in self._parked.take_oldest():
                 answer = self._answers[parked.call.token]
@@ -198,7 +208,8 @@ class Node:
                 answer.set_result(refused)
             else:
                 self._answers[token] = answer
-                # A loop may call a little early.
+                # An event loop may run a timer a little early, when the request would not be due
+                # yet.
                 timer = loop.call_later(call.park_s + 0.002, self._follow_store)
                 answer.add_done_callback(lambda _: self._forget_parked(token, timer))
         return answer
@@ -214,7 +225,8 @@ class Node:
 
     def about(self) -> dict[str, object]:
         """Return the members of every reply."""
-        view, role = self.store.view(), self.files.role.value
+        view = self.store.view()
+        role = self.files.role.value
         return {"node": self.name, "role": role, "cluster": view.cluster, "term": view.term}
 
     def _answer_parked(self, token: int, reply: Outcome) -> None:
@@ -227,6 +239,7 @@ class Node:
         del self._answers[token]
 
     def _hint(self) -> MasterHint:
+        """Return what a client is told about the master when this server does not serve."""
         view = self.store.view()
         other = None if view.master is self.files.role else view.master
         return MasterHint(
@@ -240,7 +253,7 @@ class Node:
     # --- what it reports --------------------------------------------------------------------------
 
     def state(self) -> str:
-        """Return the ``state`` of the status reply (T9)."""
+        """Return the ``state`` of the status reply, which is answered also without a quorum."""
         if self.master:
             return "master"
         hint = self._hint()
@@ -249,7 +262,7 @@ class Node:
         return "standby" if hint.master else "electing"
 
     def is_store_late(self) -> bool:
-        """Whether the store needs the event loop to keep its term."""
+        """Whether clients must be held back, so that the store gets the time to keep its term."""
         return False
 
     def health(self) -> str:
@@ -316,6 +329,7 @@ class Node:
         }
 
     def _publish(self, changes: Sequence[Change], events: Sequence[UsageEvent]) -> None:
+        """Pass stored changes and events to the history, the list of events and the debug log."""
         listed, counts = self._folded.fold(events, self.config.features, clock.elapsed_s())
         self.history.note(changes, counts)
         self._list(listed)
@@ -333,16 +347,16 @@ class Node:
             self.events.note(events)
             self.debug_log.write([line for event in events for line in event.lines])
 
-    # --- housekeeping -----------------------------------------------------------------------------
+    # --- periodic work ----------------------------------------------------------------------------
 
-    async def keep_house(self) -> None:
-        """Follow the clock, write the history, and warn, until cancelled."""
+    async def tick_forever(self) -> None:
+        """Call `tick` every `TICK_S`, until cancelled."""
         while True:
             await asyncio.sleep(TICK_S)
             await self.tick()
 
     async def tick(self) -> None:
-        """Do one round of `keep_house`."""
+        """Do the periodic work: follow the clock and the date, log warnings, write the history."""
         self.follow_clock()
         self._follow_day()
         if master := self.master:
@@ -356,7 +370,8 @@ class Node:
 
     def follow_clock(self) -> None:
         """Read the clock. After a jump, tell the service, the history and the next run."""
-        trust, before = self.trust, self.trust.own
+        trust = self.trust
+        before = self.trust.own
         trust.follow(clock.wall_s(), clock.elapsed_s())
         self.config = with_clock(self.config, trust)
         self.history.follow_clock()
@@ -368,7 +383,7 @@ class Node:
     def settle_history(self, *, is_last: bool = False) -> None:
         """Add the hours of held seats, and the licensed counts, to the history."""
         self._settled_at = clock.elapsed_s()
-        write_mark(self.settings.state_dir, self.trust.mark(self._settled_at))
+        write_saved_clock(self.settings.state_dir, self.trust.to_save(self._settled_at))
         limits = {pool["feature"]: pool["total"] for pool in self.pools()}
         self.history.settle(limits, is_last=is_last)
 

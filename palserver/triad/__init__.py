@@ -14,7 +14,7 @@
 The servers agree only through etcd, a store that confirms a write when two of its three members
 have it. In this package a *lease* is etcd's: a timer that its owner must keep renewing, or else
 etcd deletes the keys that are attached to it. A *term* is the time from one election until that
-master stops serving. A *round* is one pass of a server's loop, at least every 0.75 s: it renews its
+master stops serving. A *round* is one pass of a server's loop, normally every 0.75 s: it renews its
 lease, reads who is present, and acts on that.
 
 Why two masters cannot both grant a seat:
@@ -35,7 +35,7 @@ Why two masters cannot both grant a seat:
    with its own copy (`Lineage.contains`), and nobody serves until the server with the latest copy
    has written that back (`Replica.repair`). This is a *repair*.
 
-Only step 4 needs clocks, and only that their speeds are within 2 % of the true one.
+The waits need no clocks that agree, only clocks that run at most 2 % too fast or too slow.
 docs/explanation/triad.md lists the cases in which use can still exceed the license.
 tests/proof/real_triad runs this code under faults, also with single safeguards removed.
 
@@ -49,9 +49,9 @@ Where to change what:
                       lineage (which writes a table has), local_copy (triad.db),
                       growth (from one server to three, and back)
     warnings          alerts (uncounted seats), absent_servers, snapshot_reset, clocks,
-                      health and versions (of etcd)
+                      health and versions (of etcd), conditions (those of the other servers)
     administration    administration (commands), relay (to the other servers), password,
-                      history_copies (the usage history)
+                      histories (usage reports), history_copies (their copies in etcd)
     etcd's client     etcd (requests, retries), gateway (HTTP), background_loop
     etcd's members    own_member (``--with-etcd``), member_config, membership, certificates
 """

@@ -28,7 +28,7 @@ log = logging.getLogger("palserver")
 
 
 class TriadAdministration(Administration):
-    """See `Administration`."""
+    """An `Administration` that passes commands on to the master, or to both other servers."""
 
     _node: TriadNode
 
@@ -90,9 +90,10 @@ class TriadAdministration(Administration):
         ``first_us`` has the oldest event of each server. It shows that only the history of a
         machine was replaced, by whose id etcd knows the masters.
         """
-        roster, lost = self._node.store.roster, dict[str, float]()
+        roster = self._node.store.roster
+        lost = dict[str, float]()
         present = {each.history for each in (roster.own, *roster.peers)}
-        for history, (name, ended_s) in roster.head.meta.masters.items():
+        for history, (name, ended_s) in roster.lineage.meta.masters.items():
             until_s = ended_s or clock.wall_s()
             if history not in present and since_us < until_s * 1e6 < first_us.get(name, LAST_US):
                 lost[name] = max(until_s, lost.get(name, 0.0))
@@ -107,7 +108,8 @@ class TriadAdministration(Administration):
     ) -> Mapping[str, object]:
         """Add the history of each other server: from itself, or else from its copy in etcd."""
         node = self._node
-        answers, silent = {node.name: await node.by_user.describe()}, {}
+        answers = {node.name: await node.by_user.describe()}
+        silent = {}
         for name, outcome in (await self._ask_others("history", arguments)).items():
             if result := outcome.get("result"):
                 answers[name] = result
@@ -122,10 +124,11 @@ class TriadAdministration(Administration):
             hosts = {name: each["hosts"] for name, each in answers.items() if "hosts" in each}
             hosts[node.name] = await node.by_host.describe()
             own["host_rows"], _ = await node.by_host.complete(hosts, *period)
-        found, since = {each["id"] for each in answers.values()}, max(period[0], oldest)
+        found = {each["id"] for each in answers.values()}
+        since = max(period[0], oldest)
         last_days = {
             name: local_day(until_s or now_s).isoformat()
-            for history, (name, until_s) in node.store.roster.head.meta.masters.items()
+            for history, (name, until_s) in node.store.roster.lineage.meta.masters.items()
             if history not in found and history not in copied
         }
         for name, why in silent.items():
@@ -140,6 +143,10 @@ class TriadAdministration(Administration):
         return own
 
     async def _reread_others(self, own: dict[str, Any], *, force: bool) -> Mapping[str, object]:
+        """Let the other servers reread too, and return ``own`` with the warnings that are left.
+
+        Raises PalError if a server refuses its files, or has run before and does not answer.
+        """
         node = self._node
         stale = {alert.text for alert in node.alerts()}
         outcomes = await self._ask_others("reread", {"force": force})
@@ -182,6 +189,7 @@ class TriadAdministration(Administration):
     async def _execute_for_peer(
         self, command: str, arguments: Mapping[str, Any]
     ) -> Mapping[str, object]:
+        """Run a command that another server has passed on, without passing it on again."""
         result = dict(await super().execute(command, arguments))
         if command == "reread":
             result["digests"] = self._node.store.own.digests

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 
 from palserver.model.problems import utc_text
 from palserver.model.timing import HOUR_S
-from palserver.triad.head import Meta
-from palserver.triad.lookout import Lookout
+from palserver.triad.absent_servers import AbsentServers
+from palserver.triad.lineage import TableMeta
 from palserver.triad.roster import Roster
 
 SHOWN_S = 24 * HOUR_S
@@ -16,7 +16,7 @@ SHOWN_S = 24 * HOUR_S
 _JOIN = "Start it with the license for three, --etcd and its old state folder."
 
 
-def repair_alerts(roster: Roster, meta: Meta, wall_s: float) -> Iterator[str]:
+def repair_alerts(roster: Roster, meta: TableMeta, wall_s: float) -> Iterator[str]:
     """Warn while etcd is being repaired, and for a day afterwards."""
     if roster.repairer:
         yield "etcd lacks seats: it is new or restored. A server is writing its copy."
@@ -28,14 +28,16 @@ def repair_alerts(roster: Roster, meta: Meta, wall_s: float) -> Iterator[str]:
         )
 
 
-def waiting_cause(roster: Roster, names: Mapping[str, str], lookout: Lookout) -> str:
+def waiting_cause(roster: Roster, names: Mapping[str, str], absent_servers: AbsentServers) -> str:
     """Say for which servers the first election waits, and who has said that they have seats.
 
     The result is empty if it waits for nobody.
     """
     if not roster.awaited:
         return ""
-    answers = [lookout.answers[each] for each in roster.awaited if each in lookout.answers]
+    answers = [
+        absent_servers.answers[each] for each in roster.awaited if each in absent_servers.answers
+    ]
     source = " and ".join(answers) or "Another server of the triad has had that answer"
     return (
         f"The new triad waits for {' and '.join(names[each] for each in roster.awaited)}, which"
@@ -46,13 +48,13 @@ def waiting_cause(roster: Roster, names: Mapping[str, str], lookout: Lookout) ->
 
 
 def growth_alerts(
-    roster: Roster, names: Mapping[str, str], lookout: Lookout, wall_s: float
+    roster: Roster, names: Mapping[str, str], absent_servers: AbsentServers, wall_s: float
 ) -> Iterator[str]:
     """Warn of absent servers, and of seats that a former single server may have granted."""
-    if cause := waiting_cause(roster, names, lookout):
+    if cause := waiting_cause(roster, names, absent_servers):
         yield cause
-    for server in roster.absent if roster.head.mark.token else ():
-        if server in lookout.singles:
+    for server in roster.absent if roster.lineage.last_write.token else ():
+        if server in absent_servers.singles:
             yield f"{names[server]} runs as a single server, so seats are granted twice. {_JOIN}"
         elif server not in roster.joined:
             yield (
@@ -61,7 +63,7 @@ def growth_alerts(
             )
         else:
             yield f"{names[server]} is down, or cut off from etcd. Start it: two servers must run."
-    if wall_s < (merged_s := roster.head.meta.merged_s) + SHOWN_S:
+    if wall_s < (merged_s := roster.lineage.meta.merged_s) + SHOWN_S:
         yield (
             "This triad and an earlier server have granted seats without knowing of each other."
             f" Since {utc_text(merged_s)} all are counted. Where more are in use than licensed,"

@@ -12,13 +12,15 @@ from palserver.triad.store import EtcdStore
 
 CONDITIONS = LIVE + "conditions/"
 
-WARNINGS_LIMIT, TEXT_LIMIT = 20, 1_000
+WARNINGS_LIMIT = 20
+TEXT_LIMIT = 1_000
 """Each server reads these keys whenever it renews its lease, so they must stay small."""
 
 
 async def tell_condition(store: EtcdStore, own: Condition) -> None:
     """Write this server's condition, unless etcd has it. The key ends with the server's lease."""
-    session, key = store.session, CONDITIONS + store.own.server
+    session = store.session
+    key = CONDITIONS + store.own.server
     warnings = [text[:TEXT_LIMIT] for text in own.warnings[:WARNINGS_LIMIT]]
     if more := len(own.warnings) - len(warnings):
         warnings.append(f"Its own console has {more} more warnings.")

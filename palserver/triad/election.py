@@ -14,13 +14,13 @@ from palserver import clock
 from palserver.model.roles import Role
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.store.base import Term
+from palserver.triad.absent_servers import AbsentServers
+from palserver.triad.background_loop import BackgroundLoop
 from palserver.triad.etcd import Json
 from palserver.triad.health import Health
-from palserver.triad.lookout import Lookout
 from palserver.triad.replica import Replica
 from palserver.triad.roster import Roster
 from palserver.triad.session import Session
-from palserver.triad.watches import Watch
 
 PRIMARY_FIRST_S = 3.0
 """How long the secondary holds back, so that the primary wins an election if it can."""
@@ -52,24 +52,24 @@ class Election:
         roster: Roster,
         *,
         health: Health,
-        lookout: Lookout,
-        table_watch: Watch,
+        absent_servers: AbsentServers,
+        table_watch: BackgroundLoop,
         wake: Callable[[], None],
     ) -> None:
         self.session = session
         self.replica = replica
         self.roster = roster
         self.health = health
-        self.lookout = lookout
+        self.absent_servers = absent_servers
         self.table_watch = table_watch
         self.wake = wake
         self.fence: Json | None = None
         self.valid_until = LONG_AGO
-        self._wanted: asyncio.Future[Term] | None = None
+        self._awaited_term: asyncio.Future[Term] | None = None
         self._repair: asyncio.Task[None] | None = None
         self._is_read_only = False
         self._eligible_since = NEVER
-        self._behind_since = NEVER
+        self._repair_needed_since = NEVER
 
     @property
     def is_master(self) -> bool:
@@ -92,8 +92,8 @@ class Election:
         The server is a candidate until the future has its result or is cancelled.
         """
         self.fence = None
-        self._wanted = asyncio.get_running_loop().create_future()
-        return self._wanted
+        self._awaited_term = asyncio.get_running_loop().create_future()
+        return self._awaited_term
 
     def end_term(self) -> None:
         """Stop serving and writing at once. The master key stays until it is released or lost."""
@@ -105,19 +105,19 @@ class Election:
         if self._repair:
             self._repair.cancel()
 
-    def follow(self, roster: Roster) -> None:
+    def update_term(self, roster: Roster) -> None:
         """Extend or end the term, by the roster that the session has just read."""
         self.roster = roster
         self.valid_until = self.session.valid_until
-        self._behind_since = (
-            min(self._behind_since, clock.elapsed_s()) if roster.repairer else NEVER
+        self._repair_needed_since = (
+            min(self._repair_needed_since, clock.elapsed_s()) if roster.repairer else NEVER
         )
         # A master needs the key, a second server for a quorum, and a table that lacks nothing.
         # While another server has seats that etcd has lost, they would look free here.
-        is_held = self.session.holds_key and roster.peers and not roster.repairer
+        may_serve = self.session.holds_key and roster.peers and not roster.repairer
         # A term is writable or read-only as a whole, so it also ends when etcd fills up or has room
         # again.
-        if not is_held or self._must_yield or self._is_read_only != self.health.is_full:
+        if not may_serve or self._must_yield or self._is_read_only != self.health.is_full:
             self.end_term()
 
     async def act(self) -> None:
@@ -127,7 +127,7 @@ class Election:
         """
         session = self.session
         roster = self.roster
-        token = roster.head.mark.token
+        token = roster.lineage.last_write.token
         if self._repair:
             if self._repair.done():
                 repair, self._repair = self._repair, None
@@ -139,10 +139,10 @@ class Election:
             self._eligible_since = NEVER
             await session.observe_master(token)
         elif self._is_candidate():
-            await self._stand()
+            await self._run_for_master()
         elif not roster.master and token == session.token != session.released:
-            # This server was the last master, has lost its key, and does not run again. It says
-            # that it has stopped, so that the successor need not wait for a whole lease.
+            # This server was the last master, has lost its key, and is no candidate. It says that
+            # it has stopped, so that the successor need not wait for a whole lease.
             await session.release()
 
     @property
@@ -154,20 +154,20 @@ class Election:
         # With PRIMARY_IS_MASTER the primary takes over when it is back. But a repair must end
         # first. And an election is a write: if etcd is full, nobody could follow this master, and
         # held seats would no longer be renewed.
-        is_wanted_back = roster.own.primary_is_master and roster.is_primary_ready
-        return is_wanted_back and not roster.repairer and not self.health.is_full
+        primary_takes_over = roster.own.primary_is_master and roster.is_primary_ready
+        return primary_takes_over and not roster.repairer and not self.health.is_full
 
     def _is_candidate(self) -> bool:
         """Whether this server may run for master now, to serve or to repair."""
         roster = self.roster
         session = self.session
         now = clock.elapsed_s()
-        token = roster.head.mark.token
-        is_wanted = self._wanted is not None and not self._wanted.done()
+        token = roster.lineage.last_write.token
+        wants_term = self._awaited_term is not None and not self._awaited_term.done()
         # That the master key is absent is not enough: its last holder may not know that yet, and
         # still be serving. `Session.vacant_at` says how long to wait.
         is_free = session.holds_key or session.is_vacant(token)
-        if not (is_wanted and is_free and roster.peers and roster.may_hold_key):
+        if not (wants_term and is_free and roster.peers and roster.may_hold_key):
             self._eligible_since = NEVER
             return False
         if roster.repairer:
@@ -177,20 +177,29 @@ class Election:
             # 3. The master has not reached etcd since, and serves until its own deadline.
             # A quick repair would let a second master begin beside it. So wait for a whole lease,
             # unless the last master was this very server: in this run, or as a single server.
-            copied = self.replica.head
-            was_last = copied.mark.token == session.token or not copied.meta.servers
-            return was_last or now >= self._behind_since + session.lease_s
+            copied = self.replica.lineage
+            was_last_master = copied.last_write.token == session.token or not copied.meta.servers
+            return was_last_master or now >= self._repair_needed_since + session.lease_s
         self._eligible_since = min(self._eligible_since, now)
         # Without a token, this is the first election of the triad.
-        if not token and not self._may_found(now - self._eligible_since):
+        if not token and not self._may_start_empty(now - self._eligible_since):
             return False
-        is_second = roster.role is Role.SECONDARY and (roster.is_primary_ready or not token)
-        if is_second and not session.holds_key and now < self._eligible_since + PRIMARY_FIRST_S:
+        lets_primary_go_first = roster.role is Role.SECONDARY and (
+            roster.is_primary_ready or not token
+        )
+        if (
+            lets_primary_go_first
+            and not session.holds_key
+            and now < self._eligible_since + PRIMARY_FIRST_S
+        ):
             return False
         # A standby whose watch is behind lacks the last grants, and would grant those seats again.
-        return self.replica.stored is not None and self.replica.head.mark == roster.head.mark
+        return (
+            self.replica.stored is not None
+            and self.replica.lineage.last_write == roster.lineage.last_write
+        )
 
-    def _may_found(self, waited_s: float) -> bool:
+    def _may_start_empty(self, waited_s: float) -> bool:
         """Whether a new triad may elect its first master, with an empty table.
 
         A site that grows from one server to three has seats on the old server. If the two new
@@ -199,62 +208,66 @@ class Election:
         ask it for its status first, and give it a few seconds to join.
         """
         roster = self.roster
-        lookout = self.lookout
-        if roster.awaited or not lookout.with_table.isdisjoint(roster.own.servers):
+        absent_servers = self.absent_servers
+        if roster.awaited or not absent_servers.with_table.isdisjoint(roster.own.servers):
             return False
-        return not roster.absent or (lookout.has_looked and waited_s >= THIRD_FIRST_S)
+        return not roster.absent or (absent_servers.has_asked and waited_s >= THIRD_FIRST_S)
 
-    async def _stand(self) -> None:
+    async def _run_for_master(self) -> None:
         """Try to take the master key, and then begin a term or a repair."""
         session = self.session
         replica = self.replica
         own = self.roster.own
-        found = self.roster.head
+        found = self.roster.lineage
         # A full etcd cannot store an election. The holder of the key goes on under its old term
         # number, and only renews the held seats.
         if self.health.is_full:
             if session.holds_key and not self.roster.repairer:
-                self._begin(is_read_only=True)
+                self._begin_term(is_read_only=True)
             return
         await self.table_watch.stop()
         # Clients ignore a master whose term is below one that they have seen. After a restore the
         # local copy knows a later term than etcd, and if the copy is from a backup too, clients
         # know still later ones.
-        term = max(found.mark.term, replica.head.mark.term) + 1
+        term = max(found.last_write.term, replica.lineage.last_write.term) + 1
         # A copy that names no servers is the table of a single server. It was never in etcd, so its
         # repair is no sign of a restore.
-        is_restored = self.roster.repairer and replica.head.meta.servers
+        is_restored = self.roster.repairer and replica.lineage.meta.servers
         if is_restored:
-            term = max(term, replica.head.term_after_restore(clock.wall_s()))
-        head = found.elected(term, own.servers, clock.wall_s(), replica.head.meta)
+            term = max(term, replica.lineage.term_after_restore(clock.wall_s()))
+        lineage = found.elected(term, own.servers, clock.wall_s(), replica.lineage.meta)
         # A usage report warns if it lacks the history of a listed master. A server that only
         # restores etcd grants nothing, so it is not listed. A former single server is listed, since
         # it has granted seats before.
         if own.history and not is_restored:
-            head = head.served_by(own.history, own.name, clock.wall_s())
+            lineage = lineage.served_by(own.history, own.name, clock.wall_s())
         if self.roster.repairer:
-            replica.expect_repair(found.mark, head.mark.token)
-        if not await session.elect(own.server, found, head):
+            replica.expect_repair(found.last_write, lineage.last_write.token)
+        if not await session.elect(own.server, found, lineage):
             self.wake()
         elif self.roster.repairer:
-            self._repair = asyncio.create_task(replica.repair(found.mark, head, session.fence()))
+            self._repair = asyncio.create_task(
+                replica.repair(found.last_write, lineage, session.fence())
+            )
             self._repair.add_done_callback(lambda _: self.wake())
-        elif replica.head.mark == found.mark:
+        elif replica.lineage.last_write == found.last_write:
             # The replica has exactly the table that the election continues. Its watch is stopped,
             # so it gets the election's own rows from here.
-            replica.apply(head.rows())
-            self.roster = replace(self.roster, master=own.server, head=head)
-            self._begin(is_read_only=False)
+            replica.apply(lineage.rows())
+            self.roster = replace(self.roster, master=own.server, lineage=lineage)
+            self._begin_term(is_read_only=False)
 
-    def _begin(self, *, is_read_only: bool) -> None:
+    def _begin_term(self, *, is_read_only: bool) -> None:
         """Hand the term, with a table of its own, to the caller of `next_term`."""
         stored = self.replica.stored
-        number = self.replica.head.mark.term
+        number = self.replica.lineage.last_write.term
         # The answer to an election can come so late that this server's lease has ended, and another
         # server is master by now.
         is_in_time = clock.elapsed_s() < self.valid_until
-        if stored and is_in_time and self._wanted and not self._wanted.done():
+        if stored and is_in_time and self._awaited_term and not self._awaited_term.done():
             self.fence = self.session.fence()
             self._is_read_only = is_read_only
             table = stored.table.without(())
-            self._wanted.set_result(Term(number=number, table=table, is_read_only=is_read_only))
+            self._awaited_term.set_result(
+                Term(number=number, table=table, is_read_only=is_read_only)
+            )

@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from typing import NamedTuple
 
-from palserver.triad.gateway import Ask, EtcdError, Gateway, Json
+from palserver.triad.gateway import EtcdError, Gateway, Json, MemberRequest
 
 __all__ = [
     "OUT_OF_RANGE",
@@ -205,8 +205,8 @@ class Etcd:
         A frozen member is silent, so the caller must notice by other means that it is behind.
         """
         body = {"create_request": {**self.keys(folder), "start_revision": after + 1}}
-        ask = self._request(self.url, "watch", body, self.timeout_s)
-        async with aclosing(self.gateway.stream(ask)) as results:
+        request = self._request(self.url, "watch", body, self.timeout_s)
+        async with aclosing(self.gateway.stream(request)) as results:
             async for result in results:
                 if result.get("canceled"):
                     raise EtcdError(result.get("cancel_reason", "compacted"), OUT_OF_RANGE)
@@ -274,18 +274,18 @@ class Etcd:
     async def _log_in(self, url: str, name: str, password: str) -> EtcdError | None:
         login = {"name": name, "password": password}
         try:
-            ask = self._request(url, "auth/authenticate", login, PAGE_LIMIT_S)
-            self._tokens[url] = (await self.gateway.post(ask))["token"]
+            request = self._request(url, "auth/authenticate", login, PAGE_LIMIT_S)
+            self._tokens[url] = (await self.gateway.post(request))["token"]
         except EtcdError as error:
             return error
         return None
 
-    def _request(self, url: str, path: str, body: Json, timeout_s: float) -> Ask:
+    def _request(self, url: str, path: str, body: Json, timeout_s: float) -> MemberRequest:
         # With this header a member without a leader refuses at once, and ends its watches.
         headers = {"grpc-metadata-hasleader": "true"}
         if url in self._tokens:
             headers["authorization"] = self._tokens[url]
-        return Ask(url, path, body, headers, timeout_s)
+        return MemberRequest(url, path, body, headers, timeout_s)
 
 
 def revision_of(answer: Json) -> int:

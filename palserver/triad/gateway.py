@@ -35,7 +35,7 @@ class EtcdError(Exception):
         return "database space exceeded" in str(self)
 
 
-class Ask(NamedTuple):
+class MemberRequest(NamedTuple):
     """A request to the member at ``url``."""
 
     url: str
@@ -54,24 +54,24 @@ class Gateway:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._stream_pools: set[httpx.AsyncHTTPTransport] = set()
 
-    async def post(self, ask: Ask) -> Json:
+    async def post(self, request: MemberRequest) -> Json:
         """Send one request to one member, and return its answer."""
-        return await self._wait_for(self._detach(self._post(ask)), ask.timeout_s)
+        return await self._wait_for(self._detach(self._post(request)), request.timeout_s)
 
-    async def stream(self, ask: Ask) -> AsyncGenerator[Json, None]:
+    async def stream(self, request: MemberRequest) -> AsyncGenerator[Json, None]:
         """Yield each message of an answer without an end. Only its start has a timeout."""
         # Reading must be cancelled in the end, so the connection has a pool that ends with it.
         pool = self._new_pool()
         self._stream_pools.add(pool)
-        opening = self._detach(pool.handle_async_request(_request(ask, read_s=None)))
+        opening = self._detach(pool.handle_async_request(_http_request(request, read_s=None)))
         try:
-            response = await self._wait_for(opening, ask.timeout_s)
+            response = await self._wait_for(opening, request.timeout_s)
             async for line in response.aiter_lines():
                 yield _result(line, response.status_code)
         except (httpx.HTTPError, OSError) as error:
             raise EtcdError(_cause(error)) from error
         finally:
-            self._detach(self._close_stream(pool, opening, ask.timeout_s))
+            self._detach(self._close_stream(pool, opening, request.timeout_s))
 
     async def close(self) -> None:
         """Close all connections."""
@@ -84,8 +84,10 @@ class Gateway:
         limits = httpx.Limits(max_connections=None, max_keepalive_connections=20)
         return httpx.AsyncHTTPTransport(verify=self._tls, limits=limits)
 
-    async def _post(self, ask: Ask) -> Json:
-        response = await self._http.handle_async_request(_request(ask, read_s=ask.timeout_s))
+    async def _post(self, request: MemberRequest) -> Json:
+        response = await self._http.handle_async_request(
+            _http_request(request, read_s=request.timeout_s)
+        )
         try:
             return _result(await response.aread(), response.status_code)
         finally:
@@ -133,11 +135,13 @@ def tls_extensions(url: httpx.URL) -> dict[str, str]:
     return {"sni_hostname": url.raw_host.decode("ascii").removesuffix(".")}
 
 
-def _request(ask: Ask, *, read_s: float | None) -> httpx.Request:
-    url = httpx.URL(f"{ask.url}/v3/{ask.path}")
-    timeouts = httpx.Timeout(ask.timeout_s, read=read_s).as_dict()
+def _http_request(request: MemberRequest, *, read_s: float | None) -> httpx.Request:
+    url = httpx.URL(f"{request.url}/v3/{request.path}")
+    timeouts = httpx.Timeout(request.timeout_s, read=read_s).as_dict()
     extensions = {"timeout": timeouts, **tls_extensions(url)}
-    return httpx.Request("POST", url, headers=ask.headers, json=ask.body, extensions=extensions)
+    return httpx.Request(
+        "POST", url, headers=request.headers, json=request.body, extensions=extensions
+    )
 
 
 def _result(content: bytes | str, status: int) -> Json:

@@ -13,7 +13,7 @@ from palserver.history.clones import keep_single_past
 from palserver.history.file import HOSTS, NAME
 from palserver.model.seats import FRESH
 from palserver.store import seat_file
-from palserver.triad.head import Head, Mark, Meta
+from palserver.triad.lineage import Lineage, TableMeta, WriteId
 from palserver.triad.local_copy import FILE, LocalCopy
 from palserver.triad.rows import StoredTable
 
@@ -31,25 +31,26 @@ def open_copy(folder: Path) -> LocalCopy:
 
 
 def _has_content(path: Path) -> bool:
-    """``sqlite3 FILE .backup`` leaves an empty file where there was none."""
+    """Whether a file has data. ``sqlite3 FILE .backup`` leaves an empty one where none was."""
     return path.exists() and path.stat().st_size > 0
 
 
 def grow(folder: Path) -> None:
-    """Make the seats of a single server, if there was one, the local copy.
+    """Turn the seats of a former single server, if there was one, into the triad's local copy.
 
-    etcd lacks them, so the server brings them in as after a restore.
+    etcd lacks these seats, so the server then brings them in by a repair.
     """
-    path, mark_path = folder / seat_file.NAME, folder / "seats.mark"
-    # With its mark, an empty file is a damaged one.
+    path = folder / seat_file.NAME
+    mark_path = folder / "seats.mark"
+    # An empty seats.db beside a seats.mark is a damaged one, and `SeatFile` must report it.
     if not (_has_content(path) or (path.exists() and mark_path.exists())):
         return
     with closing(seat_file.SeatFile(folder)) as single, closing(open_copy(folder)) as copy:
-        mark = Mark(term=single.term, token=f"{single.cluster}-{single.term}")
-        rows = StoredTable().write(list(single.records()), mark, 0.0, dead_s=0.0)
+        write_id = WriteId(term=single.term, token=f"{single.cluster}-{single.term}")
+        rows = StoredTable().write(list(single.records()), write_id, 0.0, dead_s=0.0)
         for name in (NAME, HOSTS):
             keep_single_past(folder, name, single.cluster)
-        copy.replace(rows | Head(mark, Meta(cluster=single.cluster)).rows())
+        copy.replace(rows | Lineage(write_id, TableMeta(cluster=single.cluster)).rows())
         if copy.problem:
             raise ConfigError(f"{folder}: {copy.problem}")
     mark_path.unlink(missing_ok=True)
@@ -58,7 +59,7 @@ def grow(folder: Path) -> None:
 
 
 def shrink(folder: Path) -> None:
-    """Give a single server the seats in the local copy, if it was one of a triad."""
+    """Give a single server the seats of its local copy, if it was part of a triad before."""
     if not _has_content(folder / FILE):
         return
     with (
@@ -68,7 +69,7 @@ def shrink(folder: Path) -> None:
         stored = StoredTable()
         stored.read(copy.rows(), FRESH, 0.0)
         try:
-            single.adopt(copy.head.meta.cluster or single.cluster, copy.head.mark.term)
+            single.adopt(copy.lineage.meta.cluster or single.cluster, copy.lineage.last_write.term)
             if records := stored.table.records():
                 single.write(records)
         except sqlite3.Error as error:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from palserver import clock
 from palserver.triad import versions
 from palserver.triad.etcd import Etcd, EtcdError, Json, revision_of
-from palserver.triad.gateway import Ask
+from palserver.triad.gateway import MemberRequest
 
 SLOW_S = 0.5
 SLOW_SHOWN_S = 10.0
@@ -95,8 +95,8 @@ class Health:
         This bypasses `Etcd`, whose requests have a header that makes such a member refuse.
         """
         with suppress(EtcdError):
-            ask = Ask(url, "maintenance/status", {}, {}, self._etcd.timeout_s)
-            return (await self._etcd.gateway.post(ask)).get("version")
+            request = MemberRequest(url, "maintenance/status", {}, {}, self._etcd.timeout_s)
+            return (await self._etcd.gateway.post(request)).get("version")
         return ""
 
     async def check(self, *, may_clean: bool) -> None:

@@ -1,4 +1,7 @@
-"""Put one file of the history together from all servers of a triad, dead ones too."""
+"""Collect the usage history of all servers of a triad for a report, also of lost servers.
+
+A server that answers sends its own rows. For any other, the copy in etcd is read.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,19 @@ from palserver.triad.history_copies import HistoryCopies, list_copies, read_copy
 
 
 class SharedHistory:
-    """One file of this server's history, with its copies in etcd. ``name`` is its ``port@host``.
+    """One file of the usage history, by user or by host, across the servers of a triad.
+
+    ``file`` is this server's own, and ``name`` its ``port@host``.
 
     Attributes:
-        copies: Of the file, and of its past as a single server if it has one.
+        copies: What copies the file to etcd. A former single server has a second entry, for the
+            history from before the triad.
     """
 
     def __init__(self, etcd: Etcd, file: HistoryFile, name: str) -> None:
-        self._etcd, self._file, self._name = etcd, file, name
+        self._etcd = etcd
+        self._file = file
+        self._name = name
         self._past = HistoryFile(file.path.parent, SINGLE + file.path.name)
         self.copies = [HistoryCopies(etcd, file, name)]
         if origin := origin_of(self._past.path):
@@ -40,17 +48,18 @@ class SharedHistory:
 
     async def answer(self, since: str, until: str) -> dict[str, Any]:
         """Return `describe` and the ``rows``, for another server. Raises ConfigError."""
-        described, path = await self.describe(), self._file.path
+        described = await self.describe()
+        path = self._file.path
         rows = await asyncio.to_thread(read_rows, path.parent, since, until, path.name)
         return described | {"rows": rows}
 
     async def complete(
         self, answers: Mapping[str, Mapping[str, Any]], since: str, until: str, oldest: str
     ) -> tuple[list[Row], dict[str, str]]:
-        """Return what a report must add to this server's file, and the complete copies in that.
+        """Return the rows that a report must add to this server's file, and the complete copies.
 
         Args:
-            answers: Of each server by its name; this one's is `describe`.
+            answers: The `answer` of each server, by its name; for this server, its `describe`.
             since: The first day; empty for any.
             until: The last day; empty for any.
             oldest: No earlier day is read from the copy of a server that has not answered.
@@ -58,7 +67,8 @@ class SharedHistory:
         rows = [Row._make(row) for each in answers.values() for row in each.get("rows", ())]
         found = {each["id"]: name for name, each in answers.items()}
         counted = [(e["id"], max(since, e.get("first_day", oldest))) for e in answers.values()]
-        path, copied = self._file.path, list[Row]()
+        path = self._file.path
+        copied = list[Row]()
         try:
             copies = await list_copies(self._etcd, path)
             for history, name in copies.items():
@@ -74,7 +84,8 @@ class SharedHistory:
 
     async def _repeated_by_clones(self, counted: list[tuple[str, str]], until: str) -> list[Row]:
         """``counted`` has the id of each history in the report, and its first day there."""
-        path, clones = self._past.path, defaultdict(list)
+        path = self._past.path
+        clones = defaultdict(list)
         origins = await list_copies(self._etcd, path)
         for history, since in counted:
             if origin := origins.get(history):

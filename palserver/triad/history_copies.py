@@ -38,10 +38,16 @@ WHERE day >= ? GROUP BY day
 
 
 class HistoryCopies:
-    """Writes the copy of one file of a history. `list_copies` returns ``name`` for it."""
+    """Copies one file of a server's usage history to etcd.
+
+    ``name`` says whose history it is; `list_copies` returns it with the copy's id.
+    """
 
     def __init__(self, etcd: Etcd, file: HistoryFile, name: str) -> None:
-        self._etcd, self._file, self._path, self._name = etcd, file, file.path, name
+        self._etcd = etcd
+        self._file = file
+        self._path = file.path
+        self._name = name
         self._changed = asyncio.Event()
         # The first day that may differ: "" for all of them, None for none.
         self._since: str | None = ""
@@ -49,7 +55,7 @@ class HistoryCopies:
         file.on_add = self.note
 
     def note(self, day: str = "") -> None:
-        """Compare the copy soon, from this day on."""
+        """Note that the copy may be outdated from this day on; by default, for all days."""
         self._mark_due(day)
         self._changed.set()
 
@@ -72,11 +78,13 @@ class HistoryCopies:
         async with self._copying:
             if (since := self._since) is None:
                 return 0
-            self._since, is_done = None, False
+            self._since = None
+            is_done = False
             try:
                 written_bytes, is_done = await self._copy(since), True
             except (EtcdError, sqlite3.Error):
-                # Both are reported by those who need them more.
+                # No warning here: the store warns of a failing etcd, and the node warns of a
+                # history file that cannot be written.
                 return 0
             finally:
                 if not is_done:
@@ -87,9 +95,11 @@ class HistoryCopies:
         self._since = day if self._since is None else min(self._since, day)
 
     async def _copy(self, since: str) -> int:
+        """Write the changed days from ``since`` on, and delete what is replaced or too old."""
         if self._path.name != NAME and not self._path.exists():
             return 0
-        etcd, top = self._etcd, _folder_of(self._path)
+        etcd = self._etcd
+        top = _folder_of(self._path)
         if self._path.name == HOSTS and not self._file.id:
             # The first rows by host make this file, long after the start.
             self._file.create()
@@ -98,7 +108,8 @@ class HistoryCopies:
             # The file was moved away, and the new one must not pass for the old one.
             self._file.create()
             raise sqlite3.DatabaseError("the history has no id")
-        own, written_bytes = f"{top}{history}/", 0
+        own = f"{top}{history}/"
+        written_bytes = 0
         folders = [f"{own}{day}/" for day in weights] if since else [top]
         keys = {key for folder in folders for key in await _keys(etcd, folder)}
         by_day = defaultdict(list)
@@ -169,7 +180,8 @@ async def read_copy(etcd: Etcd, file: Path, history: str, since: str, until: str
 
 def _combine(days: Iterable[list[bytes]]) -> list[Row]:
     """Return a row for each feature and day, and one for each feature and user."""
-    totals, users = [], dict[tuple[str, str], Row]()
+    totals = []
+    users = dict[tuple[str, str], Row]()
     for parts in days:
         for row in _latest(parts):
             if row.user == ALL_USERS:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from palclient.platforms.files import create_private_database
 from palserver import clock
-from palserver.triad.head import MARK, META, Head
+from palserver.triad.lineage import LAST_WRITE, META, Lineage
 from palserver.triad.rows import Rows
 
 FILE = "triad.db"
@@ -40,7 +40,7 @@ class LocalCopy:
         self._retry_at = 0.0
         self.problem = ""
         try:
-            self.head = self._open()
+            self.lineage = self._open()
         except sqlite3.OperationalError:
             # A locked file or a full disk is no damage, so the copy must not be put aside.
             raise
@@ -48,9 +48,9 @@ class LocalCopy:
             log.warning("%s is damaged (%s). It is copied from etcd again.", self._path, error)
             self.close()
             self._path.replace(self._path.with_suffix(".damaged"))
-            self.head = self._open()
+            self.lineage = self._open()
 
-    def _open(self) -> Head:
+    def _open(self) -> Lineage:
         create_private_database(self._path)
         self._db = sqlite3.connect(self._path)
         self._db.executescript(
@@ -60,8 +60,8 @@ class LocalCopy:
         (verdict,) = self._db.execute("PRAGMA quick_check(1)").fetchone()
         if verdict != "ok":
             raise sqlite3.DatabaseError(verdict)
-        found = self._db.execute("SELECT * FROM rows WHERE key IN (?, ?)", (MARK, META))
-        return Head().updated(dict(found))
+        found = self._db.execute("SELECT * FROM rows WHERE key IN (?, ?)", (LAST_WRITE, META))
+        return Lineage().updated(dict(found))
 
     def rows(self) -> dict[str, bytes]:
         """Return all rows."""
@@ -76,7 +76,7 @@ class LocalCopy:
 
     def update(self, rows: Mapping[str, bytes | None]) -> None:
         """Apply changes. Those that cannot be written are tried again with later ones."""
-        self.head = self.head.updated(rows)
+        self.lineage = self.lineage.updated(rows)
         if self._unsaved is None:
             return
         self._unsaved.update(rows)

@@ -16,7 +16,7 @@ LIMIT_S = 30.0
 RETRY_S = 0.5
 
 
-async def make_room(
+async def replace_lost_member(
     etcd: Etcd, own: Member, members: Sequence[Member], say: Callable[[str], None]
 ) -> None:
     """Remove the lost member from etcd's list, and add ``own`` in its place.

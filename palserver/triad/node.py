@@ -1,4 +1,4 @@
-"""A server of a triad: it tells the others about its files, and takes its role from the roster."""
+"""The `Node` of a server in a triad, and the function that opens its store."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from palserver.triad.conditions import heard_conditions, tell_condition
 from palserver.triad.gateway import end_task
 from palserver.triad.growth import grow, open_copy
 from palserver.triad.histories import SharedHistory
-from palserver.triad.prefix import Prefix
+from palserver.triad.prefix import PrefixFinder
 from palserver.triad.store import EtcdStore
 
 LAST_COPY_S = 1.0
@@ -52,12 +52,12 @@ def open_store(settings: Settings, files: Files) -> EtcdStore:
     )
     if not settings.etcd_prefix:
         vendors = configuration.list_vendors(files)
-        store.prefix = Prefix(etcd, settings.state_dir, vendors, store.own.servers)
+        store.prefix = PrefixFinder(etcd, settings.state_dir, vendors, store.own.servers)
     return store
 
 
 class TriadNode(Node):
-    """See `Node`."""
+    """A `Node` that tells the other servers about its files, and takes its role from the roster."""
 
     store: EtcdStore
 
@@ -74,7 +74,8 @@ class TriadNode(Node):
         self.by_user = SharedHistory(store.etcd, self.history.file, self.name)
         self.by_host = SharedHistory(store.etcd, self.history.hosts, self.name)
         self._copies = [*self.by_user.copies, *self.by_host.copies]
-        self._term, self._last_master = 0, ""
+        self._term = 0
+        self._last_master = ""
         store.on_change = self.follow_roster
         store.clocks.own = self.trust.own
 
@@ -84,7 +85,8 @@ class TriadNode(Node):
         super().configure(files)
         if self._etcd_tls and files.etcd_tls:
             self._etcd_tls.current = files.etcd_tls.current
-        store, own = self.store, configuration.presence_of(files, self.name)
+        store = self.store
+        own = configuration.presence_of(files, self.name)
         store.lease_s = configuration.lease_s(files.license)
         ttl_s = configuration.compared_ttl_s(files.settings, files.license)
         compared = replace(
@@ -94,8 +96,9 @@ class TriadNode(Node):
         self.digests = digest_configuration(compared, files.options, pools_of_0_3)
         self.names = dict(zip(own.servers, self.config.triad, strict=True))
         store.names |= self.names
-        store.lookout.lines = dict(zip(own.servers, files.license.servers, strict=True))
-        store.lookout.features, store.lookout.has_tls = files.features, files.tls is not None
+        store.absent_servers.lines = dict(zip(own.servers, files.license.servers, strict=True))
+        store.absent_servers.features = files.features
+        store.absent_servers.has_tls = files.tls is not None
         digests = with_access_keys(self.digests, files.access_keys)
         served = digest_configuration(compared, files.options)
         store.own = replace(
@@ -164,7 +167,8 @@ class TriadNode(Node):
 
     def follow_clock(self) -> None:
         """See `Node`. The clocks of the other servers count too."""
-        clocks, peers = self.store.clocks, self.store.roster.peers
+        clocks = self.store.clocks
+        peers = self.store.roster.peers
         self.trust.others = {
             each.name: clocks.seen[each.server] for each in peers if each.server in clocks.seen
         }
@@ -177,7 +181,12 @@ class TriadNode(Node):
         return session.renewed_at + 0.4 * session.lease_s < clock.elapsed_s() < session.valid_until
 
     def follow_roster(self) -> None:
-        """Take over roles (T11) and ports (T13), and as master log who comes and goes (T14)."""
+        """Take the roles and ports from the roster, and log who comes and goes.
+
+        The license alone does not give them. Roles follow the alphabetical order if the licenses
+        list the servers in different orders, and a SERVER line without a port means any free
+        default port.
+        """
         roster = self.store.roster
         if roster.own.servers == self.store.own.servers:
             self.names |= {
@@ -187,18 +196,19 @@ class TriadNode(Node):
             if (roster.role, triad) != (self.files.role, self.config.triad):
                 self.files = replace(self.files, role=roster.role)
                 self.config = replace(self.config, role=roster.role, triad=triad)
-        if self._term != roster.head.mark.term:
+        if self._term != roster.lineage.last_write.term:
             # A restored etcd, which may lack days of the history, begins with a new term too.
-            self._term = roster.head.mark.term
+            self._term = roster.lineage.last_write.term
             for each in self._copies:
                 each.note()
         if not self.store.is_master():
-            masters = roster.head.meta.masters.values()
+            masters = roster.lineage.meta.masters.values()
             self._last_master = next((name for name, until_s in masters if not until_s), "")
         self._log_links()
         self._follow_store()
 
     def _log_links(self) -> None:
+        """As master, log the servers that come and go, in the words of FLEXnet's debug log."""
         store = self.store
         present = {each.name for each in store.roster.peers if store.view().quorum}
         for name in sorted(self._connected - present):

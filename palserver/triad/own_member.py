@@ -32,11 +32,11 @@ from palserver.triad import configuration, versions
 from palserver.triad.etcd import Etcd, EtcdError, Json
 from palserver.triad.gateway import end_task
 from palserver.triad.member_config import configuration_of, election_ms, listen_address
-from palserver.triad.membership import make_room
+from palserver.triad.membership import replace_lost_member
 
 ASK_S = 3.0
 POLL_S = 0.25
-DOUBTS = 3
+STRAY_CHECKS = 3
 """How often in a row the others must be seen in a cluster without this founder.
 
 After that, its data is given up, and it joins their cluster.
@@ -53,7 +53,7 @@ TAIL_BYTES = 1 << 16
 
 # The shell becomes etcd. Its child ends the process group when the pipe from the server closes,
 # which it also does when the server is killed. On Windows a job object does that.
-_WITH_US = 'exec 3<&0; (read _ <&3; kill -s KILL 0) & exec "$@" </dev/null 3<&-'
+_END_WITH_SERVER = 'exec 3<&0; (read _ <&3; kill -s KILL 0) & exec "$@" </dev/null 3<&-'
 
 # etcd would take them for its own: systemd's socket, its settings, a proxy for its peers.
 _is_withheld = re.compile(
@@ -96,7 +96,7 @@ class OwnMember:
         # Under another name the machine is a new member.
         self._data = self._folder / f"{self._own.name}-{self._own.port}"
         # This file exists from the member's start as a founder until it has been part of a quorum.
-        self._unproven = self._data.with_name(f"{self._data.name}.new")
+        self._founding_file = self._data.with_name(f"{self._data.name}.new")
         self._others = [each.url() for each in self._members if each != self._own]
         self._log = settings.state_dir / "etcd.log"
         self._process: subprocess.Popen[bytes] | None = None
@@ -108,14 +108,14 @@ class OwnMember:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Start it, start it again whenever it ends, and stop it when the block is left."""
-        keeper = asyncio.create_task(self._keep())
+        keeper = asyncio.create_task(self._keep_running())
         try:
             yield
         finally:
             await end_task(keeper)
             await self._stop()
 
-    async def _keep(self) -> None:
+    async def _keep_running(self) -> None:
         """Start the member again whenever it ends, with growing pauses, and warn of the cause."""
         pause_s = POLL_S
         while True:
@@ -136,12 +136,12 @@ class OwnMember:
     async def _run_once(self) -> str:
         """Run the member until it ends, and return why it has ended, in words."""
         await self._check_version()
-        command = self._configure(joins=await self._take_place())
+        command = self._configure(joins=await self._prepare_join())
         process, offset = self._start(command)
         log.info("Started %s as process %d. Its log: %s", self._program, process.pid, self._log)
         look_at = clock.elapsed_s() + SETTLED_S
         looked_to = offset
-        proof = asyncio.create_task(self._prove())
+        checking = asyncio.create_task(self._check_founding())
         try:
             while process.poll() is None and not self._is_stray:
                 await asyncio.sleep(POLL_S)
@@ -155,7 +155,7 @@ class OwnMember:
                             offset = 0
                             looked_to = 0
         finally:
-            await end_task(proof)
+            await end_task(checking)
         await self._stop()
         if self._is_stray:
             return "had begun a new cluster, but the others already have one."
@@ -172,38 +172,40 @@ class OwnMember:
                 own = await asyncio.to_thread(versions.program_version, self._program)
                 versions.check_fit(own, running)
 
-    async def _prove(self) -> None:
+    async def _check_founding(self) -> None:
         """Find out whether this member was right to start as a founder.
 
         If the other two already run a cluster that does not wait for this founder, etcd would try
         for ever to reach a quorum. This sets ``_is_stray`` then, so that the member is stopped and
         joins their cluster instead.
         """
-        if not self._unproven.exists():
+        if not self._founding_file.exists():
             return
         etcd = Etcd(self._others, "", timeout_s=ASK_S, tls=self._files.etcd_tls)
-        doubts = 0
+        stray_checks = 0
         try:
-            while doubts < DOUBTS:
+            while stray_checks < STRAY_CHECKS:
                 await asyncio.sleep(1)
                 urls = (self._own.url(), *self._others)
                 # A member answers only when it has been part of a quorum.
                 own, *others = await asyncio.gather(*(_list_members(etcd, url) for url in urls))
                 if own:
-                    self._unproven.unlink(missing_ok=True)
+                    self._founding_file.unlink(missing_ok=True)
                     return
-                is_left_out = all(each and not _is_founder(self._find(each)) for each in others)
-                doubts = doubts + 1 if is_left_out else 0
+                is_left_out = all(
+                    each and not _is_founder(self._own_entry(each)) for each in others
+                )
+                stray_checks = stray_checks + 1 if is_left_out else 0
             self._is_stray = True
         finally:
             await etcd.close()
 
-    def _find(self, listed: list[Json]) -> Json:
+    def _own_entry(self, listed: list[Json]) -> Json:
         """Return this machine's entry in a list of members; empty if it has none."""
         own_urls = [self._own.url(for_peers=True)]
         return next((each for each in listed if each["peerURLs"] == own_urls), {})
 
-    async def _take_place(self) -> bool:
+    async def _prepare_join(self) -> bool:
         """Return whether this member must join a running cluster, and prepare that if so.
 
         It joins if it has no usable data and the others have run without it. Its old entry is then
@@ -216,16 +218,16 @@ class OwnMember:
         etcd = Etcd(self._others, "", timeout_s=ASK_S, tls=self._files.etcd_tls)
         try:
             lists = await asyncio.gather(*(_list_members(etcd, url) for url in self._others))
-            place = self._find(listed := max(lists, key=len))
+            place = self._own_entry(listed := max(lists, key=len))
             # It does not join if nobody answers, or if the others still wait for it as a founder.
             # Nor does it if it has data but no entry: another machine has replaced it, and must not
             # be pushed out.
             if not listed or _is_founder(place) or (has_data and not place):
                 if not has_data:
                     make_private_directory(self._folder)
-                    self._unproven.touch()
+                    self._founding_file.touch()
                 return False
-            await make_room(etcd, self._own, self._members, log.info)
+            await replace_lost_member(etcd, self._own, self._members, log.info)
         except ConfigError:
             raise
         except PalError as error:
@@ -233,7 +235,7 @@ class OwnMember:
         finally:
             await etcd.close()
         shutil.rmtree(self._data, ignore_errors=True)
-        self._unproven.unlink(missing_ok=True)
+        self._founding_file.unlink(missing_ok=True)
         return True
 
     def _configure(self, *, joins: bool) -> list[str]:
@@ -256,7 +258,11 @@ class OwnMember:
         if not file.exists() or file.read_bytes() != text:
             file.write_bytes(text)
         command = [str(self._program), "--config-file", str(file)]
-        return command if sys.platform == "win32" else ["/bin/sh", "-c", _WITH_US, "sh", *command]
+        return (
+            command
+            if sys.platform == "win32"
+            else ["/bin/sh", "-c", _END_WITH_SERVER, "sh", *command]
+        )
 
     def _start(self, command: list[str]) -> tuple[subprocess.Popen[bytes], int]:
         """Return the process, and where its part of the log begins."""

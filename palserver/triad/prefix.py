@@ -18,8 +18,8 @@ from typing import NamedTuple
 from palserver import clock
 from palserver.state.json_file import write_json
 from palserver.triad.etcd import PERMISSION_DENIED, Etcd, EtcdError
-from palserver.triad.head import MARK, META
-from palserver.triad.replica import head_of
+from palserver.triad.lineage import LAST_WRITE, META
+from palserver.triad.replica import lineage_of
 from palserver.triad.roster import Presence, Roster
 from palserver.triad.session import SERVERS
 
@@ -50,7 +50,7 @@ class Evidence(NamedTuple):
     term: int = 0
 
 
-class Prefix:
+class PrefixFinder:
     """Finds the triad's folder in etcd, and remembers it in ``prefix.json``.
 
     A remembered folder becomes the prefix of ``etcd`` at once. Coroutines raise EtcdError.
@@ -98,7 +98,7 @@ class Prefix:
 
     async def note(self, roster: Roster) -> None:
         """Remember the prefix once another server of this triad has been seen there."""
-        if not roster.peers or roster.is_intruder:
+        if not roster.peers or roster.has_foreign_table:
             return
         self._has_met = True
         members = {"version": VERSION, "prefix": self._etcd.prefix, "servers": roster.own.servers}
@@ -128,8 +128,8 @@ class Prefix:
         """Read a folder, and return the signs that it is this triad's."""
         etcd = self._etcd.below(folder)
         try:
-            entries = etcd.entries(await etcd.read(*map(etcd.keys, (SERVERS, MARK, META))))
-            head = head_of(entries)
+            entries = etcd.entries(await etcd.read(*map(etcd.keys, (SERVERS, LAST_WRITE, META))))
+            lineage = lineage_of(entries)
             present = [
                 Presence.decode(e.value) for k, e in entries.items() if k.startswith(SERVERS)
             ]
@@ -141,11 +141,11 @@ class Prefix:
             return Evidence()
         others = {each.server: each for each in present if each.server != own.server}
         peers = len(Roster(own=own, others=others).peers)
-        has_table = not {*head.meta.servers}.isdisjoint(own.servers)
-        has_own_table = has_table and head.meta.cluster == cluster
+        has_table = not {*lineage.meta.servers}.isdisjoint(own.servers)
+        has_own_table = has_table and lineage.meta.cluster == cluster
         if not (has_own_table or folder in self._by_vendor):
             # The triad of another vendor may have run on these machines, and without ports on its
             # SERVER lines it may still. Only servers that run on this triad's ports prove more.
             has_ports = not all(each.startswith("0@") for each in own.servers)
             return Evidence(peers=peers * has_ports)
-        return Evidence(peers, has_own_table, has_table, head.mark.term * has_table)
+        return Evidence(peers, has_own_table, has_table, lineage.last_write.term * has_table)

@@ -17,9 +17,16 @@ from operator import attrgetter
 from palserver import clock
 from palserver.model.seats import Record, Version
 from palserver.triad.etcd import OUT_OF_RANGE, Entry, Etcd, EtcdError, Json, revision_of
-from palserver.triad.head import HISTORY_TERMS, MARK, META, SIZE, TABLE, Head, Mark
+from palserver.triad.lineage import HISTORY_TERMS, LAST_WRITE, META, SIZE, TABLE, Lineage, WriteId
 from palserver.triad.local_copy import LocalCopy
-from palserver.triad.rows import Rows, StoredTable, merging, replacing, split_records, split_rows
+from palserver.triad.rows import (
+    Rows,
+    StoredTable,
+    changes_to_merge,
+    changes_to_replace,
+    split_records,
+    split_rows,
+)
 
 
 class Replica:
@@ -47,17 +54,17 @@ class Replica:
         self.stored: StoredTable | None = None
 
     @property
-    def head(self) -> Head:
+    def lineage(self) -> Lineage:
         """Which writes this replica has."""
-        return self._copy.head
+        return self._copy.lineage
 
     def apply(self, rows: Rows) -> None:
         """Apply rows that etcd has stored. If that fails halfway, ``stored`` stays None."""
         stored, self.stored = self.stored, None
-        mark = self.head.updated(rows).mark
+        write_id = self.lineage.updated(rows).last_write
         if stored is not None:
             now = clock.elapsed_s()
-            stored.read(rows, Version(mark.term, mark.op), now)
+            stored.read(rows, Version(write_id.term, write_id.op), now)
             stored.table.forget_dead(before=now - self._dead_s)
             self._copy.update(rows)
             self.stored = stored
@@ -72,7 +79,7 @@ class Replica:
             on_progress()
             async with aclosing(self._etcd.watch(TABLE, self._revision)) as changes:
                 async for entries in changes:
-                    if not _continues(self.head, entries):
+                    if not _continues(self.lineage, entries):
                         self.stored = None
                         return
                     self.apply({each.key: each.value or None for each in entries})
@@ -89,12 +96,14 @@ class Replica:
         etcd = self._etcd
         for revision in (0, self._revision) if self.stored else ():
             try:
-                answer = await etcd.call("kv/range", {**etcd.keys(MARK), "revision": revision})
+                answer = await etcd.call(
+                    "kv/range", {**etcd.keys(LAST_WRITE), "revision": revision}
+                )
             except EtcdError as error:
                 if error.code != OUT_OF_RANGE:
                     raise
                 break
-            if head_of(etcd.entries(answer)).mark == self.head.mark:
+            if lineage_of(etcd.entries(answer)).last_write == self.lineage.last_write:
                 self._revision = revision or revision_of(answer)
                 return True
         self.stored = None
@@ -107,8 +116,8 @@ class Replica:
         grants, and a repair needs it.
         """
         etcd = self._etcd
-        head = head_of(etcd.entries(await etcd.read(etcd.keys(MARK), etcd.keys(META))))
-        if not head.contains(self.head.mark):
+        lineage = lineage_of(etcd.entries(await etcd.read(etcd.keys(LAST_WRITE), etcd.keys(META))))
+        if not lineage.contains(self.lineage.last_write):
             return False
         stored = StoredTable()
         rows: Rows = {}
@@ -118,7 +127,7 @@ class Replica:
             stored.read(values, Version(0, 0), clock.elapsed_s())
             rows.update(values)
         # Checked again, since etcd may have been restored between the two reads.
-        if not Head().updated(rows).contains(self.head.mark):
+        if not Lineage().updated(rows).contains(self.lineage.last_write):
             return False
         self._copy.replace(rows)
         self.stored = stored
@@ -134,12 +143,12 @@ class Replica:
                 raise EtcdError("the table must be loaded again")
             try:
                 for part in split_records(records):
-                    last = self.head.mark
+                    last = self.lineage.last_write
                     now = clock.elapsed_s()
-                    mark = last._replace(writes=last.writes + 1, op=part[-1].version.op)
-                    rows = stored.write(part, mark, now, dead_s=self._dead_s)
+                    write_id = last._replace(writes=last.writes + 1, op=part[-1].version.op)
+                    rows = stored.write(part, write_id, now, dead_s=self._dead_s)
                     stored.table.forget_dead(before=now - self._dead_s)
-                    rows[MARK] = mark.encode()
+                    rows[LAST_WRITE] = write_id.encode()
                     rows[SIZE] = b"%d" % len(rows)
                     await self._commit(rows, last, fence)
                     self._copy.update(rows)
@@ -149,7 +158,7 @@ class Replica:
                 self.stored = None
                 raise
 
-    def expect_repair(self, found: Mark, token: str) -> None:
+    def expect_repair(self, found: WriteId, token: str) -> None:
         """Remember the token of an election for a repair. ``found`` is etcd's last write.
 
         Call it before the election is sent, since etcd may store it without an answer.
@@ -157,7 +166,7 @@ class Replica:
         if self._is_ahead_of(found):
             self._repairs.append(token)
 
-    def _is_ahead_of(self, found: Mark) -> bool:
+    def _is_ahead_of(self, found: WriteId) -> bool:
         """Whether the local copy has all that etcd has, so that it can replace etcd's table.
 
         A merge would keep the seats that were returned since etcd's snapshot, and borrowed ones
@@ -169,9 +178,9 @@ class Replica:
 
         That write is only this server's own attempt, so the copy is still ahead.
         """
-        return self.head.contains(found) or found.token in self._repairs
+        return self.lineage.contains(found) or found.token in self._repairs
 
-    async def repair(self, found: Mark, head: Head, fence: Json) -> None:
+    async def repair(self, found: WriteId, lineage: Lineage, fence: Json) -> None:
         """Give etcd the seats that only the local copy has.
 
         The copy replaces an older state of the same table. If each has writes that the other lacks,
@@ -179,26 +188,32 @@ class Replica:
 
         Args:
             found: etcd's last write before this server was elected for the repair.
-            head: What that election has stored.
+            lineage: What that election has stored.
             fence: The condition that this server still has the master key.
         """
         self.stored = None
         stored: dict[str, bytes] = {}
         async for _, page in self._etcd.pages(TABLE):
             stored |= _values(page)
-        is_foreign = head.meta.cluster != self.head.meta.cluster
-        plan = replacing if self._is_ahead_of(found) else partial(merging, is_foreign=is_foreign)
-        last = head.mark
+        is_foreign = lineage.meta.cluster != self.lineage.meta.cluster
+        plan = (
+            changes_to_replace
+            if self._is_ahead_of(found)
+            else partial(changes_to_merge, is_foreign=is_foreign)
+        )
+        last = lineage.last_write
         for rows in split_rows(await asyncio.to_thread(plan, stored, self._copy.rows())):
-            mark = last._replace(writes=last.writes + 1, is_repair=True)
-            await self._commit(rows | {MARK: mark.encode()}, last, fence)
-            last = mark
+            write_id = last._replace(writes=last.writes + 1, is_repair=True)
+            await self._commit(rows | {LAST_WRITE: write_id.encode()}, last, fence)
+            last = write_id
         # Only this last write says that etcd contains the copy. Until then the server goes on
         # announcing that etcd lacks writes, so nobody serves from a half repaired table.
-        end = Head(last._replace(writes=last.writes + 1), head.merged(self.head, clock.wall_s()))
+        end = Lineage(
+            last._replace(writes=last.writes + 1), lineage.merged(self.lineage, clock.wall_s())
+        )
         await self._commit(end.rows(), last, fence)
 
-    async def _commit(self, rows: Rows, last: Mark, fence: Json) -> None:
+    async def _commit(self, rows: Rows, last: WriteId, fence: Json) -> None:
         """Write rows in one transaction, if ``fence`` holds and ``last`` is still the last write.
 
         The fence stops a deposed master:
@@ -214,17 +229,20 @@ class Replica:
         etcd = self._etcd
         answer = await etcd.transact(
             [etcd.put(key, value) for key, value in rows.items()],
-            when=[fence, etcd.equals(MARK, last.encode())],
-            otherwise=[etcd.get(MARK)],
+            when=[fence, etcd.equals(LAST_WRITE, last.encode())],
+            otherwise=[etcd.get(LAST_WRITE)],
         )
         # If the request was sent twice, the second one fails and finds the id that the first one
         # has written. That is a success.
-        if not answer.get("succeeded") and _values(etcd.entries(answer)).get(MARK) != rows[MARK]:
+        if (
+            not answer.get("succeeded")
+            and _values(etcd.entries(answer)).get(LAST_WRITE) != rows[LAST_WRITE]
+        ):
             raise EtcdError("this server is no longer the master")
         self._revision = revision_of(answer)
 
 
-def _continues(head: Head, changes: Sequence[Entry]) -> bool:
+def _continues(lineage: Lineage, changes: Sequence[Entry]) -> bool:
     """Whether these are all changes since ``lineage``, and none is part of a repair.
 
     etcd before 3.4.36 and 3.5.18 can drop events of a watch: whole writes, or some of their rows. A
@@ -233,17 +251,17 @@ def _continues(head: Head, changes: Sequence[Entry]) -> bool:
     """
     for _, entries in groupby(changes, attrgetter("changed")):
         rows = {each.key: each.value for each in entries}
-        last = head
-        head = head.updated(rows)
+        last = lineage
+        lineage = lineage.updated(rows)
         is_whole = SIZE not in rows or rows[SIZE] == b"%d" % (len(rows) - 1)
-        if head.mark.is_repair or not (is_whole and head.follows(last)):
+        if lineage.last_write.is_repair or not (is_whole and lineage.follows(last)):
             return False
     return True
 
 
-def head_of(entries: Mapping[str, Entry]) -> Head:
+def lineage_of(entries: Mapping[str, Entry]) -> Lineage:
     """Return the lineage that is stored in these keys of etcd."""
-    return Head().updated(_values(entries))
+    return Lineage().updated(_values(entries))
 
 
 def _values(entries: Mapping[str, Entry]) -> dict[str, bytes]:

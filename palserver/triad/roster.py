@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass, field, fields
 
 from palserver.model.digests import PARTS, differing_parts, have_other_keys
 from palserver.model.roles import Role
-from palserver.triad.head import Head
+from palserver.triad.lineage import Lineage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,7 +75,7 @@ class Roster:
     others: Mapping[str, Presence] = field(default_factory=dict)
     master: str = ""
     joined: Collection[str] = ()
-    head: Head = field(default_factory=Head)
+    lineage: Lineage = field(default_factory=Lineage)
 
     @property
     def peers(self) -> list[Presence]:
@@ -95,7 +95,7 @@ class Roster:
     @property
     def awaited(self) -> list[str]:
         """The servers whose seats a new triad must have before it elects its first master."""
-        if self.head.mark.token or self.repairer:
+        if self.lineage.last_write.token or self.repairer:
             return []
         awaits = {server for each in (self.own, *self.peers) for server in each.awaits}
         return [each for each in self.own.servers if each in awaits]
@@ -136,7 +136,7 @@ class Roster:
         return list(Role)[self.order.index(self.own.server)]
 
     @property
-    def is_intruder(self) -> bool:
+    def has_foreign_table(self) -> bool:
         """Whether the table in etcd belongs to another triad, with no server of this license.
 
         That happens if two triads are given the same prefix. This server must then neither serve
@@ -145,7 +145,7 @@ class Roster:
         A triad whose ports have all changed looks the same. It is recognized by the usage history
         of a server that has been the table's master, unless a server with an old line still runs.
         """
-        meta = self.head.meta
+        meta = self.lineage.meta
         owners = {*meta.servers}
         if not owners or not owners.isdisjoint(self.own.servers):
             return False
@@ -168,7 +168,7 @@ class Roster:
 
         The tertiary never serves. But it may have the latest copy, and then it repairs.
         """
-        if self.is_intruder or self.is_outsider:
+        if self.has_foreign_table or self.is_outsider:
             return False
         if self.repairer:
             return self.repairer == self.own.server
@@ -189,7 +189,7 @@ class Roster:
 
     def differences(self) -> Iterator[str]:
         """Yield a warning for each difference between this server's files and those of others."""
-        if self.is_intruder:
+        if self.has_foreign_table:
             yield "Another triad uses the same keys in etcd. Give this one its own --etcd-prefix."
         elif self.is_outsider:
             yield "The servers that run have licenses with other SERVER lines. This one waits."
@@ -197,7 +197,7 @@ class Roster:
             yield "License File SERVER line order mismatch. Using alphabetical order."
         for other in self.others.values():
             if {*other.servers}.isdisjoint(self.own.servers):
-                if not (self.is_intruder or self.is_outsider):
+                if not (self.has_foreign_table or self.is_outsider):
                     yield f"{other.name} of another triad needs its own --etcd-prefix."
             elif parts := self._differing_parts(other):
                 what = " and ".join(PARTS[part] for part in parts)

@@ -25,7 +25,7 @@ from palserver.model.seats import (
     grant_of,
     has_borrowed,
 )
-from palserver.triad.head import TABLE, Mark
+from palserver.triad.lineage import TABLE, WriteId
 
 HELD = TABLE + "held/"
 DEAD = TABLE + "dead/"
@@ -78,7 +78,9 @@ class StoredTable:
         freed = [seat for seat in freed if (seat.feature, seat.index) not in kept]
         self.table.apply([*freed, *held, *dead], now)
 
-    def write(self, records: Sequence[Record], mark: Mark, now: float, *, dead_s: float) -> Rows:
+    def write(
+        self, records: Sequence[Record], write_id: WriteId, now: float, *, dead_s: float
+    ) -> Rows:
         """Apply records, and return the rows that change. Dead ids are kept for ``dead_s``."""
         changed: dict[str, None] = {}
         dead = []
@@ -103,7 +105,7 @@ class StoredTable:
                     break
                 rows[key] = None
                 self._count_dead(key, 0, now)
-            key = f"{DEAD}{mark.term:010}-{mark.writes:012}"
+            key = f"{DEAD}{write_id.term:010}-{write_id.writes:012}"
             rows[key] = to_json(dead).encode()
             self._count_dead(key, len(dead), now)
         return rows
@@ -166,13 +168,13 @@ def split_rows(rows: Rows) -> Iterator[Rows]:
     yield part
 
 
-def replacing(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Rows:
+def changes_to_replace(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Rows:
     """Return the changes that make the rows ``stored`` in etcd equal to a later ``copy``."""
     keys = [key for key in {**stored, **copy} if key.startswith((HELD, DEAD))]
     return {key: copy.get(key) for key in keys if copy.get(key) != stored.get(key)}
 
 
-def merging(
+def changes_to_merge(
     stored: Mapping[str, bytes], copy: Mapping[str, bytes], *, is_foreign: bool = False
 ) -> Rows:
     """Return the changes that add a ``copy`` to etcd, if each has writes that the other lacks.

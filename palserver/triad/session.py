@@ -12,8 +12,8 @@ from typing import NamedTuple
 from palserver import clock
 from palserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER
 from palserver.triad.etcd import Entry, Etcd, Json, raft_term_of, revision_of
-from palserver.triad.head import MARK, META, Head
-from palserver.triad.replica import head_of
+from palserver.triad.lineage import LAST_WRITE, META, Lineage
+from palserver.triad.replica import lineage_of
 from palserver.triad.roster import Presence, Roster
 
 LIVE = "live/"
@@ -31,7 +31,7 @@ MASTER = LIVE + "master"
 RELEASED = LIVE + "released"
 """Has the election token of the last master, once that has said that it serves no more."""
 
-REVIVED = LIVE + "revived"
+LATE_RENEWAL = LIVE + "revived"
 """Is written by a master that has renewed its lease in what may have been the last second."""
 
 
@@ -49,7 +49,7 @@ class LastSecond(NamedTuple):
     """
 
     token: str = ""
-    revived: int = 0
+    late_renewal: int = 0
     asked_at: float = LONG_AGO
     ends_by: float = NEVER
 
@@ -131,13 +131,13 @@ class Session:
         # The write to `LATE_RENEWAL` voids the note of step 1.
         is_late = clock.elapsed_s() > self.renewed_at + LEASE_SHARE * (self.lease_s - 1)
         if is_late and self.holds_key and may_write:
-            await self._etcd.transact([self._etcd.put(REVIVED, b"1")])
+            await self._etcd.transact([self._etcd.put(LATE_RENEWAL, b"1")])
         self._renewal = sent_at, raft_term_of(answer)
 
     async def read(self, own: Presence) -> Roster:
         """Return who is present, and the table's lineage, as a quorum of etcd confirms them."""
         etcd = self._etcd
-        answer = await etcd.read(*map(etcd.keys, (LIVE, MARK, META)))
+        answer = await etcd.read(*map(etcd.keys, (LIVE, LAST_WRITE, META)))
         entries = etcd.entries(answer)
         self.revision = revision_of(answer)
         # etcd renews a lease in the memory of its leader, without a quorum. A leader that was
@@ -150,19 +150,19 @@ class Session:
         present = [
             Presence.decode(e.value) for key, e in entries.items() if key.startswith(SERVERS)
         ]
-        head = head_of(entries)
+        lineage = lineage_of(entries)
         # Two reads can both find no master key, although a whole term has passed between them. The
         # master of that term may still serve, so a new token begins the wait anew.
-        since = self._vacant_since if head.mark.token == self._read_token else NEVER
+        since = self._vacant_since if lineage.last_write.token == self._read_token else NEVER
         self._vacant_since = NEVER if MASTER in entries else min(since, clock.elapsed_s())
         self.entries = entries
-        self._read_token = head.mark.token
+        self._read_token = lineage.last_write.token
         return Roster(
             own=own,
             others={each.server: each for each in present if each.server != own.server},
             master=entries[MASTER].value.decode() if MASTER in entries else "",
             joined={key.removeprefix(JOINED) for key in entries if key.startswith(JOINED)},
-            head=head,
+            lineage=lineage,
         )
 
     async def announce(self, own: Presence) -> None:
@@ -203,12 +203,12 @@ class Session:
         if int(answer.get("TTL", 0)) > 0:
             self._last_second = LastSecond()
         elif not (is_same and seen.token == token):
-            self._last_second = LastSecond(token, self._revived, asked_at, now + 1)
+            self._last_second = LastSecond(token, self._late_renewal, asked_at, now + 1)
 
     @property
-    def _revived(self) -> int:
+    def _late_renewal(self) -> int:
         """The revision of the last write to `LATE_RENEWAL`; 0 without one."""
-        return self.entries[REVIVED].changed if REVIVED in self.entries else 0
+        return self.entries[LATE_RENEWAL].changed if LATE_RENEWAL in self.entries else 0
 
     def is_vacant(self, token: str) -> bool:
         """Whether the master with this token has lost its key, and has surely stopped serving."""
@@ -234,7 +234,11 @@ class Session:
         if token in {"", self.token, self.released}:
             return LONG_AGO
         seen = self._last_second
-        ends_by = seen.ends_by if (seen.token, seen.revived) == (token, self._revived) else NEVER
+        ends_by = (
+            seen.ends_by
+            if (seen.token, seen.late_renewal) == (token, self._late_renewal)
+            else NEVER
+        )
         return min(ends_by, self._vacant_since + self.lease_s)
 
     @property
@@ -242,7 +246,7 @@ class Session:
         """The value of `RELEASED` at the last read."""
         return self.entries[RELEASED].value.decode() if RELEASED in self.entries else ""
 
-    async def elect(self, server: str, found: Head, head: Head) -> bool:
+    async def elect(self, server: str, found: Lineage, lineage: Lineage) -> bool:
         """Take or keep the master key, and store the start of a term. Return whether that worked.
 
         etcd does both only if the master key and the last write are still those that this server
@@ -250,19 +254,19 @@ class Session:
         grant that it has not seen.
         """
         etcd = self._etcd
-        reads = [etcd.get(LIVE), etcd.get(MARK)]
-        writes = [etcd.put(key, value) for key, value in head.rows().items()]
-        self.token = head.mark.token
+        reads = [etcd.get(LIVE), etcd.get(LAST_WRITE)]
+        writes = [etcd.put(key, value) for key, value in lineage.rows().items()]
+        self.token = lineage.last_write.token
         answer = await etcd.transact(
             [etcd.put(MASTER, server.encode(), self.lease), *writes, *reads],
-            when=[self.fence(), etcd.equals(MARK, found.mark.encode())],
+            when=[self.fence(), etcd.equals(LAST_WRITE, found.last_write.encode())],
             otherwise=reads,
         )
         self.entries = etcd.entries(answer)
         self._vacant_since = NEVER
         # Not by etcd's "succeeded": a request that was sent twice fails the second time, although
         # this server has won.
-        return self.holds_key and head_of(self.entries).mark == head.mark
+        return self.holds_key and lineage_of(self.entries).last_write == lineage.last_write
 
     async def release(self) -> None:
         """Give up the master key, and let the next master begin without a wait.

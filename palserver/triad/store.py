@@ -21,21 +21,21 @@ from palserver.model.roles import Role
 from palserver.model.seats import Record, SeatRecord
 from palserver.model.timing import NEVER
 from palserver.store.base import StoreError, Term, View
+from palserver.triad.absent_servers import AbsentServers
 from palserver.triad.alerts import growth_alerts, repair_alerts, waiting_cause
+from palserver.triad.background_loop import BackgroundLoop
 from palserver.triad.clocks import Clocks
 from palserver.triad.election import Election
 from palserver.triad.etcd import Etcd, EtcdError
-from palserver.triad.head import Head, Mark
 from palserver.triad.health import Health
+from palserver.triad.lineage import Lineage, WriteId
 from palserver.triad.local_copy import LocalCopy
-from palserver.triad.lookout import Lookout
 from palserver.triad.member_config import new_leader_s
-from palserver.triad.prefix import Prefix
+from palserver.triad.prefix import PrefixFinder
 from palserver.triad.replica import Replica
 from palserver.triad.roster import Presence, Roster
 from palserver.triad.session import LIVE, Session
-from palserver.triad.snapshots import RefusedMaster
-from palserver.triad.watches import Watch
+from palserver.triad.snapshot_reset import SnapshotResetDetector
 
 ROUND_LIMIT_S = 0.75
 """The longest time between two rounds.
@@ -43,7 +43,7 @@ ROUND_LIMIT_S = 0.75
 It is below a second, so that a standby sees the last second of the master's lease.
 """
 
-LOOK_S = 3.0
+ASK_ABSENT_S = 3.0
 """The pause before absent servers are asked for their status again."""
 
 
@@ -69,28 +69,28 @@ class EtcdStore:
         self.lease_s = lease_s
         self.etcd = etcd
         self.session = Session(etcd)
-        self.lookout = Lookout()
+        self.absent_servers = AbsentServers()
         self.clocks = Clocks(etcd, self.session)
-        self.prefix: Prefix | None = None
+        self.prefix: PrefixFinder | None = None
         self.names: dict[str, str] = {}
         self._copy = copy
         self._health = Health(etcd)
         self._replica = Replica(etcd, copy, dead_s)
-        self._refused = RefusedMaster(copy.head)
+        self._snapshot_reset = SnapshotResetDetector(copy.lineage)
         self._wake = asyncio.Event()
-        self._table_watch = Watch(lambda: self._replica.follow(self._note_progress))
-        self._roster_watch = Watch(self._watch_roster)
-        self._health_watch = Watch(self._check_health)
-        self._absence_watch = Watch(self._look_out)
+        self._table_watch = BackgroundLoop(lambda: self._replica.follow(self._note_progress))
+        self._roster_watch = BackgroundLoop(self._watch_roster)
+        self._health_loop = BackgroundLoop(self._check_health)
+        self._absence_loop = BackgroundLoop(self._ask_absent_servers)
         self._watched_url = etcd.url
         # The replica's last write, and since when the replica has been stuck there behind etcd.
-        self._behind = Mark(), NEVER
+        self._stuck_at = WriteId(), NEVER
         self._joined_as = own.server, lease_s
         self._election = Election(
             session=self.session,
             replica=self._replica,
             health=self._health,
-            lookout=self.lookout,
+            absent_servers=self.absent_servers,
             table_watch=self._table_watch,
             wake=self.wake,
             roster=Roster(own=own),
@@ -146,7 +146,7 @@ class EtcdStore:
     def note_search(self, call: ClientCall) -> None:
         """Note a client's search for the master, which may show a reset to snapshots."""
         if self.view().master:
-            self._refused.note(call, self.roster.head, is_master=self.is_master())
+            self._snapshot_reset.note(call, self.roster.lineage, is_master=self.is_master())
 
     def view(self) -> View:
         """See `Store`. The quorum ends with the lease, even while a round still waits for etcd."""
@@ -160,7 +160,7 @@ class EtcdStore:
         self._election.close()
         with suppress(EtcdError):
             await self.session.leave()
-        for watch in self._table_watch, self._roster_watch, self._health_watch, self._absence_watch:
+        for watch in self._table_watch, self._roster_watch, self._health_loop, self._absence_loop:
             await watch.stop()
         await self.etcd.close()
         self._copy.close()
@@ -200,13 +200,13 @@ class EtcdStore:
 
     def _next_round_at(self, last_began: float) -> float:
         """Return when the lease is to be renewed or a master may be elected, whichever is first."""
-        vacant_at = self.session.vacant_at(self.roster.head.mark.token)
+        vacant_at = self.session.vacant_at(self.roster.lineage.last_write.token)
         renew_at = self.session.renewed_at + self._round_s
         return min(renew_at, vacant_at) if vacant_at > last_began else renew_at
 
     async def _round(self) -> None:
         session = self.session
-        self._health_watch.ensure()
+        self._health_loop.ensure_running()
         if self.prefix:
             await self._follow_prefix(self.prefix)
         # A reread has changed the SERVER line or the length of the lease, so the server joins anew.
@@ -218,17 +218,17 @@ class EtcdStore:
         if not session.lease or clock.elapsed_s() >= session.renewed_at + self._round_s / 2:
             await session.renew(self.lease_s, may_write=not self._health.is_full)
         await self._read()
-        await self._keep_watches()
+        await self._keep_loops_running()
         if not self._health.is_full:
             await session.announce(self.roster.own)
         await self._election.act()
         if not self._health.is_full:
             await self.clocks.tell(self.own.server)
 
-    async def _follow_prefix(self, prefix: Prefix) -> None:
+    async def _follow_prefix(self, prefix: PrefixFinder) -> None:
         """Move to another folder of etcd, if the triad turns out to be there."""
         await prefix.note(self.roster)
-        found = await prefix.find(self.own, self._replica.head.meta.cluster)
+        found = await prefix.find(self.own, self._replica.lineage.meta.cluster)
         if found != self.etcd.prefix:
             await self.session.leave()
             await self._roster_watch.stop()
@@ -239,43 +239,43 @@ class EtcdStore:
         """Read the roster, and extend or end the term."""
         # The replica's last write is taken before the read. Its watch may bring a newer one while
         # the answer is on its way, and etcd would then seem to have lost that write.
-        known = self._replica.head.mark
+        known = self._replica.lineage.last_write
         asked_at = clock.elapsed_s()
         roster = await self.session.read(self.own)
         self._health.note_answer(clock.elapsed_s() - asked_at)
         self.clocks.note(asked_at)
-        brings = [] if roster.head.contains(known) else [known.term, known.writes]
+        brings = [] if roster.lineage.contains(known) else [known.term, known.writes]
         is_ready = self._replica.stored is not None and not brings
-        awaits = [] if roster.head.mark.token else sorted(self.lookout.with_table)
+        awaits = [] if roster.lineage.last_write.token else sorted(self.absent_servers.with_table)
         own = replace(roster.own, is_ready=is_ready, brings=brings, awaits=awaits)
-        self._election.follow(replace(roster, own=own))
+        self._election.update_term(replace(roster, own=own))
         self._publish()
         self.on_read()
 
-    # --- watches ----------------------------------------------------------------------------------
+    # --- background loops -------------------------------------------------------------------------
 
-    async def _keep_watches(self) -> None:
+    async def _keep_loops_running(self) -> None:
         """Keep the background loops running, and restart a watch whose member seems to be lost.
 
         A frozen member of etcd leaves a watch open and silent. The signs are that another member
         now answers the requests, or that the replica stays behind the roster without moving.
         """
-        mark = self._replica.head.mark
+        write_id = self._replica.lineage.last_write
         now = clock.elapsed_s()
         has_moved, self._watched_url = self._watched_url != self.etcd.url, self.etcd.url
-        if mark == self.roster.head.mark or mark != self._behind[0]:
-            self._behind = mark, now
-        if has_moved or now > self._behind[1] + self.etcd.timeout_s:
-            self._behind = mark, now
+        if write_id == self.roster.lineage.last_write or write_id != self._stuck_at[0]:
+            self._stuck_at = write_id, now
+        if has_moved or now > self._stuck_at[1] + self.etcd.timeout_s:
+            self._stuck_at = write_id, now
             await self._roster_watch.stop()
             if self._replica.stored:
                 await self._table_watch.stop()
-        self._roster_watch.ensure()
-        self._absence_watch.ensure()
+        self._roster_watch.ensure_running()
+        self._absence_loop.ensure_running()
         # The table of another triad is not followed: its copy would later be taken for this triad's
         # own.
-        if self._election.is_standby and not self.roster.is_intruder:
-            self._table_watch.ensure()
+        if self._election.is_standby and not self.roster.has_foreign_table:
+            self._table_watch.ensure_running()
 
     async def _watch_roster(self) -> None:
         """Begin a round as soon as a server comes or goes, or another key below `LIVE` changes."""
@@ -288,9 +288,9 @@ class EtcdStore:
         await self._health.check(may_clean=self.session.holds_key or not self.view().master)
         self._publish()
 
-    async def _look_out(self) -> None:
-        await self.lookout.look(self.roster.absent)
-        await asyncio.sleep(LOOK_S)
+    async def _ask_absent_servers(self) -> None:
+        await self.absent_servers.ask(self.roster.absent)
+        await asyncio.sleep(ASK_ABSENT_S)
 
     def _note_progress(self) -> None:
         """Begin a round if the replica's progress may make this server ready, or a candidate."""
@@ -305,33 +305,37 @@ class EtcdStore:
 
     def _new_view(self) -> View:
         roster = self.roster
-        own_head = self._replica.head
+        own_lineage = self._replica.lineage
         # While etcd is empty or lacks writes, clients hear the cluster id and term of the copy.
-        head = own_head if roster.own.brings or not roster.head.mark.token else roster.head
+        lineage = (
+            own_lineage
+            if roster.own.brings or not roster.lineage.last_write.token
+            else roster.lineage
+        )
         is_current = clock.elapsed_s() < self._election.valid_until
         present = {roster.role_of(each.server) for each in roster.peers if is_current}
         master = roster.role_of(roster.master) if present and not roster.repairer else None
         return View(
-            cluster=head.meta.cluster or self._no_cluster,
-            term=head.mark.term,
+            cluster=lineage.meta.cluster or self._no_cluster,
+            term=lineage.last_write.term,
             master=None if master is Role.TERTIARY else master,
             quorum=bool(present),
-            cause=self._health.cause or waiting_cause(roster, self.names, self.lookout),
+            cause=self._health.cause or waiting_cause(roster, self.names, self.absent_servers),
             hears=tuple(role for role in Role if role in present),
             failover_s=max(self.lease_s, self.session.lease_s) + new_leader_s(self.lease_s),
             heartbeat_interval_s=(self.lease_s + 1) / 4,
-            alerts=self._alerts(head),
+            alerts=self._alerts(lineage),
             advice=tuple(self._health.advice()),
             has_other_keys=roster.has_other_keys,
         )
 
-    def _alerts(self, head: Head) -> tuple[Alert, ...]:
+    def _alerts(self, lineage: Lineage) -> tuple[Alert, ...]:
         roster = self.roster
         wall_s = clock.wall_s()
-        etcd = [*self._health.warnings(), *repair_alerts(roster, head.meta, wall_s)]
+        etcd = [*self._health.warnings(), *repair_alerts(roster, lineage.meta, wall_s)]
         triad = list(roster.differences())
-        triad += growth_alerts(roster, self.names, self.lookout, wall_s)
-        triad += self._refused.warnings()
+        triad += growth_alerts(roster, self.names, self.absent_servers, wall_s)
+        triad += self._snapshot_reset.warnings()
         if self.session.has_twin:
             triad.append("Another process runs with the same SERVER line. Stop one of them.")
         texts = {"etcd": etcd, "triad": triad, "store": filter(None, [self._copy.problem])}

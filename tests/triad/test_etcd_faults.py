@@ -9,7 +9,7 @@ import pytest
 
 from palserver.model.seats import DeadId, Version
 from palserver.triad.etcd import Etcd, EtcdError
-from palserver.triad.head import Head
+from palserver.triad.lineage import Lineage
 from palserver.triad.local_copy import LocalCopy
 from palserver.triad.replica import Replica
 from palserver.triad.rows import StoredTable
@@ -185,10 +185,10 @@ def test_etcd_refuses_the_write_of_a_deposed_master(etcd, tmp_path):
         session, replica = Session(client), Replica(client, copy, 60)
         try:
             await session.renew(60)
-            head = Head().elected(1, [], time.time(), Head().meta)
-            assert await session.elect("old", Head(), head)
+            lineage = Lineage().elected(1, [], time.time(), Lineage().meta)
+            assert await session.elect("old", Lineage(), lineage)
             replica.stored = StoredTable()
-            replica.apply(head.rows())
+            replica.apply(lineage.rows())
             await replica.write([DeadId(id="a", version=Version(1, 1))], session.fence())
             await client.transact([client.put(MASTER, None)])
             await client.transact([client.put(MASTER, b"new")])

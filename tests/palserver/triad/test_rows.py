@@ -16,10 +16,19 @@ from palserver.model.seats import (
     first_number,
 )
 from palserver.triad.etcd import Entry
-from palserver.triad.head import EARLIEST_S, HISTORY_TERMS, MARK, META, SIZE, Head, Mark, Meta
+from palserver.triad.lineage import (
+    EARLIEST_S,
+    HISTORY_TERMS,
+    LAST_WRITE,
+    META,
+    SIZE,
+    Lineage,
+    TableMeta,
+    WriteId,
+)
 from palserver.triad.local_copy import FILE, LocalCopy
 from palserver.triad.replica import _continues
-from palserver.triad.rows import StoredTable, merging, split_records
+from palserver.triad.rows import StoredTable, changes_to_merge, split_records
 
 
 def seat(index, op, holder=None, text="{}"):
@@ -32,7 +41,7 @@ def seat(index, op, holder=None, text="{}"):
 
 def rows_of(records, stored=None, number=1):
     """Return the rows of one write."""
-    return (stored or StoredTable()).write(records, Mark(1, number), 0.0, dead_s=60)
+    return (stored or StoredTable()).write(records, WriteId(1, number), 0.0, dead_s=60)
 
 
 def holders(stored):
@@ -78,28 +87,28 @@ def test_a_merge_counts_both_holders_of_a_seat():
     stored = rows_of([seat(0, 1, "a"), DeadId(id="d", version=FRESH)])
     copy = rows_of([seat(0, 1, "b"), seat(1, 2, "c"), seat(2, 3, "d")])
     merged = StoredTable()
-    merged.read(stored | merging(stored, copy), FRESH, 0.0)
+    merged.read(stored | changes_to_merge(stored, copy), FRESH, 0.0)
     assert holders(merged) == {0: "a", 1: "c", 2: "b"}
 
 
 def test_a_table_knows_the_writes_that_it_lacks():
     """Also after further terms; of very old ones it assumes that it has them."""
-    head = Head().elected(1, ["a"], 5.0, Meta())
-    first, lost = head.mark, Head(head.mark._replace(writes=1), head.meta)
-    head = head.elected(2, ["a"], 6.0, Meta())
-    assert (head.contains(first), head.contains(lost.mark)) == (True, False)
-    assert Head(head.mark, head.merged(lost, 7.0)).contains(lost.mark)
+    lineage = Lineage().elected(1, ["a"], 5.0, TableMeta())
+    first, lost = lineage.last_write, Lineage(lineage.last_write._replace(writes=1), lineage.meta)
+    lineage = lineage.elected(2, ["a"], 6.0, TableMeta())
+    assert (lineage.contains(first), lineage.contains(lost.last_write)) == (True, False)
+    assert Lineage(lineage.last_write, lineage.merged(lost, 7.0)).contains(lost.last_write)
     for term in range(3, 2 * HISTORY_TERMS):
-        head = head.elected(term, ["a"], 8.0, Meta())
-    assert head.contains(first)
-    assert len(head.meta.history) == HISTORY_TERMS
-    assert Head().updated(head.rows()) == head
+        lineage = lineage.elected(term, ["a"], 8.0, TableMeta())
+    assert lineage.contains(first)
+    assert len(lineage.meta.history) == HISTORY_TERMS
+    assert Lineage().updated(lineage.rows()) == lineage
 
 
 def test_a_later_schema_is_refused():
     """It would be misread."""
     with pytest.raises(ValueError, match="schema 2"):
-        Head().updated({META: b'{"schema": 2}'})
+        Lineage().updated({META: b'{"schema": 2}'})
 
 
 def test_a_damaged_or_full_copy_stops_nothing(tmp_path):
@@ -128,21 +137,25 @@ def changes_of(*writes):
 
 def test_a_standby_notices_each_event_that_its_watch_has_lost():
     """A whole write, also the last of a term; or one row of it."""
-    first = Head().elected(1, ["a"], 5.0, Meta())
+    first = Lineage().elected(1, ["a"], 5.0, TableMeta())
     writes = [
-        {f"table/held/{n}": b"[]", MARK: first.mark._replace(writes=n).encode(), SIZE: b"2"}
+        {
+            f"table/held/{n}": b"[]",
+            LAST_WRITE: first.last_write._replace(writes=n).encode(),
+            SIZE: b"2",
+        }
         for n in (1, 2)
     ]
-    second = first.updated(writes[1]).elected(2, ["a"], 6.0, Meta())
+    second = first.updated(writes[1]).elected(2, ["a"], 6.0, TableMeta())
     writes = [first.rows(), *writes, second.rows()]
-    assert _continues(Head(), changes_of(*writes))
+    assert _continues(Lineage(), changes_of(*writes))
     for lost in range(3):
-        assert not _continues(Head(), changes_of(*writes[:lost], *writes[lost + 1 :]))
+        assert not _continues(Lineage(), changes_of(*writes[:lost], *writes[lost + 1 :]))
     events = changes_of(*writes)
     for lost in [each for each in events if each.key != SIZE and each.changed > 0]:
-        assert not _continues(Head(), [each for each in events if each is not lost]), lost
+        assert not _continues(Lineage(), [each for each in events if each is not lost]), lost
     # A master of 0.2 does not say how many rows it writes.
-    assert _continues(Head(), [each for each in events if each.key != SIZE])
+    assert _continues(Lineage(), [each for each in events if each.key != SIZE])
 
 
 def test_a_checkout_that_ends_within_its_write_has_no_row():
@@ -155,14 +168,14 @@ def test_a_merge_frees_what_the_copy_knows_to_be_returned():
     stored = rows_of([seat(0, 1, "a"), seat(1, 2, "b")])
     copy = rows_of([seat(0, 3, "c"), DeadId(id="a", version=FRESH)])
     merged = StoredTable()
-    merged.read(stored | merging(stored, copy), FRESH, 0.0)
+    merged.read(stored | changes_to_merge(stored, copy), FRESH, 0.0)
     assert holders(merged) == {0: "c", 1: "b"}
 
 
 @pytest.mark.parametrize("founded_s", [0.0, EARLIEST_S + 5e7], ids=["grown", "founded"])
 def test_each_restore_of_a_backup_begins_above_the_one_before(founded_s):
     """Also with a wrong clock, the numbers of its grants are above the earlier ones."""
-    backup = Head(Mark(term=7, token="t"), Meta(founded_s=founded_s))  # noqa: S106 - no secret
+    backup = Lineage(WriteId(term=7, token="t"), TableMeta(founded_s=founded_s))  # noqa: S106 - no secret
     now_s = EARLIEST_S + 6e7
     assert backup.term_after_restore(now_s + 3600) > backup.term_after_restore(now_s) + 20
     assert backup.term_after_restore(0.0) > 1000
@@ -172,14 +185,14 @@ def test_each_restore_of_a_backup_begins_above_the_one_before(founded_s):
 
 def test_a_first_election_without_its_second_row_is_a_gap():
     """A copy without the cluster's id would give the triad another one after a restore."""
-    elected = Head().elected(1, ["a", "b", "c"], 0.0, Head().meta)
-    assert Head().updated(elected.rows()).follows(Head())
-    assert not Head().updated({MARK: elected.mark.encode()}).follows(Head())
+    elected = Lineage().elected(1, ["a", "b", "c"], 0.0, Lineage().meta)
+    assert Lineage().updated(elected.rows()).follows(Lineage())
+    assert not Lineage().updated({LAST_WRITE: elected.last_write.encode()}).follows(Lineage())
 
 
 def test_a_merge_keeps_the_longer_ttl_of_a_lease():
     """Its client may have heard it, whichever side has it."""
     short = seat(0, 1, "a")
     longer = replace(short, grant=replace(short.grant, ttl_s=300.0))
-    assert merging(rows_of([short]), rows_of([longer])) == rows_of([longer])
-    assert merging(rows_of([longer]), rows_of([short])) == {}
+    assert changes_to_merge(rows_of([short]), rows_of([longer])) == rows_of([longer])
+    assert changes_to_merge(rows_of([longer]), rows_of([short])) == {}

@@ -3,7 +3,7 @@
 from base64 import b64decode
 
 from palserver.model.seats import FRESH
-from palserver.triad.head import TABLE
+from palserver.triad.lineage import TABLE
 from palserver.triad.rows import HELD, StoredTable
 from palserver.triad.session import MASTER
 from tests.proof.real_triad.faults import PREFIX

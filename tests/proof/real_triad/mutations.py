@@ -10,7 +10,7 @@ from unittest.mock import patch
 from palserver.licensing.service import LicenseService
 from palserver.triad import replica
 from palserver.triad.election import Election
-from palserver.triad.head import MARK
+from palserver.triad.lineage import LAST_WRITE
 from palserver.triad.session import MASTER, Session
 from tests.proof.real_triad.history import play
 from tests.proof.real_triad.profiles import PROFILES
@@ -31,9 +31,15 @@ async def _commit_unfenced(self, rows, _last, _fence):
     self._revision = replica.revision_of(answer)
 
 
-def _trusts_the_watch(_head, changes):
-    marks = [replica.head_of({MARK: each}).mark for each in changes if each.key == MARK]
-    return bool(marks) and all(mark.token and not mark.is_repair for mark in marks)
+def _trusts_the_watch(_lineage, changes):
+    write_ids = [
+        replica.lineage_of({LAST_WRITE: each}).last_write
+        for each in changes
+        if each.key == LAST_WRITE
+    ]
+    return bool(write_ids) and all(
+        write_id.token and not write_id.is_repair for write_id in write_ids
+    )
 
 
 def _stands_still_in_sleep(server):

@@ -125,14 +125,16 @@ class VirtualServer:
         node, self.admin = process._open_node(settings, _files[key], NO_LOG, NO_LOCK, self.port)
         if is_triad:
             node.store.etcd.gateway = VirtualGateway(self.etcd, self.name, self.loop)
-            node.store.lookout._status = self._look_at
+            node.store.absent_servers._status = self._look_at
         node._publish = partial(self._publish, node._publish)
         node.history.begin_term = partial(self._begin_term, node.history.begin_term)
         self.node = node
 
     async def _serve(self):
         node = self.node
-        chores = [self.loop.start(each) for each in (node.keep_house(), self.admin.follow_others())]
+        chores = [
+            self.loop.start(each) for each in (node.tick_forever(), self.admin.follow_others())
+        ]
         await node.run()
         for chore in chores:
             chore.cancel()

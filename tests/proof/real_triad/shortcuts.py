@@ -6,12 +6,12 @@ from unittest.mock import patch
 
 from palserver.serving.node import Node
 from palserver.triad.etcd import Etcd
-from palserver.triad.head import MARK, META, Head
+from palserver.triad.lineage import LAST_WRITE, META, Lineage
 from palserver.triad.roster import Presence
 from palserver.triad.store import EtcdStore
 from tests.proof.simulation.shortcuts import values_for_bytes
 
-_decode, _encode, _entry, _updated = Presence.decode, Presence.encode, Etcd._entry, Head.updated
+_decode, _encode, _entry, _updated = Presence.decode, Presence.encode, Etcd._entry, Lineage.updated
 
 
 @contextmanager
@@ -31,11 +31,13 @@ def shortcuts():
         encoded[:] = [(presence, _encode(presence)), *encoded[:5]]
         return encoded[0][1]
 
-    read_head = lru_cache(maxsize=8)(lambda mark, meta: _updated(Head(), {MARK: mark, META: meta}))
+    read_lineage = lru_cache(maxsize=8)(
+        lambda write_id, meta: _updated(Lineage(), {LAST_WRITE: write_id, META: meta})
+    )
 
-    def updated(head, rows):
-        mark, meta = rows.get(MARK), rows.get(META)
-        return read_head(mark, meta) if mark and meta else _updated(head, rows)
+    def updated(lineage, rows):
+        write_id, meta = rows.get(LAST_WRITE), rows.get(META)
+        return read_lineage(write_id, meta) if write_id and meta else _updated(lineage, rows)
 
     with ExitStack() as stack:
         stack.enter_context(values_for_bytes())
@@ -43,7 +45,7 @@ def shortcuts():
             (EtcdStore, "_alerts", lambda *_: ()),
             (Node, "_warn", lambda _: None),
             (Etcd, "_entry", entry),
-            (Head, "updated", updated),
+            (Lineage, "updated", updated),
             (Presence, "encode", encode),
             (Presence, "decode", staticmethod(lru_cache(maxsize=64)(_decode))),
         ):

@@ -21,7 +21,7 @@ SCHEMA = 1
 TABLE = "table/"
 """The folder in etcd that has the seat table."""
 
-MARK = TABLE + "mark"
+LAST_WRITE = TABLE + "mark"
 """Has the `WriteId` of the last write. Each write replaces it."""
 
 META = TABLE + "meta"
@@ -35,7 +35,7 @@ EARLIEST_S = 1_767_225_600.0
 """The start of 2026. It stands in for ``founded_s``, which a single server's table lacks."""
 
 
-class Mark(NamedTuple):
+class WriteId(NamedTuple):
     """Identifies one write to the seat table. The default stands for a table without any.
 
     Attributes:
@@ -58,7 +58,7 @@ class Mark(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Meta:
+class TableMeta:
     """The facts about a seat table that change only in an election or a repair.
 
     Times are of the wall clock.
@@ -86,45 +86,45 @@ class Meta:
     masters: Mapping[str, tuple[str, float]] = field(default_factory=dict)
 
 
-class Head(NamedTuple):
+class Lineage(NamedTuple):
     """Which writes a seat table has: its last one, and the ends of the terms before that."""
 
-    mark: Mark = Mark()
-    meta: Meta = Meta()
+    last_write: WriteId = WriteId()
+    meta: TableMeta = TableMeta()
 
-    def updated(self, rows: Mapping[str, bytes | None]) -> Head:
+    def updated(self, rows: Mapping[str, bytes | None]) -> Lineage:
         """Return the lineage after these rows. Raises ValueError or TypeError for foreign rows."""
-        mark, meta = self
+        write_id, meta = self
         if value := rows.get(META):
             members = dict(json.loads(value))
             if members.get("schema") != SCHEMA:
                 raise ValueError(f"schema {members.get('schema')}; this version reads {SCHEMA}")
-            meta = Meta(**members)
-        if value := rows.get(MARK):
-            mark = Mark(*json.loads(value))
-        return Head(mark, meta)
+            meta = TableMeta(**members)
+        if value := rows.get(LAST_WRITE):
+            write_id = WriteId(*json.loads(value))
+        return Lineage(write_id, meta)
 
     def rows(self) -> dict[str, bytes | None]:
         """Return the two rows in which the lineage is stored."""
-        return {MARK: self.mark.encode(), META: json.dumps(asdict(self.meta)).encode()}
+        return {LAST_WRITE: self.last_write.encode(), META: json.dumps(asdict(self.meta)).encode()}
 
-    def contains(self, mark: Mark) -> bool:
+    def contains(self, write_id: WriteId) -> bool:
         """Whether this table has that write. etcd needs a repair if it lacks one.
 
         A write from a term that is too old to be remembered counts as contained. Otherwise a server
         that was away for long would bring back seats that were returned since.
         """
-        if not mark.token or mark.term <= self.meta.forgotten:
+        if not write_id.token or write_id.term <= self.meta.forgotten:
             return True
-        return self._history().get(mark.token, [0, -1])[1] >= mark.writes
+        return self._history().get(write_id.token, [0, -1])[1] >= write_id.writes
 
-    def follows(self, last: Head) -> bool:
+    def follows(self, last: Lineage) -> bool:
         """Whether this is the very next write after ``last``: in its term, or the next election."""
-        mark = self.mark
-        before = last.mark
-        if mark.token == before.token:
-            return mark.writes == before.writes + 1
-        is_next = mark.writes == 0 and mark.term == before.term + 1
+        write_id = self.last_write
+        before = last.last_write
+        if write_id.token == before.token:
+            return write_id.writes == before.writes + 1
+        is_next = write_id.writes == 0 and write_id.term == before.term + 1
         ended = self.meta.history.get(before.token)
         # An election writes two rows, and a watch can lose the one with the `TableMeta`. After the
         # first election, the standby's copy would then have no cluster id, and a repair from it
@@ -140,9 +140,9 @@ class Head(NamedTuple):
         same backup begins above the first.
         """
         by_clock = int(wall_s - (self.meta.founded_s or EARLIEST_S)) // TERM_S
-        return max(self.mark.term, min(by_clock, CLOCK_TERMS_LIMIT)) + RESTORED_TERMS
+        return max(self.last_write.term, min(by_clock, CLOCK_TERMS_LIMIT)) + RESTORED_TERMS
 
-    def elected(self, term: int, servers: list[str], wall_s: float, copied: Meta) -> Head:
+    def elected(self, term: int, servers: list[str], wall_s: float, copied: TableMeta) -> Lineage:
         """Return the lineage that an election of ``term`` stores, with a new token.
 
         ``copied`` is from the candidate's local copy. An empty etcd gets its cluster id, so that
@@ -158,21 +158,23 @@ class Head(NamedTuple):
         )
         if not meta.cluster:
             first = (
-                copied if copied.cluster else Meta(cluster=secrets.token_hex(16), founded_s=wall_s)
+                copied
+                if copied.cluster
+                else TableMeta(cluster=secrets.token_hex(16), founded_s=wall_s)
             )
             meta = replace(meta, cluster=first.cluster, founded_s=first.founded_s)
-        return Head(Mark(term=term, token=secrets.token_hex(6)), meta)
+        return Lineage(WriteId(term=term, token=secrets.token_hex(6)), meta)
 
-    def served_by(self, history: str, name: str, wall_s: float) -> Head:
+    def served_by(self, history: str, name: str, wall_s: float) -> Lineage:
         """Return the lineage with a new master in ``masters``; ``history`` is its history's id."""
         masters = sorted(self.meta.masters.items(), key=lambda item: item[1][1] or wall_s)
         ended = {key: (who, until_s or wall_s) for key, (who, until_s) in masters[-HISTORY_TERMS:]}
         return self._replace(meta=replace(self.meta, masters=ended | {history: (name, 0.0)}))
 
-    def merged(self, other: Head, wall_s: float) -> Meta:
+    def merged(self, other: Lineage, wall_s: float) -> TableMeta:
         """Return the facts of this table after a repair has added the table ``other`` to it."""
         history = dict(self.meta.history)
-        for token, end in Head._history(other).items():
+        for token, end in Lineage._history(other).items():
             history[token] = max(end, history.get(token, end))
         both = [*self.meta.masters.items(), *other.meta.masters.items()]
         masters = dict(sorted(both, key=lambda item: item[1][1] or wall_s))
@@ -194,5 +196,9 @@ class Head(NamedTuple):
 
     def _history(self) -> dict[str, list[int]]:
         """Return ``meta.history`` with the present term added."""
-        last = {self.mark.token: [self.mark.term, self.mark.writes]} if self.mark.token else {}
+        last = (
+            {self.last_write.token: [self.last_write.term, self.last_write.writes]}
+            if self.last_write.token
+            else {}
+        )
         return {**self.meta.history, **last}

@@ -33,7 +33,7 @@ _HEADERS = {CLIENT_HEADER: b"1", b"accept-encoding": b"identity"}
 _NO_ANSWER = (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError, LookupError, TypeError)
 
 
-class Lookout:
+class AbsentServers:
     """What the servers that are absent from etcd have answered over HTTP.
 
     Servers are named by `Presence.server`. `TriadNode` sets the first three attributes.
@@ -56,16 +56,16 @@ class Lookout:
         self.singles: set[str] = set()
         self.with_table: set[str] = set()
         self.answers: dict[str, str] = {}
-        self.has_looked = False
+        self.has_asked = False
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._tls.check_hostname = False
         self._tls.verify_mode = ssl.CERT_NONE
 
-    async def look(self, servers: Sequence[str]) -> None:
+    async def ask(self, servers: Sequence[str]) -> None:
         """Ask these servers once."""
         singles: set[str] = set()
 
-        async def look_at(server: str, line: ServerLine, port: int) -> None:
+        async def ask_one(server: str, line: ServerLine, port: int) -> None:
             with suppress(*_NO_ANSWER):
                 async with asyncio.timeout(ANSWER_S):
                     url, status = await self._status(line, port)
@@ -78,9 +78,9 @@ class Lookout:
             for server, line in self.lines.items():
                 ports = [line.port] if line.port else DEFAULT_PORTS
                 for port in ports if server in servers else ():
-                    group.create_task(look_at(server, line, port))
+                    group.create_task(ask_one(server, line, port))
         self.singles = singles
-        self.has_looked = True
+        self.has_asked = True
 
     async def _status(self, line: ServerLine, port: int) -> tuple[httpx.URL, Any]:
         """Return the URL that has answered, with or without TLS, and its status reply."""

@@ -30,7 +30,7 @@ Signers = Mapping[str, Sequence[str]]
 _CONFIRM = "If this is meant, `palserver reread --force` ends this warning."
 
 
-class LateHarm:
+class RereadWarnings:
     """Keeps a server's warnings about holders who would be denied, and about changed signers.
 
     The publishers' keys that count as confirmed are in ``signers.json`` in the state folder.

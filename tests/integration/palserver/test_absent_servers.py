@@ -6,24 +6,24 @@ import pytest
 import trustme
 
 from palclient.licenses.file.server_lines import ServerLine
-from palserver.triad import lookout
+from palserver.triad import absent_servers
 from palserver.triad.alerts import waiting_cause
 from palserver.triad.roster import Presence, Roster
 from tests.servers import HOST
 
 
-def looked(port, *, features=("F",), has_tls=False):
-    """Return a lookout that has asked the server ``old``."""
-    made = lookout.Lookout()
+def asked(port, *, features=("F",), has_tls=False):
+    """Return an `AbsentServers` that has asked the server ``old``."""
+    made = absent_servers.AbsentServers()
     made.lines = {"old": ServerLine(host=HOST, hostid="ANY", port=port)}
     made.features, made.has_tls = features, has_tls
-    asyncio.run(made.look(["old"]))
+    asyncio.run(made.ask(["old"]))
     return made
 
 
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
-    monkeypatch.setattr(lookout, "ANSWER_S", 30)
+    monkeypatch.setattr(absent_servers, "ANSWER_S", 30)
 
 
 @pytest.mark.parametrize("had_tls", [False, True])
@@ -32,29 +32,29 @@ def test_a_single_server_is_found_with_and_without_tls(server, tmp_path, had_tls
     pem = tmp_path / "server.pem"
     trustme.CA().issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(pem)
     server.start(*(["--tls-cert", pem] if had_tls else []))
-    assert looked(server.port, has_tls=had_tls).singles == {"old"}
-    found = looked(server.port, has_tls=not had_tls)
+    assert asked(server.port, has_tls=had_tls).singles == {"old"}
+    found = asked(server.port, has_tls=not had_tls)
     assert found.singles == {"old"}
     server.kill()
-    asyncio.run(found.look(["old"]))
+    asyncio.run(found.ask(["old"]))
     assert (found.singles, found.with_table) == (set(), {"old"})
 
 
 @pytest.mark.parametrize("has_keys", [False, True])
 def test_on_a_default_port_it_must_serve_one_of_our_features(server, monkeypatch, has_keys):
     """Another vendor's server must not hold up a new triad."""
-    monkeypatch.setattr(lookout, "DEFAULT_PORTS", [server.port])
+    monkeypatch.setattr(absent_servers, "DEFAULT_PORTS", [server.port])
     keys = server.license.with_name("keys")
     keys.write_text("0123456789abcdef")
     server.start(*(["--access-keys", keys] if has_keys else []))
-    assert looked(None).singles == {"old"}
-    assert looked(None, features=["G"]).with_table == set()
+    assert asked(None).singles == {"old"}
+    assert asked(None, features=["G"]).with_table == set()
 
 
 def test_the_administrator_is_told_on_whose_word_a_new_triad_waits(server):
     """Nothing proves that the answer is from the old server."""
     server.start()
     own = Presence(server="new", name="", servers=["old", "new"], alphabetical=[], awaits=["old"])
-    said = waiting_cause(Roster(own=own), {"old": "27000@lic1"}, looked(server.port))
+    said = waiting_cause(Roster(own=own), {"old": "27000@lic1"}, asked(server.port))
     assert f"http://{HOST}:{server.port} has answered as {server.status()['node']}" in said
     assert "If that is not your server, correct the host" in said

@@ -15,7 +15,7 @@ from palserver import clock
 from palserver.model.requests import ClientCall, Renew
 from palserver.model.timing import LONG_AGO
 from palserver.triad.alerts import SHOWN_S
-from palserver.triad.head import Head
+from palserver.triad.lineage import Lineage
 
 REPEATS = 8
 WINDOW_S = 15.0
@@ -33,31 +33,36 @@ _TEXT = (
 )
 
 
-class RefusedMaster:
+class SnapshotResetDetector:
     """Looks in a server's requests for programs that refuse the master as outdated.
 
     ``copied`` is the lineage of the server's local copy at its start.
     """
 
-    def __init__(self, copied: Head) -> None:
+    def __init__(self, copied: Lineage) -> None:
         self._cluster = copied.meta.cluster
         self._searches = Counter[str]()
         self._counted_since = LONG_AGO
         self._seen_at = LONG_AGO
 
-    def note(self, call: ClientCall, head: Head, *, is_master: bool) -> None:
+    def note(self, call: ClientCall, lineage: Lineage, *, is_master: bool) -> None:
         """Note a request that searches for a master, although the one of ``lineage`` serves."""
         # The clients of an earlier triad or single server name its terms until they know this one.
-        if head.meta.cluster != self._cluster or clock.wall_s() < head.meta.merged_s + SHOWN_S:
+        if (
+            lineage.meta.cluster != self._cluster
+            or clock.wall_s() < lineage.meta.merged_s + SHOWN_S
+        ):
             return
         now = clock.elapsed_s()
         if now > self._counted_since + WINDOW_S or len(self._searches) > COUNTED_LIMIT:
             self._searches = Counter()
             self._counted_since = now
-        if call.after_term > head.mark.term:
+        if call.after_term > lineage.last_write.term:
             self._seen_at = now
         # A program that cannot reach the master also asks a standby often, but names this term.
-        elif isinstance(call.request, Renew) and (is_master or call.after_term < head.mark.term):
+        elif isinstance(call.request, Renew) and (
+            is_master or call.after_term < lineage.last_write.term
+        ):
             for first in call.request.ids[:1]:
                 self._searches[first] += 1
                 if self._searches[first] >= REPEATS:

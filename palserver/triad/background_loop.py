@@ -12,14 +12,14 @@ from palserver.triad.gateway import end_task
 RETRY_S = 0.2
 
 
-class Watch:
+class BackgroundLoop:
     """A task that calls ``job`` again whenever it returns or raises EtcdError."""
 
-    def __init__(self, follow: Callable[[], Awaitable[None]]) -> None:
-        self._follow = follow
+    def __init__(self, job: Callable[[], Awaitable[None]]) -> None:
+        self._job = job
         self._task: asyncio.Task[None] | None = None
 
-    def ensure(self) -> None:
+    def ensure_running(self) -> None:
         """Start the task unless it runs. If another error has ended it, raise that error here."""
         if self._task is None:
             self._task = asyncio.create_task(self._repeat())
@@ -36,5 +36,5 @@ class Watch:
     async def _repeat(self) -> None:
         while True:
             with suppress(EtcdError):
-                await self._follow()
+                await self._job()
             await asyncio.sleep(RETRY_S)
