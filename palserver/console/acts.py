@@ -9,52 +9,54 @@ from typing import Any
 
 from starlette.responses import Response
 
-from palserver.console.visit import Visit
+from palserver.console.page_request import PageRequest
 
 
-async def confirm_free(visit: Visit) -> Response:
+async def confirm_free(request: PageRequest) -> Response:
     """Ask whether to free the seats that a user holds of a feature on one host."""
-    return visit.page("free", 200, **_holder(visit))
+    return request.page("free", 200, **_holder(request))
 
 
-async def free(visit: Visit) -> Response:
+async def free(request: PageRequest) -> Response:
     """Do what ``palserver remove`` does."""
-    holder, force = _holder(visit), bool(visit.field("force"))
-    arguments = {**holder, "force": force, "by": visit.by}
-    result: Mapping[str, Any] = await visit.execute("remove", arguments)
+    holder, force = _holder(request), bool(request.field("force"))
+    arguments = {**holder, "force": force, "by": request.by}
+    result: Mapping[str, Any] = await request.execute("remove", arguments)
     who, feature = "{user}@{host}".format_map(holder), holder["feature"]
     seats = sum(each["count"] for each in result["removed"])
     kept = " A borrowed seat stays; free it from its own row." if result["borrowed"] else ""
     if not seats:
         text = f"{who} holds no seat of {feature} any more.{kept}"
-        return visit.message(409, "Nothing was freed", text)
+        return request.message(409, "Nothing was freed", text)
     text = f"{who} has lost {seats} seat{'s' * (seats != 1)} of {feature}.{kept}"
-    return visit.message(200, "Freed", text)
+    return request.message(200, "Freed", text)
 
 
-def _holder(visit: Visit) -> dict[str, str]:
+def _holder(request: PageRequest) -> dict[str, str]:
     # A name may begin or end with a blank.
-    return {name: visit.fields.get(name, "") for name in ("feature", "user", "host")}
+    return {name: request.fields.get(name, "") for name in ("feature", "user", "host")}
 
 
-async def preview_reread(visit: Visit) -> Response:
+async def preview_reread(request: PageRequest) -> Response:
     """Show what the files on this server's disk would change."""
-    return _reread_page(visit, await visit.execute("reread", {"preview": True}))
+    return _reread_page(request, await request.execute("reread", {"preview": True}))
 
 
-async def reread(visit: Visit) -> Response:
+async def reread(request: PageRequest) -> Response:
     """Do what ``palserver reread`` does, if that is still what the visitor has seen."""
-    preview = await visit.execute("reread", {"preview": True})
-    if visit.field("seen") != _digest(preview):
-        return _reread_page(visit, preview, 409)
-    result = await visit.execute("reread", {"force": bool(visit.field("force")), "by": visit.by})
-    return _reread_page(visit, result, is_done=True)
+    preview = await request.execute("reread", {"preview": True})
+    if request.field("seen") != _digest(preview):
+        return _reread_page(request, preview, 409)
+    result = await request.execute(
+        "reread", {"force": bool(request.field("force")), "by": request.by}
+    )
+    return _reread_page(request, result, is_done=True)
 
 
 def _reread_page(
-    visit: Visit, result: Mapping[str, Any], status: int = 200, *, is_done: bool = False
+    request: PageRequest, result: Mapping[str, Any], status: int = 200, *, is_done: bool = False
 ) -> Response:
-    return visit.page(
+    return request.page(
         "reread",
         status,
         result=result,
@@ -62,7 +64,7 @@ def _reread_page(
         seen=_digest(result),
         is_done=is_done,
         is_stale=status != 200,
-        is_triad=visit.node.files.license.is_triad,
+        is_triad=request.node.files.license.is_triad,
     )
 
 

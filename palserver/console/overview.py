@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from palserver import clock
 from palserver.console.holders import HolderList, Holdings
-from palserver.console.visit import Visit
+from palserver.console.page_request import PageRequest
 from palserver.licensing.option_rules import rules_of
 from palserver.model.alerts import Condition
 from palserver.model.license_lines import (
@@ -43,11 +43,11 @@ WORDS_LIMIT = 5
 """Each word of a search costs a pass over the holders."""
 
 
-def may_see_usage(visit: Visit) -> bool:
+def may_see_usage(request: PageRequest) -> bool:
     """Whether the visitor has logged in, or would get an answer from ``/v1/usage``."""
-    is_admitted = visit.node.guard.admits(Usage(), visit.request.headers.raw)
+    is_admitted = request.node.guard.admits(Usage(), request.http.headers.raw)
     # That report is the master's, and so are the keys that count.
-    return bool(visit.token) or (is_admitted and not visit.node.store.view().has_other_keys)
+    return bool(request.token) or (is_admitted and not request.node.store.view().has_other_keys)
 
 
 class Overview:
@@ -56,27 +56,27 @@ class Overview:
     def __init__(self, node: Node) -> None:
         self._node, self._holders = node, HolderList(node)
 
-    async def show(self, visit: Visit) -> Response:
+    async def show(self, request: PageRequest) -> Response:
         """Render the page.
 
         Its fields are the search ``q``, one ``feature``, ``sort`` and ``skip`` for the holders, and
         ``all`` for a summary without a limit.
         """
-        node, may_see = self._node, may_see_usage(visit)
+        node, may_see = self._node, may_see_usage(request)
         is_served = node.state() in {"master", "standby"}
         features, licenses = [], []
         if may_see and is_served:
-            features = list(_features(visit, await self._holders.read()))
-        if visit.token or (may_see and is_served):
-            licenses = _licenses(node, is_admin=bool(visit.token))
+            features = list(_features(request, await self._holders.read()))
+        if request.token or (may_see and is_served):
+            licenses = _licenses(node, is_admin=bool(request.token))
         if len(features) > TILES_SHOWN:
             features.sort(key=_urgency, reverse=True)
-        tiles = features if visit.field("all") else features[:TILES_SHOWN]
+        tiles = features if request.field("all") else features[:TILES_SHOWN]
         detailed = [each for each in features if each["found"] or each["reserved"]]
         shown = features if len(features) == 1 else detailed[:FEATURES_SHOWN]
         conditions = node.conditions()
         servers = list(_servers(node, conditions))
-        return visit.page(
+        return request.page(
             "overview",
             health=_health(node, servers),
             cause=node.store.view().cause,
@@ -90,7 +90,7 @@ class Overview:
             feature_count=len(features),
             full_count=sum(each["in_use"] >= each["total"] > 0 for each in features),
             rows=max(FEWEST_ROWS, ROWS_SHOWN // max(1, sum(bool(f["found"]) for f in shown))),
-            skip=visit.number("skip"),
+            skip=request.number("skip"),
             licenses=licenses[:LICENSES_SHOWN],
             more_licenses=len(licenses) - LICENSES_SHOWN,
         )
@@ -137,16 +137,16 @@ def _servers(node: Node, conditions: Mapping[str, Condition]) -> Iterator[dict[s
         }
 
 
-def _features(visit: Visit, holdings: Mapping[str, Holdings]) -> Iterator[dict[str, Any]]:
+def _features(request: PageRequest, holdings: Mapping[str, Holdings]) -> Iterator[dict[str, Any]]:
     """Yield the features that match the search, each with what was ``found`` in it."""
-    node, only, nobody = visit.node, visit.field("feature"), Holdings()
+    node, only, nobody = request.node, request.field("feature"), Holdings()
     pools = {pool["feature"]: pool for pool in node.pools()} or _standby_pools(node)
-    words = visit.field("q").casefold().split()[:WORDS_LIMIT]
+    words = request.field("q").casefold().split()[:WORDS_LIMIT]
     for name in {**pools, **holdings}:
         if only in {"", name}:
             every = holdings.get(name, nobody)
             others = [word for word in words if word not in name.casefold()]
-            found = every.search(others, visit.field("sort"), is_admin=bool(visit.token))
+            found = every.search(others, request.field("sort"), is_admin=bool(request.token))
             if found or only or not others:
                 pool = pools.get(name, {})
                 yield {

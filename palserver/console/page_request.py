@@ -51,25 +51,26 @@ _TEMPLATES.filters.update(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Visit:
-    """A request that has passed the guard.
+class PageRequest:
+    """A browser's request that has passed the guard, with the means to answer it.
 
     Attributes:
+        http: The request as it came, with its path and headers.
         execute: Runs an administrator's command, and records the acts.
-        fields: Those of the form, or for GET of the query.
-        token: That of the visitor's session; empty without login.
+        fields: The fields of the form, or for GET those of the query.
+        token: The token of the visitor's session; empty without login.
     """
 
     node: Node
     execute: Execute
-    request: Request
+    http: Request
     fields: Mapping[str, str]
     token: str
 
     @property
     def by(self) -> dict[str, str]:
         """The visitor as the events name an administrator."""
-        address = self.request.client.host if self.request.client else ""
+        address = self.http.client.host if self.http.client else ""
         return {"user": "console", "address": address}
 
     def field(self, name: str) -> str:
@@ -87,7 +88,7 @@ class Visit:
         common = {
             "field": self.field,
             "token": self.token,
-            "path": "/" if name == "overview" else self.request.scope["path"],
+            "path": "/" if name == "overview" else self.http.scope["path"],
             "server": node.name,
             "software": node.config.software,
             "now_s": clock.wall_s(),
