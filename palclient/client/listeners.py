@@ -22,6 +22,8 @@ class Listeners:
         self._dispatcher: AnyDispatcher | None = None
         self._of_client = None if on_event is None else self._get_dispatcher().bind_client(on_event)
         self._of_leases: dict[str, Listener] = {}
+        # palclient's own listeners, which are called at once and must not block.
+        self.inner: set[Listener] = set()
 
     @property
     def dropped(self) -> int:
@@ -44,6 +46,8 @@ class Listeners:
 
     def deliver(self, event: Event) -> None:
         """Queue an event for those that it concerns. Does not block."""
+        for listener in tuple(self.inner):
+            listener(event)
         if self._dispatcher is not None:
             lease_id = getattr(event, "lease_id", None)
             own = self._of_leases.values() if lease_id is None else [self._of_leases.get(lease_id)]

@@ -147,7 +147,8 @@ def _add_local_license(page: Page, now: Situation) -> Page:
     """On a page about servers, say why the license file is not used, and offer another."""
     if now.state is State.SERVER and now.can_go_back:
         return page
-    page = replace(page, purchase=_offer_purchase(now))
+    if now.state is not State.CONNECTING:
+        page = replace(page, purchase=_offer_purchase(now))
     if not now.has_file:
         return page
     refusal = None if now.error is None else now.error.local_license
@@ -286,7 +287,7 @@ def _compose_no_license(now: Situation) -> Page:
     page = Page(state=now.state, heading=heading, text=text, purchase=purchase)
     page = _add_ways_in(page, now, Action.USE_SERVER)
     if page.default is None:
-        return replace(page, offers=page.offers[1:], default=Action.CHOOSE_FILE)
+        return replace(page, offers=page.offers[1:], default=page.offers[0])
     return page
 
 
@@ -403,7 +404,7 @@ def _compose_seat(now: Situation, standing: Standing) -> Page:
     if now.seen.lease_servers:
         servers = now.seen.lease_servers.replace(",", ", ")
         facts.insert(0, Row(label=translate("License server:"), value=servers))
-    choices = tuple(map(format_end, standing.loan_ends))
+    choices = tuple(dict.fromkeys(map(format_end, standing.loan_ends)))
     field = None
     if choices:
         field = Field(

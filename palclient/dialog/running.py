@@ -3,12 +3,14 @@
 # ruff: noqa: SLF001 - the same package
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 from typing import Any
 
 from palclient.client.lease import Lease
 from palclient.client.origin import Origin
 from palclient.config import TypedServers
+from palclient.events import Event, Waiting
 from palclient.runtime.threads import run
 
 
@@ -28,10 +30,21 @@ def recall_arguments(lease: Lease) -> dict[str, Any]:
     }
 
 
-def refresh(lease: Lease, typed: TypedServers | None, wait_s: float) -> None:
+def refresh(
+    lease: Lease, typed: TypedServers | None, wait_s: float, on_place: Callable[[Waiting], None]
+) -> None:
     """Do what ``lease.refresh`` does; with ``typed``, ask only those servers."""
     session, flow = lease._begin_refresh(None, None if wait_s == inf else wait_s, typed)
-    run(flow, session.transport, session.runs)
+
+    def hear(event: Event) -> None:
+        if isinstance(event, Waiting) and event.lease_id == lease.id:
+            on_place(event)
+
+    session._listeners.inner.add(hear)
+    try:
+        run(flow, session.transport, session.runs)
+    finally:
+        session._listeners.inner.discard(hear)
 
 
 def name_servers(lease: Lease) -> str:

@@ -107,10 +107,10 @@ def list_loan_ends(
     latest = now + timedelta(
         0, min(ASSUMED_LIMIT_S if limit_s is None else limit_s, LISTED_LIMIT_S)
     )
-    if last_day is not None:
-        latest = min(latest, datetime.combine(last_day, time.max, UTC))
     # In steps of a quarter of an hour, so that the list does not change while the user reads it.
     latest = latest.replace(minute=latest.minute // 15 * 15, second=0, microsecond=0)
+    if last_day is not None:
+        latest = min(latest, datetime.combine(last_day, time(23, 59, 59), UTC))
     today = now.astimezone().date()
     days = (
         today + timedelta(each) for each in range((latest.astimezone().date() - today).days + 1)

@@ -13,7 +13,6 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar
-from urllib.parse import quote
 
 from palclient.client.lease import Lease
 from palclient.config import TypedServers
@@ -36,6 +35,7 @@ from palclient.errors import (
 )
 from palclient.events import Waiting
 from palclient.formats.servername import parse_servername
+from palclient.licenses.computer import computer_id
 from palclient.models import SeatHolder, ServerName
 from palclient.platforms.clock import monotonic
 from palclient.product import Product, find_support_link
@@ -52,6 +52,8 @@ HOLDERS_S = 15.0
 WATCH_S = 0.25
 # The publisher's function may have no limit of its own.
 ACTIVATION_S = 60.0
+# To hide a shorter key in the details would also hide parts of ordinary words.
+SECRET_CHARACTERS = 5
 NEVER = float("inf")
 
 Result = TypeVar("Result")
@@ -182,7 +184,7 @@ class Acquisition:
                 self._notice = translate("The ID is copied. Paste it into your order.")
                 return self._seen.computer_id
             case Action.BUY | Action.RENEW:
-                own = quote(self._seen.computer_id, safe="")
+                own = self._seen.computer_id or computer_id()
                 self._open((self._product.buy_url or "").replace("{computer_id}", own))
             case Action.CONTACT:
                 self._open(find_support_link(self._product))
@@ -479,7 +481,8 @@ class Acquisition:
                     "The clipboard has no license. Copy the whole text of your license first."
                 )
         elif key := tidy(text):
-            self._work.secrets.append(key)
+            if len(key) >= SECRET_CHARACTERS:
+                self._work.secrets.append(key)
             activate = partial(self._work.activate, self._product, key)
             self._start_task(translate("Asking your supplier"), activate, self._use_installed)
             self._give_up_at = monotonic() + ACTIVATION_S
@@ -492,6 +495,8 @@ class Acquisition:
             self._start_again()
         elif self._standing is not None:
             self._show_lease()
+            # It is told also if the lease cannot move to it yet.
+            self._notice = translate("The license is installed.")
             refresh = partial(self._work.refresh, self._lease, None, 0.0)
             self._start_task(translate("Checking the license"), refresh, self._confirm_license)
 

@@ -139,7 +139,7 @@ class Work:
         """Let a running lease choose its source again, or move it to ``typed`` and save that."""
         self.save_error = None
         try:
-            running.refresh(lease, typed, wait_s)
+            running.refresh(lease, typed, wait_s, self.places.append)
         except SeatsTaken:
             # After any other denial the next start would lack the license that works today.
             self._save(typed)

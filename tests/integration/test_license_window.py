@@ -9,11 +9,13 @@ import pytest
 
 from palclient import (
     ActivationRefused,
+    Client,
     ConfigError,
     Product,
     checkout,
     computer_id,
     find_servername,
+    seat,
 )
 from palclient.dialog import states
 from palclient.dialog.page import choose_problem_color
@@ -379,9 +381,33 @@ def test_a_lost_seat_says_why_and_the_user_can_queue(begin, server, reacquire, w
     with lease.busy():
         dialog.press(Action.RETRY)
         reach(dialog, State.QUEUED, "pc7")
+        reach(dialog, State.QUEUED, "number 1 of 1")
         server.give_back(taken)
         reach(dialog, State.LEASE, "from your server")
         assert lease.valid
+
+
+def test_a_seat_that_the_administrator_removed_is_taken_again_only_on_request(begin, server):
+    with Client(server.start().servername) as client:
+        dialog = begin(lease := client.checkout("F", ttl=1))
+        user = server.pool()["holders"][0]["holder"]["user"]
+        assert server.command("remove", "F", user, "--force").returncode == 0
+        assert "does not try" in reach(dialog, State.LEASE, "has taken back").status
+        dialog.press(Action.RETRY)
+        reach(dialog, State.LEASE, "from your server")
+        assert (lease.valid, server.pool()["in_use"]) == (True, 1)
+
+
+def test_a_shared_seat_has_a_window_too(begin, server):
+    reach(begin(seat("F", servers=server.start().servername)), State.LEASE, server.servername)
+
+
+def test_after_a_trial_without_a_license_file_only_a_server_is_offered(begin, trial, local_license):
+    del trial["license_file"]
+    checkout("F", **trial).checkin()
+    local_license.move_clock(days=31)
+    page = reach(begin("F", Product("Sketch", activate=print), **trial), State.NO_LICENSE)
+    assert page.buttons == (Action.COPY_DETAILS, Action.USE_SERVER, Action.CANCEL)
 
 
 NOON = datetime(2030, 1, 10, 12, 7).astimezone()
