@@ -64,6 +64,7 @@ def find_unwritable(name: str, folder: Path) -> Path | None:
 
 
 def _is_denied(name: str, test: str, path: Path) -> bool:
+    """Whether the account lacks a right to a file, by running ``test`` as that account."""
     if sys.platform != "win32" and _is_root():
         import pwd
 

@@ -18,7 +18,7 @@ The way of one checkout::
        |
     Decision         the reply, the records, and the events for usage_log
 
-Nothing here changes the seat table. ``serving.master`` applies the records of a decision before it
+Nothing here writes to the seat table. ``serving.master`` applies a decision's records before it
 asks for the next one, stores them, and only then sends the reply. The store refuses the writes of a
 deposed master, so no grant of such a master reaches a client.
 

@@ -120,6 +120,7 @@ class OptionRules:
     def _barred(
         self, feature: str, holder: Holder, exclude: tuple[str, ...], include: tuple[str, ...]
     ) -> Outcome | None:
+        """Refuse a holder whom a line of ``exclude`` names, or whom an ``include`` list lacks."""
         excluded = self._rules_for(feature, *exclude)
         included = self._rules_for(feature, *include)
         if not (excluded or included):

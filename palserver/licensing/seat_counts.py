@@ -82,6 +82,7 @@ class SeatCounts:
         return self._lingering.of(feature, holder) if self.rules.linger_s(feature) else ()
 
     def _count(self, seat: SeatRecord, change: int) -> None:
+        """Add a held seat to the counts (``change`` is 1), or take it out of them (-1)."""
         grant = seat.grant
         feature = seat.feature
         if grant is None:

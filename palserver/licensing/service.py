@@ -251,7 +251,6 @@ class LicenseService:
             if seat and self._is_on_loan(grant_of(seat), now):
                 # The clock was set back since the end was computed. The borrower may still use the
                 # seat, so it must not go to anybody else.
-                # The clock was set back since the end was computed.
                 self._extend(grant_of(seat), now)
                 continue
             if checkout_id.startswith(QUEUED_PREFIX):
@@ -319,7 +318,8 @@ class LicenseService:
         plan = self._plan(request, now)
         if isinstance(plan, Decision):
             is_denied = request.queue and any(each.word == "DENIED" for each in plan.usage)
-            # A denial is final, so its client never gives up a place that it had.
+            # A denied client does not come back to give up its place, which would hold up those
+            # behind it.
             left, dequeued = self._leave_queue(request.id) if is_denied else ((), ())
             return self._written(plan.reply, left, (*dequeued, *plan.usage)) if left else plan
         allocations, replaced = plan
@@ -368,6 +368,7 @@ class LicenseService:
         waited_s: float,
         now: float,
     ) -> dict[str, object]:
+        """Return the body of a grant, with what the client must know to borrow and to idle."""
         body = _lease_body(seat, line, waited_s)
         wall_s = self.config.wall_epoch_s + now
         body["borrow_limit_s"] = borrow_limit_s(request, self.config, self.rules, wall_s)

@@ -116,6 +116,7 @@ class UsageReport:
             first += POSITIONS
 
     def _holder(self, seat: SeatRecord, now: float) -> tuple[Part, Mapping[str, object] | None]:
+        """Return the entry of a held seat, and the part of its pool that lists it."""
         grant = seat.grant
         # A checkout is listed once, under its first seat.
         if grant is None or self.table.holding(grant.id) is not seat:

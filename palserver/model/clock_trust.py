@@ -1,4 +1,7 @@
-"""How far the wall clock can be believed, by elapsed time and by the other servers.
+"""Decide how far the wall clock can be believed, by elapsed time and by the other servers.
+
+A clock that jumps ahead would end loans that their borrowers still use, and delete history. So a
+jump is *doubted* for a while, and until then nothing is ended or deleted by the new time.
 
 A clock is given by its *epoch*: what it showed, in seconds since 1970, when elapsed time was 0. The
 epoch of a clock that runs steadily stays the same.
@@ -75,7 +78,7 @@ class ClockTrust:
         return min(*self.own, clocks[(len(clocks) - 1) // 2])
 
     def follow(self, wall_s: float, elapsed_s: float) -> None:
-        """Take a reading of both clocks."""
+        """Compare the wall clock with elapsed time, and begin or end the doubt of a jump."""
         epoch_s = wall_s - elapsed_s
         step_s = epoch_s - self.own.wall_s
         if abs(step_s) > JUMP_S:
@@ -86,10 +89,13 @@ class ClockTrust:
             self.own = Epochs(epoch_s, epoch_s)
         elif abs(step_s) > 1:
             self.own = self.own._replace(wall_s=epoch_s)
+        # A doubt ends early if the clock is set back to the trusted time, or if another server
+        # trusts the new time.
         witnesses = (self.own, *self.others.values())
         is_confirmed = any(abs(epoch_s - each.trusted_s) <= JUMP_S for each in witnesses)
         if is_confirmed or elapsed_s >= self._doubted_until:
-            self.own, self._lacks_downtime = Epochs(epoch_s, epoch_s), False
+            self.own = Epochs(epoch_s, epoch_s)
+            self._lacks_downtime = False
 
     def to_save(self, elapsed_s: float) -> SavedClock:
         """Return what the next run needs to know."""

@@ -41,7 +41,7 @@ class MasterHint:
     def refuse_without_master(self) -> Outcome:
         """The reply when no master was found in time.
 
-        It names the master that the client has seen fail, if this node knows no newer one.
+        It names the master that the client has seen fail, if this server knows no newer one.
         """
         if not self.quorum:
             detail = self.cause or "This node can talk to neither of the others."
@@ -65,7 +65,7 @@ class ParkedRequest:
 
 
 class ParkedRequests:
-    """The parked requests of one node, oldest first.
+    """The parked requests of one server, oldest first.
 
     Attributes:
         requests: By token.
@@ -103,14 +103,14 @@ class ParkedRequests:
             self.next_end = NEVER
 
     def take_oldest(self, limit: int = CALLS_LIMIT) -> tuple[ParkedRequest, ...]:
-        """Remove the oldest requests, because this node serves now or stops."""
+        """Remove the oldest requests, because this server is master now, or stops."""
         requests = tuple(islice(self.requests.values(), limit))
         for request in requests:
             self.drop(request.call.token)
         return requests
 
     def take_ended(self, hint: MasterHint, now: float) -> list[tuple[int, Outcome]]:
-        """Remove the requests whose wait is over: another node is master, or the time is up."""
+        """Remove the requests whose wait is over: another server is master, or time is up."""
         master = hint.master, hint.master_term
         if master == self._last_master and now < self.next_end:
             return []

@@ -246,6 +246,7 @@ def _describe(served: Served, feature: str) -> str:
 def _harm_to_holders(
     old: Served, new: Served, held: Collection[Held], wall_s: float
 ) -> Iterator[str]:
+    """Name the holders whose feature, version or publisher's key the new files lack."""
     for each in held:
         feature = each.feature
         if feature not in old.pools:
@@ -292,6 +293,7 @@ def _harm_to_all(old: Served, new: Served, wall_s: float) -> Iterator[str]:
 def _harm_of_certificate(
     use: str, old: Certificate | None, new: Certificate, wall_s: float
 ) -> Iterator[str]:
+    """Say why no connection would succeed with a new certificate, if that is so."""
     if old is None or old.digest == new.digest:
         return
     what = f"No connection would succeed: the new {use} certificate"

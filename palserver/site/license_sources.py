@@ -142,6 +142,7 @@ def _explain(error: ConfigError) -> str:
 
 
 def _refuse_errors(errors: Sequence[Finding]) -> None:
+    """Raise LicenseFileError with the first of these errors, if there are any."""
     if not errors:
         return
     first = errors[0]

@@ -67,7 +67,7 @@ class Guard:
             raise _foreign("Origin", origin)
 
     def _is_own(self, name: str) -> bool:
-        """Return whether a host and port mean this node; a remote web page has another host."""
+        """Return whether a host and port mean this server; a remote web page has another host."""
         host, is_fixed = _read_host(name)
         # Clients may leave out the domain.
         return (
