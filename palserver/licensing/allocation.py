@@ -145,9 +145,7 @@ class Allocator:
             request = replace(request, for_s=max(request.for_s, grant.borrowed_until - self.wall_s))
         spans = sorted(spans, key=lambda span: shortfall_s(span.line, request, self.wall_s))
         own = [seat.index for seat in held]
-        choice = SeatChoice(
-            table=self.table, feature=feature, licensed=licensed, fitting=spans, own=own
-        )
+        choice = self._offer_choice(request, licensed, spans, own)
         seats = [
             chain(choice.own_in([span]), self.table.free(feature, span.seats)) for span in spans
         ]
@@ -246,9 +244,7 @@ class Allocator:
                 free_seats.promise(other, min(other.count, theirs.allowed))
                 if (offer := free_seats.offer(request)).allowed < request.count:
                     break
-        choice = SeatChoice(
-            table=self.table, feature=feature, licensed=licensed, fitting=spans, own=own
-        )
+        choice = self._offer_choice(request, licensed, spans, own)
         if (
             offer.allowed >= request.count
             and not self._exceeds_loans(request, licensed)
@@ -256,6 +252,19 @@ class Allocator:
         ):
             return Allocation(request=request, indexes=found[0], moves=found[1])
         return self._refuse_as_taken(request, choice)
+
+    def _offer_choice(
+        self, request: Checkout, licensed: list[Span], fitting: list[Span], own: list[int]
+    ) -> SeatChoice:
+        return SeatChoice(
+            table=self.table,
+            groups=self.groups,
+            feature=request.feature,
+            holder=request.holder,
+            licensed=licensed,
+            fitting=fitting,
+            own=own,
+        )
 
     def _exceeds_loans(self, request: Checkout, licensed: list[Span]) -> bool:
         """Whether this loan would make rival orders lend more seats than their lines allow.

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, islice
 
 from palclient.licenses.versions import version_key
-from palserver.licensing.sharing import SUITE_PREFIX, group_name
+from palserver.licensing.sharing import SUITE_PREFIX, Groups, group_name
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import LicensedLine, Span, covers, has_rivals, largest_order
 from palserver.model.requests import Checkout
-from palserver.model.seats import SeatRecord, Table, grant_of
+from palserver.model.seats import Grant, SeatRecord, Table, grant_of
 
 Move = tuple[SeatRecord, int]
 """A held seat, and the number of the free one that its holder gets in exchange.
@@ -65,13 +65,16 @@ class SeatChoice:
     """The seats of one pool, for one checkout.
 
     Attributes:
+        holder: Who asks for the checkout.
         licensed: All that are valid now.
         fitting: Those that the checkout may take, in the order of use.
         own: Held seats that are as good as free for it.
     """
 
     table: Table
+    groups: Groups
     feature: str
+    holder: Mapping[str, object]
     licensed: Sequence[Span]
     fitting: Sequence[Span]
     own: Collection[int] = ()
@@ -204,15 +207,42 @@ class SeatChoice:
                 if index >= seats.stop:
                     break
                 seat = self.table.seat(self.feature, index)
-                if seat and index not in left and self._may_move(seat, line, to):
+                if seat and index not in left and self._may_move(seat, line, to, left):
                     yield seat
 
-    def _may_move(self, seat: SeatRecord, line: LicensedLine, to: LicensedLine) -> bool:
+    def _may_move(
+        self, seat: SeatRecord, line: LicensedLine, to: LicensedLine, left: Collection[int]
+    ) -> bool:
         grant = grant_of(seat)
         if not covers(to, grant.version) or (grant.borrowed_until and not to.borrow_s):
             return False
         if grant.id.startswith(SUITE_PREFIX) or self.table.holding(SUITE_PREFIX + grant.id):
             return False
+        is_among_rivals = bool(line.rivalry or to.rivalry)
         if grant.group and grant.group != group_name(self.feature, to, grant.holder):
-            return False
+            return is_among_rivals and self._may_move_group(grant, line, to, left)
+        # The winner is used first and ends last. If its holders could not move to a line that
+        # ends earlier, users of an old version would keep the users of an upgrade out.
+        if is_among_rivals and not grant.borrowed_until:
+            return True
         return to.until_s >= min(grant.borrowed_until or grant.license_ends, line.until_s)
+
+    def _may_move_group(
+        self, owner: Grant, line: LicensedLine, to: LicensedLine, left: Collection[int]
+    ) -> bool:
+        """Whether the checkouts that share one seat can become a group of another line.
+
+        A group has one owner. So its new name must not be that of an existing group, of the new
+        checkout, or of another holder who moves.
+        """
+        held = self.groups.owner(owner.group)
+        if not held or held.grant != owner or owner.count > 1 or to.shared_by != line.shared_by:
+            return False
+        name = self.groups.name_for(self.feature, to, owner.holder)
+        moving = (self.table.seat(self.feature, index) for index in left)
+        holders = [self.holder, *(seat.grant.holder for seat in moving if seat and seat.grant)]
+        return (
+            self.groups.owner(name) is None
+            and all(group_name(self.feature, to, holder) != name for holder in holders)
+            and all(covers(to, grant_of(seat).version) for seat in self.groups.guests(owner.group))
+        )

@@ -66,6 +66,11 @@ class Groups:
         """Return the first seat that this group holds."""
         return self._table.holding(self._owners[group]) if group in self._owners else None
 
+    def guests(self, group: str) -> list[SeatRecord]:
+        """Return the records of the checkouts that use the seats of this group's owner."""
+        ids = (each for ids in self._guests.get(group, {}).values() for each in ids)
+        return [seat for each in ids if (seat := self._table.holding(each))]
+
     def name_for(self, feature: str, line: LicensedLine, holder: Mapping[str, object]) -> str:
         """Return `group_name`, or the name that release 0.2 gave to the same holder's seats."""
         name = group_name(feature, line, holder)

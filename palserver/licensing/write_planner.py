@@ -12,7 +12,7 @@ from palserver.licensing.lingering import LINGER_PREFIX, lingering_grant
 from palserver.licensing.option_rules import OptionRules
 from palserver.licensing.queue import QUEUED_PREFIX
 from palserver.licensing.removal import REMOVED_PREFIX
-from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, is_guest
+from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, group_name, is_guest
 from palserver.licensing.usage_log import UsageEvent, seat_event
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import LicensedLine, all_spans, covers, lines_at
@@ -76,12 +76,45 @@ class WritePlanner:
                 borrowed_until=until,
             )
             records += self._taken(allocation, grant)
-            records += [
-                replace(seat, index=to, version=self.version) for seat, to in allocation.moves
-            ]
+            if allocation.moves:
+                records += self._moved(allocation, notes_end=notes_end)
             seq, seats = records[0].seq, len(allocation.indexes)
             usage.append(seat_event("OUT", request.feature, grant, seq=seq, seats=seats))
         return records, usage, line
+
+    def _moved(self, allocation: Allocation, *, notes_end: bool) -> list[SeatRecord]:
+        """Return the records of the holders who make way.
+
+        Among rival orders, a lease takes the end and the group of its new line, in all its
+        records. With the later end of its old line it would outlast the seats that it now has.
+        """
+        feature, moves = allocation.request.feature, allocation.moves
+        spans = all_spans(self.config.lines.get(feature, ()))
+        grants: dict[str, Grant] = {}
+        for seat, index in moves:
+            grant = seat.grant
+            is_of_order = any(line.rivalry for line in lines_at(spans, sorted([seat.index, index])))
+            if not (grant and is_of_order) or grant.borrowed_until:
+                continue
+            (line,) = lines_at(spans, [index])
+            group = grant.group and group_name(feature, line, grant.holder)
+            for each in (grant, *map(grant_of, self.groups.guests(grant.group))):
+                known = grants.get(each.id, each)
+                ends = min(known.license_ends, line.until_s) if notes_end else NEVER
+                client = {k: v for k, v in each.client.items() if k not in {"_group", "_ends"}}
+                grants[each.id] = replace(each, holder_json=encode_holder(client, group, ends))
+        vacated = {(feature, seat.index) for seat, _ in moves}
+        seats = (seat for name in grants for seat in self.table.seats_of(name))
+        staying = [(e, e.index) for e in seats if (e.feature, e.index) not in vacated]
+        return [
+            replace(
+                seat,
+                index=index,
+                version=self.version,
+                grant=seat.grant and grants.get(seat.grant.id, seat.grant),
+            )
+            for seat, index in (*moves, *staying)
+        ]
 
     def _taken(self, allocation: Allocation, grant: Grant) -> tuple[SeatRecord, ...]:
         feature, owner, version = allocation.request.feature, allocation.owner, self.version

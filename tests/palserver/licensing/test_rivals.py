@@ -73,6 +73,68 @@ def test_the_winner_is_used_first_and_each_seat_has_the_terms_of_its_line():
     assert master.take("d") == "seats-taken"
 
 
+DATED_10 = "FEATURE A acme 1.0 2-jan-2030 10"
+
+
+@pytest.mark.parametrize("end", ["31-dec-2030", "permanent"])
+def test_users_of_the_old_version_make_way_on_an_upgrade_that_outlasts_their_order(end):
+    master = Orders([DATED_10, f"FEATURE A acme 2.0 {end} 2"])
+    assert [master.take(name, name, version="1.0") for name in "abc"] == [201] * 3
+    assert (master.fill(version="2.0"), master.fill(version="1.0")) == (2, 5)
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_a_lease_that_made_way_ends_with_the_line_to_which_it_moved(count):
+    master = Orders([DATED_10, f"FEATURE A acme 2.0 permanent {count}"], ttl_s=9 * DAY_S, grace_s=1)
+    assert (master.take("old", count=count, version="1.0"), master.fill(version="2")) == (
+        201,
+        count,
+    )
+    master.restart()
+    assert (master.renew("old"), master.in_use()) == (["old"], {"A": 2 * count})
+    master.wait(3 * DAY_S)
+    assert master.renew("id1", "old") == ["id1"]
+
+
+SHARED = [f"{DATED_10} DUP_GROUP=U", "FEATURE A acme 2.0 permanent 1 DUP_GROUP=U"]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_the_windows_of_a_user_make_way_together_and_go_on_sharing(restarts):
+    master = Orders(SHARED, ttl_s=9 * DAY_S, grace_s=1)
+    assert [master.take(name, "ann", version="1.0") for name in "ab"] == [201, 201]
+    assert master.take("new", "bob", version="2.0") == 201
+    if restarts:
+        master.restart()
+    assert master.take("ann's new", "ann", version="2.0") == "seats-taken"
+    assert master.take("c", "ann", version="1.0") == 201
+    master.give("a", "c")
+    assert (master.renew("b"), master.in_use()) == (["b"], {"A": 2})
+    master.wait(3 * DAY_S)
+    assert master.renew("new", "b") == ["new"]
+
+
+def test_a_shared_seat_stays_if_one_of_its_windows_runs_the_new_version():
+    master = Orders(SHARED)
+    assert [master.take(v, "ann", version=v) for v in ("1.0", "2.0")] == [201, 201]
+    assert master.take("new", "bob", version="2.0") == "seats-taken"
+
+
+def test_a_shared_seat_does_not_make_way_for_its_own_user():
+    master = Orders([SHARED[0], SHARED[1].replace("permanent 1", "permanent 2")])
+    assert (master.take("a", "ann", version="1.0"), master.take("b", "bob", version="2")) == (
+        201,
+        201,
+    )
+    assert master.take("c", "ann", version="2.0", count=2) == "seats-taken"
+
+
+def test_a_loan_does_not_move_to_a_line_that_ends_before_it():
+    master = Orders([f"{DATED_10} BORROW", f"{NEW_2} BORROW"])
+    assert master.take("loan", count=2, version="1.0", for_s=5 * DAY_S) == 201
+    assert master.fill(version="2.0") == 0
+
+
 def test_an_administrator_can_have_a_rival_used_first():
     master = Orders(["FEATURE A acme 1.0 30-jun-2030 3 sort=1", NEW_2])
     assert (master.take("a", version="1.0"), master.fill(version="2.0")) == (201, 2)
@@ -247,4 +309,5 @@ def test_random_orders_against_every_way_to_seat_the_holders(with_loans):
 def written(line, serial):
     version, lends, count, is_order = line
     kind = "FEATURE" if is_order else "INCREMENT"
-    return f"{kind} A acme {version}.0 permanent {count} SN={serial}" + " BORROW" * lends
+    end = ("1-jun-2030", "permanent", "1-jun-2031")[serial] if is_order else "permanent"
+    return f"{kind} A acme {version}.0 {end} {count} SN={serial}" + " BORROW" * lends
