@@ -94,7 +94,8 @@ def list_turns(joined: LicenseFile) -> list[date]:
     """Return the days on which other lines or packages may count than on the day before."""
     packages = Counter(package.name for package in joined.packages)
     lines = [line for line in joined.features if line.attribute("SUPERSEDE") is not None]
-    lines += [line for line in joined.features if packages[line.name] > 1]
+    replaced = {line.name for line in joined.features if line.superseded_by}
+    lines += [e for e in joined.features if packages[e.name] > 1 or e.name in replaced]
     for files in _group_by_name_and_file(joined, joined.features):
         lines += [line for some in files.values() for line in some if len(files) > 1]
     ends = {e.expiry + timedelta(days=1) for e in lines if e.expiry and e.expiry < date.max}
@@ -163,17 +164,29 @@ def _apply_supersede(
     A line without a date counts as older than all others, but it may be the newest order: releases
     up to 0.3.0 wrote no date. So a SUPERSEDE line that has ended no longer replaces such a line of
     another file. It has lapsed, and must leave the text: clients would still apply it.
+
+    A permanent line may as well be the one that was traded in for the SUPERSEDE line. It stays
+    replaced while there is a renewal, to which it would otherwise add seats that nobody bought.
     """
     lines = list(mark_superseded(replace(line, superseded_by=None) for line in started))
     superseding = [line for line in lines if list_superseded(line)]
     lapsed: dict[int, FeatureLine] = {}
-    for index, line in enumerate(lines):
+    renewed = set[tuple[str, str]]()
+    # Permanent lines come last, since the others may be their renewals.
+    for index, line in sorted(
+        enumerate(lines), key=lambda each: (bool(each[1].superseded_by), not each[1].expiry)
+    ):
+        if line.superseded_by and not line.expiry and (line.vendor, line.name) in renewed:
+            continue
         if line.superseded_by and line.issued is None and not line.is_expired(today):
             causes = [e for e in superseding if (line.vendor, line.name) in list_superseded(e)]
             file = joined.file_of(line.line)
             if all(each.is_expired(today) and joined.file_of(each.line) != file for each in causes):
                 lines[index] = replace(line, superseded_by=None)
                 lapsed |= {each.line: each for each in causes}
+        is_order = line.kind == "FEATURE" and line.count and (line.expiry or line.issued)
+        if is_order and not lines[index].superseded_by and _is_valid(line, today):
+            renewed.add((line.vendor, line.name))
     return [line for line in lines if line.line not in lapsed], list(lapsed.values())
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from palclient.text.source import REMOVE_TXT
 from palserver.model.license_lines import LicensedLine, count_for_version, valid_spans
 from palserver.model.problems import utc_text
 from palserver.model.timing import LONG_AGO
@@ -42,11 +43,17 @@ def has_valid_line(pools: Pools, wall_s: float) -> bool:
 
 
 def license_alerts(
-    pools: Pools, wall_s: float, coming: Mapping[float, Pools] | None = None, *, notice_s: float
+    pools: Pools,
+    wall_s: float,
+    coming: Mapping[float, Pools] | None = None,
+    *,
+    notice_s: float,
+    unread: Sequence[str] = (),
 ) -> Iterator[Alert]:
     """Warn of seats that end soon, and of pools whose lines have all ended; once for each date.
 
     ``coming`` has the pools that take the place of these, by the time at which they do.
+    ``unread`` names the files that are passed over as ``.txt``; one of them may be the renewal.
     """
     ending: dict[float, list[str]] = {}
     for feature, lines in pools.items():
@@ -57,7 +64,10 @@ def license_alerts(
             if (is_near and not _is_renewed(stages, end)) or wall_s >= end == last:
                 ending.setdefault(end, []).append(feature)
     for end, features in sorted(ending.items()):
-        yield _ending("license", f"A license of {some_of(features)}", end, wall_s)
+        text = _ending("license", f"A license of {some_of(features)}", end, wall_s).text
+        if unread:
+            text += f" {some_of(unread)} {'are' if unread[1:] else 'is'} not read. {REMOVE_TXT}"
+        yield Alert(kind="license", text=text)
     if not pools:
         text = "No seat is granted: the license has no line that is served. The log says why."
         yield Alert(kind="license", text=text)

@@ -134,7 +134,10 @@ class Files:
         yield from self.alerts
         for use, each in self.certificates.items():
             yield from certificate_alerts(each.until_s, wall_s, use, notice_s=notice_s)
-        yield from license_alerts(self.lines, wall_s, self.coming_lines.pools, notice_s=notice_s)
+        unread = [Path(str(each.path)).name for each in self.sources.passed_over]
+        yield from license_alerts(
+            self.lines, wall_s, self.coming_lines.pools, notice_s=notice_s, unread=unread
+        )
         yield from (Alert(kind="key", text=text) for text in self.coming_lines.new_keys)
         if self.closed:
             valid = [f for f, pool in self.lines.items() if has_valid_line({f: pool}, wall_s)]

@@ -123,6 +123,31 @@ def test_a_supersede_line_replaces_an_order_without_a_date_until_it_ends(site):
     assert site.seats() == 5
 
 
+@pytest.mark.parametrize("kind", ["FEATURE", "INCREMENT"])
+@pytest.mark.parametrize("dated", ["", " ISSUED=1-feb-2030"], ids=["of 0.3.0", "dated"])
+def test_permanent_seats_that_were_traded_in_do_not_come_back_beside_a_renewal(site, kind, dated):
+    site.buy("a", f"{kind} F 1.0 permanent 9")
+    site.buy("b", "FEATURE F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
+    site.buy("c", f"FEATURE F 1.0 1-jan-2031 5{dated}").start()
+    assert (site.seats(), site.seen_by_clients().objection("F", 5, date(2030, 3, 1))) == (5, "")
+
+
+def test_a_permanent_order_without_a_date_is_served_when_the_other_orders_have_ended(site):
+    site.buy("a", "INCREMENT F 1.0 permanent 9")
+    site.buy("b", "INCREMENT F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
+    assert site.buy("c", "FEATURE F 1.0 1-mar-2030 5 ISSUED=1-feb-2030").start().seats() == 5
+    site.wait(DAY_S)
+    assert site.seats() == 9
+
+
+def test_the_warning_of_an_end_names_a_renewal_whose_name_has_gained_txt(site):
+    site.buy("a", "FEATURE F 1.0 10-mar-2030 5").buy("b", "FEATURE F 1.0 10-mar-2031 5")
+    site.license.with_name("b.lic").rename(site.license.with_name("b.lic.txt"))
+    (warning,) = site.start().warnings("license")
+    assert "b.lic.txt is not read" in warning
+    assert str(site.license.parent) not in warning
+
+
 def test_within_one_file_nothing_is_combined_or_revived(site):
     ended = "INCREMENT G 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE"
     site.buy("a", PERMANENT_10, UPGRADE_2, "INCREMENT G 1.0 permanent 7", ended)
