@@ -371,7 +371,7 @@ def _find_record(line: FeatureLine, keys: tuple[bytes, ...]) -> UseRecord:
     names = (f"{key.hex()} {_name_trial(line)}" for key in keys)
     issued = find_issue_day(line)
     since = _start_of(min(issued, _EARLIEST_TRIAL)) - CLOCK_SLACK_S if issued else 0.0
-    return UseRecord(*names, since=since)
+    return UseRecord(*names, trial=_name_trial(line), since=since)
 
 
 def _name_trial(line: FeatureLine) -> str:

@@ -21,14 +21,16 @@ _READ_BYTES = 4096
 class UseRecord:
     """The uses of one license. Times are seconds since 1970, and None before the first use.
 
-    Each name has a file. A trial has a name for each key of its publisher, so that a change of the
-    key does not start it again.
+    Each name has a file. A trial has a name for each key of its publisher, as releases up to 0.3.0
+    expect. It also has the name ``trial``, without a key, so that a new key does not restart it.
     A file counts as none if its first use is before ``since``, or if it is damaged: a user can
     delete it anyway.
     """
 
-    def __init__(self, *names: str, since: float = 0.0) -> None:
-        self._files = [f"{sha256(name.encode()).hexdigest()[:32]}.json" for name in names]
+    def __init__(self, *names: str, trial: str = "", since: float = 0.0) -> None:
+        self._files = [_name_file(name) for name in names]
+        if trial:
+            self._files.append(f"trials/{_name_file(trial)}")
         self._since = since
         self.first_at: float | None = None
         self.used_at: float | None = None
@@ -55,6 +57,10 @@ class UseRecord:
             if times != (first_at, used_at):
                 _write_times(path, first_at, used_at)
         self.first_at, self.used_at = first_at, used_at
+
+
+def _name_file(name: str) -> str:
+    return f"{sha256(name.encode()).hexdigest()[:32]}.json"
 
 
 def _read_times(path: Path, since: float) -> tuple[float, float] | None:

@@ -130,7 +130,7 @@ def test_an_early_extension_adds_all_its_days(desk, is_shipped):
     assert desk.start("2090-02-24", **more) == "trial-ended"
 
 
-@pytest.mark.parametrize("first, then", [("old", "old new"), ("old new", "new")])
+@pytest.mark.parametrize("first, then", [("old", "old new"), ("old new", "new"), ("old", "new")])
 def test_a_trial_keeps_its_first_day_under_a_new_key(desk, first, then):
     new = PublisherKey.generate()
     public = {"old": desk.key.public, "new": new.public}
@@ -143,11 +143,12 @@ def test_a_trial_keeps_its_first_day_under_a_new_key(desk, first, then):
     assert desk.start("2090-02-20") == "trial-ended"
 
 
-def test_another_publisher_with_the_same_names_has_its_own_trial(desk):
+def test_another_vendor_with_the_same_feature_has_its_own_trial(desk):
     desk.write(trial_days=30)
     desk.start("2090-01-10")
     desk.keys = [(other := PublisherKey.generate()).public]
-    desk.write(trial_days=30, key=other)
+    trial = [Feature("CAM", trial_days=30)]
+    desk.path.write_text(issue_on(ISSUED, other, vendor="zenith", features=trial))
     assert desk.start("2090-03-01 12:00") == "2090-03-31"
 
 
