@@ -13,6 +13,7 @@ from palclient.secrecy import hide_secrets
 from palserver.cli import run
 from palserver.install.program import Installed, find_etcd
 from palserver.site import machine
+from palserver.site.access_keys import read_access_keys
 from palserver.site.files import Files, with_defaults
 from palserver.site.settings import Settings, show_value
 from palserver.state.admin_channel import send_command
@@ -25,6 +26,8 @@ def warn(text: str) -> None:
 
 def hide_misplaced_keys(text: str, settings: Settings) -> str:
     """Return the description of a service without a key that stands in place of its file."""
+    with suppress(ConfigError):  # the unit may be for another machine
+        read_access_keys(settings.access_keys)  # only a known key is hidden whatever its form
     for path in settings.paths():
         name = str(path)
         if not os.path.lexists(name) and (hidden := hide_secrets(name)) != name:

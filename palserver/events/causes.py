@@ -5,16 +5,19 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import islice
 
+from palclient.secrecy import hide_secrets
 from palserver import clock
 from palserver.events.event import who
 from palserver.licensing.lingering import is_lingering
 from palserver.licensing.service import Decision
+from palserver.licensing.usage_log import UsageEvent
 from palserver.model.seats import Grant, Table
 
 HOLDERS_SHOWN = 20
 SEATS_SEARCHED = 200
 
 _SHORTAGES = (":seats-taken", ":reserved")
+_KEY_AS_FEATURE = "No license names this feature, whose name looks like a key."
 
 
 def with_cause(decision: Decision, more: str = "") -> Decision:
@@ -27,7 +30,16 @@ def with_cause(decision: Decision, more: str = "") -> Decision:
         else each
         for each in decision.usage
     ]
+    if str(body.get("type")).endswith(":feature-unknown"):
+        usage = [_without_key(each) for each in usage]
     return replace(decision, usage=tuple(usage))
+
+
+def _without_key(denial: UsageEvent) -> UsageEvent:
+    """Hide a key that a program has passed in place of the feature."""
+    if (hidden := hide_secrets(denial.feature)) == denial.feature:
+        return denial
+    return replace(denial, feature=hidden, details={**denial.details, "cause": _KEY_AS_FEATURE})
 
 
 class Causes:

@@ -13,6 +13,8 @@ from palclient.formats.access_key import parse_access_key
 from palclient.issuing import Feature, PublisherKey, Server
 from palclient.secrecy import hide_secrets
 from palserver import cli as server_cli
+from palserver.model.requests import Checkout
+from tests.palserver.virtual_site import Site
 
 BODY = "MC4CAQAwBQYDK2VwBCIEIAAAAAAAAAAAAAAAAthisisnotarealkeyAAAAAAAAAA"
 PEM = f"-----BEGIN PRIVATE KEY-----\n{BODY}\n-----END PRIVATE KEY-----\n"
@@ -82,6 +84,23 @@ def test_no_command_prints_a_key(main, command, secret, capsys):
     assert part not in printed.lower()
 
 
+@pytest.mark.parametrize("flag", ["--server-key", "--state-dir", "--listen"])
+def test_a_service_unit_does_not_show_a_key_of_its_own_key_file(flag, capsys):
+    Path("keys.txt").write_text(f"{PHRASE}\n")
+    server_cli.main(["service", "--license", "a.lic", "--access-keys", "keys.txt", flag, PHRASE])
+    printed = "".join(capsys.readouterr())
+    assert "keys.txt" in printed
+    assert PHRASE not in printed
+
+
+@pytest.mark.parametrize("text", [PEM, BODY])
+def test_the_text_of_a_key_does_not_become_the_name_of_a_new_key(text, capsys):
+    command = "license new b.lic --servers 27000@lic1 --hostids ANY --feature A=1"
+    assert cli.main([*command.split(), f"--sign={text}"]) != 0
+    assert "Name the file" in capsys.readouterr().err
+    assert [path.name for path in Path().iterdir() if path.is_file()] == ["a.lic"]
+
+
 def test_publisher_keys_from_a_missing_variable_get_a_warning():
     with pytest.warns(RuntimeWarning, match="no signature is checked"):
         get_default(palclient.Client, servers="27000@127.0.0.1", publisher_keys="").close()
@@ -92,6 +111,17 @@ def test_no_log_record_has_a_key(secret, caplog):
         logs.write("info", "asked for %r", secret[0])
     assert "asked for '***" in caplog.text
     assert secret[1] not in caplog.text.lower()
+
+
+def test_a_key_in_place_of_a_feature_stays_out_of_the_servers_log_and_events(secret, tmp_path):
+    name = BODY if secret[0] == PEM else secret[0]
+    with Site(tmp_path) as site:
+        site.write_license("1.0 permanent 1")
+        holder = {"user": "ann", "host": "pc"}
+        site.start().ask(Checkout(id="a", feature=name, version="1", count=1, holder=holder))
+        assert 'DENIED: "***" ann@pc' in site.logged()
+    stored = [path.read_bytes() for path in site.settings.state_dir.rglob("*") if path.is_file()]
+    assert not any(name.encode() in content for content in stored)
 
 
 def test_a_key_in_force_is_hidden_whatever_its_form(monkeypatch):

@@ -18,6 +18,7 @@ from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.hostid import normalize_hostid
 from palclient.licenses.file.model import LicenseFile
 from palclient.platforms.files import open_private
+from palclient.secrecy import PRIVATE_KEY
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import (
@@ -86,10 +87,14 @@ def write_key(path: str, key: SigningKey) -> None:
     """Write a key pair to a new file that only its owner can read (PEM, PKCS 8, no password).
 
     Raises:
-        ConfigError: The file exists or cannot be written.
+        ConfigError: The file exists or cannot be written, or ``path`` is the text of a key.
     """
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+    if re.search(PRIVATE_KEY, path):
+        # The key would become the name of a file, which everybody can list.
+        what = "A private key stands where the name of its file belongs."
+        raise ConfigError(what, advice="Name the file that has the key, not the key itself.")
     content = key.private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     try:
         with open(path, "xb", opener=open_private) as file:
