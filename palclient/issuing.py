@@ -19,7 +19,7 @@ from typing import TypeVar
 
 from palclient.errors import ConfigError
 from palclient.licenses.enforcement import not_served
-from palclient.licenses.file.feature_lines import format_date
+from palclient.licenses.file.feature_lines import TERMS, format_date, parse_date
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
@@ -287,6 +287,11 @@ def _find_doubts(license_file: LicenseFile, today: date) -> Iterator[str]:
             yield f"{line.name} licenses nothing: {why}."
         elif line.is_expired(today):
             yield f"{line.expiry} is in the past, so {line.name} has no seats."
+        elif line.expiry and line.expiry < (parse_date(line.attribute("START") or "") or date.min):
+            yield f"{line.name} licenses nothing: it expires on {line.expiry}, before it starts."
+        for key, _ in line.attributes:
+            if key.islower() and key.upper() in TERMS:
+                yield f"{key} of {line.name} is not signed, and has no effect. Write {key.upper()}."
 
 
 def _refuse(errors: Sequence[Diagnostic], text: str, name: str) -> None:

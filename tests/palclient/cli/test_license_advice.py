@@ -1,5 +1,7 @@
 """What ``palclient license`` suggests."""
 
+import pytest
+
 from palclient import cli
 
 
@@ -32,5 +34,17 @@ def test_a_new_key_and_a_past_day_are_named(tmp_path, monkeypatch, capsys):
         assert cli.main([*new, *more]) == 0
         warnings.append(capsys.readouterr().err)
     assert "key.pem did not exist" in warnings[0]
-    assert warnings[1] == ""
+    assert warnings[1] == "F 1.0: 1 seat, permanent\n"
     assert "2020-01-01 is in the past" in warnings[2]
+
+
+@pytest.mark.parametrize(
+    "terms, warning",
+    [("trial_days=30", "Write TRIAL_DAYS"), ("START=1-jan-2091", "2090-01-01, before it starts")],
+)
+def test_sign_warns_of_a_term_that_cannot_be_meant(tmp_path, monkeypatch, capsys, terms, warning):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "t.txt").write_text(f"FEATURE F v 1.0 1-jan-2090 uncounted HOSTID=DEMO {terms}\n")
+    cli.main(["license", "keygen", "key.pem"])
+    assert cli.main(["license", "sign", "t.txt", "a.lic", "--key", "key.pem"]) == 0
+    assert warning in capsys.readouterr().err
