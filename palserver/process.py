@@ -22,8 +22,8 @@ from palserver.serving.administration import Administration
 from palserver.serving.audit import recording
 from palserver.serving.node import Node
 from palserver.site import late_addresses, machine
-from palserver.site.files import Files, read_files, with_defaults
 from palserver.site.license_lock import LicenseLock
+from palserver.site.loaded_files import Files, read_files, with_defaults
 from palserver.site.settings import Settings
 from palserver.state.admin_channel import Execute, accept_commands
 from palserver.state.debug_log import DebugLog

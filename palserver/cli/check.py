@@ -67,7 +67,7 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     from palserver.site import machine
     from palserver.site.access_keys import key_alerts
     from palserver.site.changes import Comparison, Held, Served, compare
-    from palserver.site.files import refusal_alerts, with_defaults
+    from palserver.site.loaded_files import refusal_alerts, with_defaults
     from palserver.site.options_memory import OptionsMemory
 
     settings = replace(run.settings_of(arguments), state_dir=folder)

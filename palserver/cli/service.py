@@ -18,7 +18,7 @@ from palserver.install.program import Installed
 from palserver.state.state_folder import SERVICE_FOLDER
 
 if TYPE_CHECKING:
-    from palserver.site.files import Files
+    from palserver.site.loaded_files import Files
 
 SUMMARY = "print or install a service that does `palserver run` with these flags"
 

@@ -14,7 +14,7 @@ from palserver.cli import run
 from palserver.install.program import Installed, find_etcd
 from palserver.site import machine
 from palserver.site.access_keys import read_access_keys
-from palserver.site.files import Files, with_defaults
+from palserver.site.loaded_files import Files, with_defaults
 from palserver.site.settings import Settings, show_value
 from palserver.state.admin_channel import send_command
 

@@ -20,10 +20,10 @@ from palserver.serving.node import Node
 from palserver.serving.reread_warnings import RereadWarnings
 from palserver.site.access_keys import key_alerts
 from palserver.site.changes import FORCE, compare, count_held
-from palserver.site.files import Files, read_files
 from palserver.site.license_lock import LicenseLock
+from palserver.site.loaded_files import Files, read_files
 from palserver.site.machine import check_next_place
-from palserver.site.restart import Plan, Read
+from palserver.site.reread_plan import Plan, Read
 from palserver.state.password import Password, decode_password, last_password, write_password
 
 WATCH_S = 1.0

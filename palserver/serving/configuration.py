@@ -11,7 +11,7 @@ from palserver.licensing.served_lines import unserved_features
 from palserver.model.addresses import named
 from palserver.model.clock_trust import ClockTrust
 from palserver.model.node_config import NodeConfig
-from palserver.site.files import Files
+from palserver.site.loaded_files import Files
 from palserver.site.machine import host_of
 from palserver.site.settings import DEFAULT_TTL_S, Settings
 from palserver.wire.guard import Guard

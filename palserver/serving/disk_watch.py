@@ -13,12 +13,12 @@ from palserver.model.alerts import Alert, some_of
 from palserver.model.timing import NEVER
 from palserver.serving.node import Node
 from palserver.site.changes import Served, all_held, compare, list_shrunk
-from palserver.site.files import Files, public_cause, refusal_alerts
 from palserver.site.fingerprint import fingerprint
 from palserver.site.license_memory import note_served
+from palserver.site.loaded_files import Files, public_cause, refusal_alerts
 from palserver.site.machine import find_place, place_of
 from palserver.site.options_memory import OptionsMemory
-from palserver.site.restart import Plan, Read, make_plan
+from palserver.site.reread_plan import Plan, Read, make_plan
 from palserver.site.settings import without_folders
 
 RETRY_S = 30.0

@@ -36,7 +36,7 @@ from palserver.serving.configuration import guard_of, node_config, with_clock
 from palserver.serving.growing_ttl import GrowingTtl
 from palserver.serving.master import Master, Pending
 from palserver.site.access_keys import key_alerts
-from palserver.site.files import Files
+from palserver.site.loaded_files import Files
 from palserver.site.machine import host_of
 from palserver.site.settings import Settings
 from palserver.state.clock_file import read_saved_clock, write_saved_clock

@@ -18,7 +18,7 @@ from palserver.licensing.rehearsal import Denial, rehearse
 from palserver.model.alerts import Alert, some_of
 from palserver.model.seats import grant_of
 from palserver.serving.node import Node
-from palserver.site.files import Files
+from palserver.site.loaded_files import Files
 from palserver.state.json_file import read_json, write_json
 
 NAME = "signers.json"

@@ -18,8 +18,8 @@ from palserver.model.addresses import named
 from palserver.model.alerts import NAMES_SHOWN, some_of
 from palserver.model.license_lines import all_spans, count_seats, last_day
 from palserver.model.seats import SeatRecord, grant_of
-from palserver.site.files import Files
 from palserver.site.license_terms import SEATS_AND_DATES, Terms, compare_terms, list_terms
+from palserver.site.loaded_files import Files
 from palserver.site.tls import Certificate
 
 FORCE = "If this is meant, run `palserver reread --force`."

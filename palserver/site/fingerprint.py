@@ -8,7 +8,7 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.licenses.site_files import list_licenses
-from palserver.site.files import Files
+from palserver.site.loaded_files import Files
 
 
 def fingerprint(*known: Files) -> object:

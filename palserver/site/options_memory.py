@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from palserver.model.alerts import Alert
-from palserver.site.files import Files
+from palserver.site.loaded_files import Files
 from palserver.state.json_file import read_json, write_json
 
 NAME = "options.json"

@@ -21,7 +21,7 @@ from palclient.text.source import read_chunks
 from palserver.install.program import find_etcd
 from palserver.model import timing
 from palserver.model.addresses import is_loopback
-from palserver.site.files import Files, read_files
+from palserver.site.loaded_files import Files, read_files
 from palserver.site.machine import host_of
 from palserver.site.settings import DEFAULT_TTL_S, Settings
 from palserver.site.tls import RenewableContext, describe_chain, load_certificate, read_chain

@@ -18,7 +18,7 @@ from palserver.model.requests import ClientCall
 from palserver.model.seats import SeatRecord
 from palserver.serving.master import Pending
 from palserver.serving.node import Node
-from palserver.site.files import Files
+from palserver.site.loaded_files import Files
 from palserver.site.settings import Settings
 from palserver.state.debug_log import DebugLog
 from palserver.store.base import Term

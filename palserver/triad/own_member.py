@@ -26,7 +26,7 @@ from palserver import clock
 from palserver.install.program import find_etcd
 from palserver.model.addresses import is_loopback
 from palserver.model.alerts import Alert, some_of
-from palserver.site.files import Files
+from palserver.site.loaded_files import Files
 from palserver.site.settings import Settings
 from palserver.triad import configuration, versions
 from palserver.triad.etcd import Etcd, EtcdError, Json

@@ -11,8 +11,8 @@ from palserver.history.file import read_rows
 from palserver.model.requests import Checkout, ClientCall, Renew, Return, Status
 from palserver.serving.administration import Administration
 from palserver.serving.node import Node
-from palserver.site.files import read_files
 from palserver.site.license_lock import LicenseLock
+from palserver.site.loaded_files import read_files
 from palserver.site.settings import Settings
 from palserver.state.debug_log import DebugLog
 from palserver.store.sqlite import SqliteStore

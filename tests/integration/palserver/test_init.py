@@ -14,7 +14,7 @@ from palclient.licenses.machine import MachineId, machine_ids
 from palserver.cli import init, main
 from palserver.install import account, systemd
 from palserver.site import machine
-from palserver.site.files import read_files, with_defaults
+from palserver.site.loaded_files import read_files, with_defaults
 from palserver.site.settings import Settings
 from tests.children import LIMIT_S
 from tests.privileges import open_folder

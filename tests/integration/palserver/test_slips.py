@@ -18,7 +18,7 @@ from palserver import cli as server_cli
 from palserver.cli import run
 from palserver.process import Server
 from palserver.site import machine
-from palserver.site.files import read_files
+from palserver.site.loaded_files import read_files
 from palserver.site.settings import Settings
 from palserver.state.admin_channel import send_command
 from palserver.store.seat_file import SeatFile

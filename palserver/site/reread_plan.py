@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from palclient.licenses.file.server_lines import ServerLine
-from palserver.site.files import Files, with_defaults
+from palserver.site.loaded_files import Files, with_defaults
 from palserver.site.settings import Settings, differences, with_reread
 
 Read = Callable[[Settings, ServerLine], Files]
