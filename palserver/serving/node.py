@@ -58,7 +58,9 @@ log = logging.getLogger("palserver")
 
 
 class Node:
-    """A server without its sockets. It lives on one event loop.
+    """A running license server: it takes decoded requests, and keeps the status and the warnings.
+
+    The sockets and HTTP are in `palserver.web`. A node lives on one event loop.
 
     Attributes:
         files: What is in force; ``config``, ``guard`` and ``digests`` follow from it.

@@ -19,7 +19,10 @@ log = logging.getLogger("palserver")
 
 
 class PlainClients:
-    """The open connections without TLS that were used for seats. A running program has one."""
+    """Tracks the open connections without TLS that were used for seats.
+
+    Each running program keeps one connection, so their number is the number of such clients.
+    """
 
     def __init__(self) -> None:
         self._connections: set[Hashable] = set()

@@ -23,7 +23,10 @@ _KNOWN = {"header", "alarms"}
 
 
 class EtcdError(Exception):
-    """A request failed, and may have had its effect. ``code`` is gRPC's; 0 without an answer."""
+    """A request to etcd has failed, but may still have had its effect.
+
+    ``code`` is the status code of gRPC; 0 without an answer.
+    """
 
     def __init__(self, message: str, code: int = 0) -> None:
         super().__init__(message)
@@ -36,7 +39,7 @@ class EtcdError(Exception):
 
 
 class MemberRequest(NamedTuple):
-    """A request to the member at ``url``."""
+    """One HTTP request to the etcd member at ``url``."""
 
     url: str
     path: str
@@ -46,7 +49,10 @@ class MemberRequest(NamedTuple):
 
 
 class Gateway:
-    """The connections to all members. Its coroutines raise EtcdError, and may be cancelled."""
+    """The HTTP connections to all members of etcd.
+
+    Its coroutines raise EtcdError, and may be cancelled.
+    """
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self._tls = tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

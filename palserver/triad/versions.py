@@ -31,7 +31,10 @@ _find_version = re.compile(r"\d{1,4}\.\d{1,4}\.\d{1,4}").search
 
 
 class Running(NamedTuple):
-    """The version of a member, and the one that its cluster has agreed on; empty if unknown."""
+    """The version of etcd that a member runs, and the one that its cluster has agreed on.
+
+    A version that is unknown is empty.
+    """
 
     member: str
     cluster: str
