@@ -15,7 +15,7 @@ from math import inf
 from typing import Literal, NamedTuple
 
 from palclient.client import borrowing
-from palclient.client.use_record import UseRecord
+from palclient.client.first_and_last_use import FirstAndLastUse
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.errors import ConfigError, LocalLicenseRefused
@@ -68,7 +68,7 @@ class LocalLicense:
 
     line: FeatureLine
     ends_at: float
-    uses: UseRecord
+    uses: FirstAndLastUse
     extension_s: float = 0.0
 
     @property
@@ -364,14 +364,14 @@ def _explain_wrong_clock(found: LocalLicense, now: float) -> str:
     return ""
 
 
-def _find_record(line: FeatureLine, keys: tuple[bytes, ...]) -> UseRecord:
+def _find_record(line: FeatureLine, keys: tuple[bytes, ...]) -> FirstAndLastUse:
     if not find_trial_days(line):
-        return UseRecord(line.sign or "")
+        return FirstAndLastUse(line.sign or "")
     # Not by the signature: another file with a trial of this feature does not start it again.
     names = (f"{key.hex()} {_name_trial(line)}" for key in keys)
     issued = find_issue_day(line)
     since = _start_of(min(issued, _EARLIEST_TRIAL)) - CLOCK_SLACK_S if issued else 0.0
-    return UseRecord(*names, trial=_name_trial(line), since=since)
+    return FirstAndLastUse(*names, trial=_name_trial(line), since=since)
 
 
 def _name_trial(line: FeatureLine) -> str:

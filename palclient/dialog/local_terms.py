@@ -6,8 +6,8 @@ from contextlib import suppress
 from datetime import date, timedelta
 
 from palclient.client import borrowing
+from palclient.client.first_and_last_use import FirstAndLastUse
 from palclient.client.local_license import check_installable, find_license
-from palclient.client.use_record import UseRecord
 from palclient.dialog.standing import DAY_S
 from palclient.errors import ConfigError, PalError
 from palclient.licenses.file.feature_lines import parse_date
@@ -53,7 +53,7 @@ def claim_reminder(name: str) -> bool:
 
     A reminder that cannot be noted is left out: it would come at every start.
     """
-    record, now = UseRecord(f"reminder of {name}"), borrowing.read_clock()
+    record, now = FirstAndLastUse(f"reminder of {name}"), borrowing.read_clock()
     try:
         record.read()
         if record.used_at is not None and now < record.used_at + DAY_S:

@@ -18,7 +18,7 @@ FORMAT = 1
 _READ_BYTES = 4096
 
 
-class UseRecord:
+class FirstAndLastUse:
     """The uses of one license. Times are seconds since 1970, and None before the first use.
 
     Each name has a file. A trial has a name for each key of its publisher, as releases up to 0.3.0
