@@ -1,4 +1,12 @@
-"""Which of the seats that fit a checkout takes, so that the others fit as many as possible."""
+"""Pick the numbers of a checkout's seats, once `free_seats` has found that there are enough.
+
+The lines of a pool differ in version, end and BORROW. A checkout takes the seats that the fewest
+others could use (`in_order_of_use`). If all seats that fit are held, other holders *make way*: a
+user of version 1.0 on a seat for 2.0 is moved to a free seat for 1.0, and does not notice.
+
+Rival orders have more seat numbers than may be held at a time (``model.license_lines``). So a free
+number of such a line is taken only while the rivals together have a seat to spare.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +22,10 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import Grant, SeatRecord, Table, grant_of
 
 Move = tuple[SeatRecord, int]
-"""A held seat, and the number of the free one that its holder gets in exchange.
+"""A held seat, and the number of the free seat to which its holder moves.
 
-Or a seat without a grant and its own number, if a holder leaves it and nobody follows.
+If nobody takes the seat that a holder leaves, a second move frees it: that has the seat without its
+grant, and the seat's own number.
 """
 
 
@@ -46,13 +55,14 @@ def shortfall_s(line: LicensedLine, request: Checkout, wall_s: float) -> float:
 
 @fast_dataclass
 class _Plan:
-    """What has been decided so far for one checkout.
+    """What the search for the seats of one checkout has decided so far.
 
     Attributes:
-        spare: For each rivalry, how many more of its seats may be held. It is negative if a new
-            license has numbered the seats differently, and too many are among them.
+        spare: For each set of rival orders, how many more of its seats may be held. It is negative
+            if a new license has renumbered the seats, and too many holders now have numbers of
+            these orders.
         left: The seats whose holders move away, and those that count as free anyway.
-        filled: The free seats to which holders move.
+        filled: The free seats that are given out, to the checkout or to holders who move.
     """
 
     spare: dict[str, int]
@@ -62,13 +72,14 @@ class _Plan:
 
 @fast_dataclass
 class SeatChoice:
-    """The seats of one pool, for one checkout.
+    """Picks the seats of one checkout in one pool.
 
     Attributes:
         holder: Who asks for the checkout.
-        licensed: All that are valid now.
-        fitting: Those that the checkout may take, in the order of use.
-        own: Held seats that are as good as free for it.
+        licensed: All seats that are valid now.
+        fitting: The seats that the checkout may take, in the order of use.
+        own: Held seats that count as free for it: they linger for its holder, or belong to the
+            checkout that it replaces.
     """
 
     table: Table
@@ -81,7 +92,8 @@ class SeatChoice:
 
     def free(self, kept: int = 0) -> Iterator[int]:
         """Yield the free seats that fit; last, the ``kept`` ones of the highest versions."""
-        table, feature = self.table, self.feature
+        table = self.table
+        feature = self.feature
         if not kept or len({span.line.version for span in self.fitting}) == 1:
             return chain(*[table.free(feature, span.seats) for span in self.fitting])
         spare = {}
@@ -95,11 +107,14 @@ class SeatChoice:
         return chain(*first, *last)
 
     def own_in(self, spans: Iterable[Span]) -> list[int]:
-        """Return those of its own seats that belong to these lines."""
+        """Return the seats in ``own`` that belong to these lines."""
         return [index for span in spans for index in sorted(self.own) if index in span.seats]
 
     def complete(self, free: Iterable[int], count: int) -> tuple[list[int], list[Move]] | None:
-        """Return ``count`` seats: ``free`` ones, and then those that moves make available."""
+        """Return ``count`` seats, and the moves that they need; None if there are too few.
+
+        The ``free`` seats are taken first, and then those that other holders can leave.
+        """
         spare = self._count_spare()
         indexes = list(islice(self._within(spare, free) if spare else free, count))
         moves: list[Move] = []
@@ -142,6 +157,7 @@ class SeatChoice:
                 yield index, moves
 
     def _unfilled(self, span: Span, plan: _Plan) -> Iterator[int]:
+        """Yield the free seats of a line that the plan has not given out yet."""
         free = chain(self.own_in([span]), self.table.free(self.feature, span.seats))
         return (index for index in free if index not in plan.filled)
 
@@ -168,10 +184,11 @@ class SeatChoice:
         return [*chain(*chains), *((replace(seat, grant=None), seat.index) for seat in vacated)]
 
     def _vacate(self, spans: Sequence[Span], seen: set[Span], plan: _Plan) -> Iterator[list[Move]]:
-        """Yield the moves that free a seat of ``spans``, of which the first leaves that seat.
+        """Yield chains of moves that each free one seat of ``spans``: the seat of the first move.
 
-        Its holder came when a lesser line was full, or a new license has numbered the seats
-        differently. No holder moves to a line in ``seen``.
+        A holder can be on a better seat than it needs, because a lesser line was full when it came,
+        or because a new license has renumbered the seats. No holder moves to a line in ``seen``,
+        which ends the recursion.
         """
         others = [span for span in self.licensed if span not in seen]
         for to in others:
@@ -200,6 +217,7 @@ class SeatChoice:
     def _movable(
         self, spans: Sequence[Span], to: LicensedLine, left: Collection[int]
     ) -> Iterator[SeatRecord]:
+        """Yield the held seats of ``spans`` whose holders may move to the line ``to``."""
         for line, seats in spans:
             if to.sort > line.sort or to.vendor_string != line.vendor_string or to.suite:
                 continue
@@ -213,6 +231,11 @@ class SeatChoice:
     def _may_move(
         self, seat: SeatRecord, line: LicensedLine, to: LicensedLine, left: Collection[int]
     ) -> bool:
+        """Whether the line ``to`` can serve a holder: its version, its loan and its group.
+
+        The line must not end earlier, except for a lease among rival orders. A suite and its
+        components are never moved.
+        """
         grant = grant_of(seat)
         if not covers(to, grant.version) or (grant.borrowed_until and not to.borrow_s):
             return False

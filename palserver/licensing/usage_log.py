@@ -1,4 +1,4 @@
-"""What a master logs about checkouts: a line in the debug log (T14), JSON in the report log."""
+"""The events of checkouts that a master logs, and their lines in the debug log (T14)."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ class UsageEvent:
 
     Attributes:
         checkout: What was requested, or granted.
-        holder: Its holder, which a grant would decode for each log again.
+        holder: Its holder, decoded once for all logs.
         reason: Empty where the word is enough.
-        details: Further members of the report log.
+        details: Further facts, such as the code of a denial or the position in a queue.
     """
 
     word: Literal["OUT", "IN", "DENIED", "QUEUED", "DEQUEUED"]
@@ -34,7 +34,8 @@ class UsageEvent:
     @property
     def text(self) -> str:
         """The line of the debug log, in FLEXnet's layout."""
-        holder, count = self.holder, self.checkout.count
+        holder = self.holder
+        count = self.checkout.count
         user, host = as_word(str(holder.get("user", ""))), as_word(str(holder.get("host", "")))
         text = f'{self.word}: "{as_word(self.feature)}" {user}@{host}'
         notes = [f"({count} licenses)"] if count > 1 else []
@@ -55,7 +56,8 @@ class UsageEvent:
     @property
     def lines(self) -> list[str]:
         """`text`, and what FLEXnet's layout has no place for, in lines that its parsers skip."""
-        lines, grant = [self.text], self.checkout
+        lines = [self.text]
+        grant = self.checkout
         if self.word in {"IN", "DEQUEUED"}:
             return lines
         who = as_word(f"{self.holder.get('user')}@{self.holder.get('host')}")

@@ -1,4 +1,9 @@
-"""The records that give seats to a checkout or take them back, with its suite and its group."""
+"""Turn a grant or a release into records of the seat table, and into events for the log.
+
+One checkout can touch several pools: that of its feature, of its suite, and of its group's guests.
+All its records have one version, and a store writes those completely or not at all. So no crash
+leaves a component without its suite, or a group without its seats.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +38,7 @@ _until_s = attrgetter("until_s")
 
 @fast_dataclass
 class WritePlanner:
-    """Plans one write with this ``version``, at ``wall_s``. Changes nothing."""
+    """Makes the records of one write, which has this ``version``. Changes nothing."""
 
     config: NodeConfig
     rules: OptionRules | None
@@ -50,10 +55,14 @@ class WritePlanner:
         notes_end: bool,
         lent_until: float = 0.0,
     ) -> tuple[list[SeatRecord], list[UsageEvent], LicensedLine | None]:
-        """Return the records of a new checkout, its own first; what to log; and its line.
+        """Return the records of a new checkout, its own first; what to log; and its license line.
 
-        With ``notes_end`` the grant stores when this line ends: a later license may lack it. A loan
-        lasts until ``lent_until`` at least.
+        Args:
+            allocations: As `Allocator` has planned them.
+            ttl_s: How long a renewal lasts.
+            notes_end: Whether the grant stores when its line ends. A later license may lack the
+                line, and `removal.outlived` still needs that time.
+            lent_until: The end of a loan that this one extends. The new one never ends earlier.
         """
         first = allocations[0]
         indexes = self._indexes(first.owner) + first.indexes
@@ -78,7 +87,8 @@ class WritePlanner:
             records += self._taken(allocation, grant)
             if allocation.moves:
                 records += self._moved(allocation, notes_end=notes_end)
-            seq, seats = records[0].seq, len(allocation.indexes)
+            seq = records[0].seq
+            seats = len(allocation.indexes)
             usage.append(seat_event("OUT", request.feature, grant, seq=seq, seats=seats))
         return records, usage, line
 
@@ -88,7 +98,8 @@ class WritePlanner:
         Among rival orders, a lease takes the end and the group of its new line, in all its
         records. With the later end of its old line it would outlast the seats that it now has.
         """
-        feature, moves = allocation.request.feature, allocation.moves
+        feature = allocation.request.feature
+        moves = allocation.moves
         spans = all_spans(self.config.lines.get(feature, ()))
         grants: dict[str, Grant] = {}
         for seat, index in moves:
@@ -117,7 +128,10 @@ class WritePlanner:
         ]
 
     def _taken(self, allocation: Allocation, grant: Grant) -> tuple[SeatRecord, ...]:
-        feature, owner, version = allocation.request.feature, allocation.owner, self.version
+        """Return the records that make a checkout the holder of seats, or a guest of its group."""
+        feature = allocation.request.feature
+        owner = allocation.owner
+        version = self.version
         if not allocation.indexes:
             return (self.groups.guest_record(grant, feature, version, self.table.seq + 1),)
         seats = self.table.granted(
@@ -125,7 +139,7 @@ class WritePlanner:
         )
         if owner is None:
             return seats
-        # The new checkout is the largest of its group.
+        # The new checkout is the largest of its group, so the former owner becomes a guest.
         return (*seats, self.groups.guest_record(grant_of(owner), feature, version, owner.seq))
 
     def _borrowed_until(self, allocation: Allocation) -> float:
@@ -140,7 +154,8 @@ class WritePlanner:
     ) -> tuple[list[SeatRecord], list[UsageEvent]]:
         """Return the records that end these checkouts, and what to log.
 
-        Pass all ids of a write at once, or seats could pass to a guest that leaves as well.
+        Without a ``reason`` they were returned, and their seats may linger. Pass all ids of a write
+        at once: otherwise seats could pass to a guest that leaves in the same write.
         """
         leaving = {
             each: seat
@@ -155,10 +170,13 @@ class WritePlanner:
             handed = self.groups.handed_over(seat, leaving, self.version)
             linger_s = self.rules.linger_s(seat.feature) if self.rules and not reason else 0.0
             after = lingering_grant(grant, linger_s) if linger_s else None
+            # The seats that a guest inherits are not freed. The last record of ``handed`` is no
+            # seat.
             freed = self.table.freed(grant.id, self.version, after)[len(handed[:-1]) :]
             records += handed + freed
             if not _is_internal(grant):
-                feature, seats = feature_of(seat), 0 if is_guest(seat) else len(freed)
+                feature = feature_of(seat)
+                seats = 0 if is_guest(seat) else len(freed)
                 event = seat_event("IN", feature, grant, seq=seat.seq, seats=seats, reason=reason)
                 usage.append(event)
         return records, usage

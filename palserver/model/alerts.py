@@ -14,18 +14,19 @@ from palserver.model.timing import LONG_AGO
 NAMES_SHOWN = 3
 
 Pools = Mapping[str, Sequence[LicensedLine]]
+"""The license lines behind each feature."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Alert:
-    """A cause and its remedy in ``text``. Clients see it, so it names no path."""
+    """One warning, with its cause and remedy in ``text``. Clients see it, so it names no path."""
 
     kind: str
     text: str
 
 
 class Condition(NamedTuple):
-    """How a server is: the state that its ``/healthz`` names, and the texts of its alerts."""
+    """A server's health: the state that its ``/healthz`` names, and the texts of its alerts."""
 
     health: str
     warnings: Sequence[str]
@@ -98,6 +99,7 @@ def certificate_alerts(
 
 
 def _ending(kind: str, subject: str, until_s: float, wall_s: float) -> Alert:
-    verb, last_day = "expires" if wall_s < until_s else "expired", utc_text(until_s - 1)[:10]
+    verb = "expires" if wall_s < until_s else "expired"
+    last_day = utc_text(until_s - 1)[:10]
     text = f"{subject} {verb} on {last_day}. Install a new one, and run `palserver reread`."
     return Alert(kind=kind, text=text)

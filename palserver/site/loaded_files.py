@@ -67,19 +67,23 @@ _NO_RULES = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Files:
-    """The content of a server's files.
+    """All that a server has read from its files, checked and ready to serve.
 
     Attributes:
-        settings: Those by which they were read.
+        settings: The settings by which the files were read.
         license: All license files, joined, with the lines that count at the time.
-        license_of_0_3: The lines that release 0.3.0 would serve; see `choose_as_0_3`.
+        license_of_0_3: The lines that release 0.3.0 would serve. The servers of a triad compare
+            these, so that old and new ones agree during an upgrade.
+        sources: The license files and the options file, each as it was read.
+        coming_lines: When other lines will count; see `at`.
         closed: The features that the options file gives to nobody, with the cause.
         server: The SERVER line of this server, which has ``role``.
         lines: The served lines of each feature.
         key_path: The file of ``signer``.
-        certificates: That of ``tls`` as ``TLS``, and in a triad that of ``etcd_tls`` as ``etcd``.
+        certificates: By use: ``TLS`` describes ``tls``, and in a triad ``etcd`` describes
+            ``etcd_tls``.
         etcd_member: With ``--with-etcd``, what the member takes from the license at its start.
-        access_keys: As for `Guard`.
+        access_keys: The digest of each access key; none if the server serves everybody.
         remarks: What in the files has no effect, or may be a mistake.
         alerts: What needs the administrator for as long as these files are in force.
         paths: The files that were read or looked for, beyond those of the flags.
@@ -184,7 +188,12 @@ def _choose(sources: Sources, judgment: Judgment, wall_s: float, notice_s: float
 
 
 def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
-    """Read all files; see `own_line`. Blocks. Raises ConfigError with the cause and the remedy."""
+    """Read and check all files. Blocks. Raises ConfigError with the cause and the remedy.
+
+    ``running`` is the SERVER line of a server that rereads; see `own_line`. If the fault is in a
+    new file in a license folder, the files that were last in force are returned, with the error as
+    their ``refusal``. So a stray file does not keep a server from starting.
+    """
     try:
         return _read_files(settings, running)
     except ConfigError as error:
@@ -215,7 +224,9 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
     # First, so that a key that also stands in another file is hidden in the messages about it.
     access_keys, stray_lines = read_access_keys(settings.access_keys)
     sources, judgment = read_sources(settings, wall_s, only)
-    licenses, options, read = sources.licenses, sources.options, judgment.license
+    licenses = sources.licenses
+    options = sources.options
+    read = judgment.license
     if not read.servers or not read.features:
         raise LicenseFileError(
             f"{read.path} has no {'FEATURE' if read.servers else 'SERVER'} line.",
@@ -235,7 +246,8 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         "flags": _check_flags(settings, sources),
     }
     chosen = _choose(sources, judgment, wall_s, settings.notice_s)
-    # Not alerts, which clients without a key can read.
+    # These warnings point to weak keys. So they are no alerts, which clients without a key can
+    # read.
     chosen["remarks"] += tuple(stray_lines)
     return Files(
         **chosen,
@@ -256,8 +268,9 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
 def with_defaults(settings: Settings, files: Files) -> Settings:
     """Return the settings of a server that starts with these files. Blocks.
 
-    A key that was found counts as named from then on, so that no reread loses it. Only a server
-    with such a key or ``--with-etcd`` is widened: older set-ups may rely on being unreachable.
+    A server key that was found beside the license counts as named from then on, so that no reread
+    loses it. Only a server with such a key or with ``--with-etcd`` listens on all addresses if its
+    name leads to the loopback address (`widen`): older set-ups may rely on being unreachable.
     """
     is_widened = not settings.listen and (
         settings.with_etcd or files.key_path != settings.server_key

@@ -1,4 +1,4 @@
-"""What a reread puts in force of changed settings, and what only a restart does."""
+"""Work out which changed settings a reread puts in force, and which wait for a restart."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ Read = Callable[[Settings, ServerLine], Files]
 
 
 class Plan(NamedTuple):
-    """What is on the disk of a running server.
+    """What a reread and a restart would each make of the files on the disk of a running server.
 
     Attributes:
         reread: The files that a reread would put in force, with their settings.
-        restart: Those of the next start.
+        restart: The files and the settings of the next start.
         changes: The settings that a reread would change, as `differences` gives them.
         waiting: The settings that a restart would change after that.
     """
