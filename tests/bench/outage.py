@@ -25,6 +25,7 @@ from unittest.mock import patch
 import trustme
 
 from palclient.core.lease_timing import attempt_s, renewal_due_at, valid_until
+from palclient.core.protocol import MAX_PARK_S
 from palclient.core.retry import RetryPolicy
 from palserver.web.listener import raise_descriptor_limit
 from tests.bench import load
@@ -148,10 +149,18 @@ class Desktop:
             self._hang_up()
 
     async def _ask_master(self, request):
+        """Like palclient, let a server that has answered, but is not master, hold the request."""
+        may_park = False
         while True:
+            asked, limit_s = request, attempt_s(self.ttl_s, failures=2)
+            if may_park:
+                asked = load.with_fields(request, b"prefer: wait=%d\r\n" % MAX_PARK_S)
+                limit_s = MAX_PARK_S + 1
+            may_park = False
             try:
-                async with asyncio.timeout(attempt_s(self.ttl_s, failures=2)):
-                    sent_at, head, body = await self._ask(request)
+                async with asyncio.timeout(limit_s):
+                    sent_at, head, body = await self._ask(asked)
+                may_park = True
                 if head.startswith(b"HTTP/1.1 20"):
                     assert b"palclient-signature" in head
                     return sent_at, json.loads(body)
