@@ -168,11 +168,13 @@ def test_the_lease_is_lost_when_the_license_ends(local_license, monkeypatch):
 def test_the_record_of_a_newer_version_is_kept(local_license):
     local_license.write_trial("CAM")
     use(local_license)
-    [record] = (find_state_directory("palclient") / "local").glob("*.json")
+    # The lease of an earlier test may note its end late, and in this test's folder.
+    records = list((find_state_directory("palclient") / "local").glob("*.json"))
     newer = json.dumps({"palclient_use": 2})
-    record.write_text(newer)
+    for record in records:
+        record.write_text(newer)
     assert "newer version" in str(refusal(local_license))
-    assert record.read_text() == newer
+    assert {record.read_text() for record in records} == {newer}
 
 
 def test_only_a_trial_needs_a_state_folder(local_license):
