@@ -64,6 +64,7 @@ def _ask_server(arguments: argparse.Namespace, folder: Path) -> dict[str, Any] |
 def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     from palserver.process import read_site
     from palserver.serving.administration import describe_files
+    from palserver.serving.reread_warnings import read_confirmed, signer_alerts
     from palserver.site import machine
     from palserver.site.access_keys import key_alerts
     from palserver.site.changes import Comparison, Held, Served, compare
@@ -80,6 +81,7 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
         *files.alerts_at(clock.wall_s()),
         *machine.listen_alerts(files.server, settings.listen, addresses),
         *OptionsMemory(folder).alerts(files),
+        *signer_alerts(read_confirmed(folder), Served.of(files).signers),
     ]
     try:
         running: dict[str, Any] = send_command(folder, "served")

@@ -13,7 +13,7 @@ from palclient.text.excerpt import as_word
 from palserver import clock
 from palserver.events.event import Query
 from palserver.model.alerts import Alert
-from palserver.model.license_lines import count_seats, describe_seats, valid_spans
+from palserver.model.license_lines import count_seats, describe_seats, last_day, valid_spans
 from palserver.serving.disk_watch import DiskWatch
 from palserver.serving.master import UNSTORED, Pending
 from palserver.serving.node import Node
@@ -98,6 +98,7 @@ class Administration:
                 denied = await self._reread_warnings.find_denied(files)
                 if preview:
                     late = self._reread_warnings.foresee(denied, self.disk.found.signers)
+                    late += self._foresee_tls(self.disk.plan)
                     alerts = [*late, *self.disk.notes, *files.alerts_at(clock.wall_s())]
                     return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
                 if harms and not force:
@@ -120,7 +121,8 @@ class Administration:
             node.configure(files)
             self._reread_warnings.adopt(files, denied, is_forced=force)
             self._reread_warnings.look(self.disk.served.signers)
-        alerts = [*self._reread_warnings.foresee(denied, {}), *node.alerts()]
+        late = self._reread_warnings.foresee(denied, {})
+        alerts = [*late, *node.alerts(), *self._foresee_tls(self.disk.plan)]
         return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
 
     async def check(self, flags: Sequence[str], read: Read) -> Mapping[str, object]:
@@ -135,6 +137,15 @@ class Administration:
         changes += _list_settings(plan)
         files = plan.restart
         settings = plan.restart.settings
+        # A reread does not judge the certificate with which TLS is turned on at the next start.
+        # Releases had no settings file, and their check only warned of this.
+        first = None if node.settings.tls_cert else files.certificates.get("TLS")
+        if first and settings.config and wall_s >= first.until_s:
+            raise ConfigError(
+                f"{settings.tls_cert}: the TLS certificate expired on {last_day(first.until_s)}.",
+                advice="Get a new one before you restart the server.",
+            )
+        notes += self._foresee_tls(plan)
         notes += await asyncio.to_thread(
             check_next_place, files.server, settings.listen, self._port
         )
@@ -143,6 +154,11 @@ class Administration:
         )
         alerts = [*late, *key_alerts(settings), *files.alerts_at(wall_s), *notes]
         return describe_files(files, changes, harms, alerts, plan.waiting)
+
+    def _foresee_tls(self, plan: Plan) -> list[Alert]:
+        node = self._node
+        restart = plan.restart.settings
+        return node.plain_clients.foresee(node.settings, restart, is_master=bool(node.master))
 
     async def watch_files(self) -> None:
         """Keep the warnings about the files on disk current, until cancelled."""

@@ -49,8 +49,7 @@ class PlainClients:
         if not settings.tls_cert:
             return [Alert(kind=KIND, text="--allow-plain is set, but TLS is off. Add --tls-cert.")]
         if count := len(self._connections):
-            clients = "1 client is" if count == 1 else f"{count} clients are"
-            found = f"{clients} still connected without TLS; the log has the addresses."
+            found = _describe(count)
         elif is_master:
             since = utc_text(self._none_since_s)[:16].replace("T", " ")
             found = f"This server has had no client without TLS since {since} UTC."
@@ -58,3 +57,29 @@ class PlainClients:
             found = "The master counts the clients without TLS."
         advice = "Remove the setting when all clients have TLS=yes."
         return [Alert(kind=KIND, text=f"--allow-plain is set. {found} {advice}")]
+
+    def foresee(self, now: Settings, restart: Settings, *, is_master: bool) -> list[Alert]:
+        """Return a warning if a restart with other settings for TLS would lock clients out."""
+        count = len(self._connections)
+        if now.tls_cert and not restart.tls_cert:
+            text = "After a restart, clients with TLS=yes cannot connect, and lose their seats."
+            return [Alert(kind=KIND, text=text)]
+        if not _serves_plain(now) or _serves_plain(restart):
+            return []
+        if now.tls_cert and is_master and not count:
+            return []
+        sentences = [
+            "After a restart, clients without TLS cannot connect, and lose their seats.",
+            *([_describe(count)] if count else []),
+            "Have allow-plain set until all clients have TLS=yes.",
+        ]
+        return [Alert(kind=KIND, text=" ".join(sentences))]
+
+
+def _serves_plain(settings: Settings) -> bool:
+    return settings.allow_plain or not settings.tls_cert
+
+
+def _describe(count: int) -> str:
+    clients = "1 client is" if count == 1 else f"{count} clients are"
+    return f"{clients} still connected without TLS; the log has the addresses."

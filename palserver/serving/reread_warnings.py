@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
 from palclient.licenses.rivals import find_signers
 from palclient.text.excerpt import as_word, printable
@@ -40,10 +41,7 @@ class RereadWarnings:
         self._node = node
         self._path = node.settings.state_dir / NAME
         self._denied: dict[str, Denial] = {}
-        self._confirmed: dict[str, list[str]] = {}
-        with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
-            stored = read_json(self._path)["signers"].items()
-            self._confirmed = {feature: list(map(str, keys)) for feature, keys in stored}
+        self._confirmed = read_confirmed(node.settings.state_dir)
 
     async def find_denied(self, files: Files) -> dict[str, Denial]:
         """Return the holders whom these files would deny, although the files in force do not.
@@ -66,7 +64,7 @@ class RereadWarnings:
 
     def foresee(self, denied: Mapping[str, Denial], signers: Signers) -> list[Alert]:
         """Return the warnings for a command's result. Unlike standing ones, they name holders."""
-        return [*_describe(denied, names=True), *self._check_keys(signers)]
+        return [*_describe(denied, names=True), *signer_alerts(self._confirmed, signers)]
 
     def adopt(self, files: Files, denied: Mapping[str, Denial], *, is_forced: bool) -> None:
         """Note that a reread has put these files in force. Call `look` next."""
@@ -87,7 +85,7 @@ class RereadWarnings:
             self._denied = {key: each for key, each in self._denied.items() if key in held}
         # No application can have relied on a key for a feature that is new, or was unsigned.
         self._confirm({f: k for f, k in signers.items() if not all(self._confirmed.get(f, [""]))})
-        alerts = [*_describe(self._denied, names=False), *self._check_keys(signers)]
+        alerts = [*_describe(self._denied, names=False), *signer_alerts(self._confirmed, signers)]
         self._node.notices["late harm"] = alerts
 
     def _confirm(self, signers: Signers) -> None:
@@ -97,15 +95,26 @@ class RereadWarnings:
             with suppress(OSError):
                 write_json(self._path, {"version": VERSION, "signers": confirmed})
 
-    def _check_keys(self, signers: Signers) -> Iterator[Alert]:
-        known = {feature: keys for feature, keys in self._confirmed.items() if all(keys)}
-        if changed := [f for f, keys in signers.items() if not {*keys} <= {*known.get(f, keys)}]:
-            text = (
-                f"The license of {some_of(changed)} is not signed with the publisher's key that it"
-                " had before, so applications that know only that key get no seat. Ask the"
-                f" publisher whether your applications know the new one. {_CONFIRM}"
-            )
-            yield Alert(kind="key", text=text)
+
+def read_confirmed(state_dir: Path) -> dict[str, list[str]]:
+    """Return the publishers' keys that count as confirmed; none if their file is unusable."""
+    try:
+        stored = read_json(state_dir / NAME)["signers"].items()
+        return {feature: list(map(str, keys)) for feature, keys in stored}
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        return {}
+
+
+def signer_alerts(confirmed: Signers, signers: Signers) -> Iterator[Alert]:
+    """Yield the warning for features with a key that is not ``confirmed``."""
+    known = {feature: keys for feature, keys in confirmed.items() if all(keys)}
+    if changed := [f for f, keys in signers.items() if not {*keys} <= {*known.get(f, keys)}]:
+        text = (
+            f"The license of {some_of(changed)} is not signed with the publisher's key that it"
+            " had before, so applications that know only that key get no seat. Ask the"
+            f" publisher whether your applications know the new one. {_CONFIRM}"
+        )
+        yield Alert(kind="key", text=text)
 
 
 def _describe(denied: Mapping[str, Denial], *, names: bool) -> Iterator[Alert]:
@@ -119,7 +128,8 @@ def _describe(denied: Mapping[str, Denial], *, names: bool) -> Iterator[Alert]:
         if names:
             holders = [each.request.holder for each in denials]
             who = [as_word(f"{each.get('user', '')}@{each.get('host', '')}") for each in holders]
-            text += printable(f": {some_of(who)}. {denials[0].detail} Held seats are kept.")
+            text += f": {some_of(who)}. Held seats are kept."
+            text = printable(f"{text} {who[0]} would be told: {denials[0].detail}")
         else:
             text += f", by the files of the last reread. `palserver check` names them. {_CONFIRM}"
         yield Alert(kind="options", text=text)

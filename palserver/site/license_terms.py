@@ -61,8 +61,8 @@ def _read_terms(line: FeatureLine | PackageLine | ServerLine | VendorLine) -> Li
 def compare_terms(subject: str, old: Terms, new: Terms, told: Collection[str]) -> Iterator[str]:
     """Yield how each new line differs from the old one that is most like it.
 
-    That is the line which it replaces, or beside which it will serve as a renewal. The terms in
-    ``told`` are left out.
+    That is the line which it replaces, or else one beside which it is added. The terms in ``told``
+    are left out.
     """
     before, after = old.get(subject, ()), new.get(subject, ())
     added = [line for line in after if line not in before]
@@ -71,9 +71,11 @@ def compare_terms(subject: str, old: Terms, new: Terms, told: Collection[str]) -
         yield from [] if told else [f"{subject}: a new line."]
         return
     for line in added[:COMPARED_LIMIT]:
-        like = (gone or before)[-COMPARED_LIMIT:]
+        # Compared with an add-on, a renewal that lacks the terms of its order would look complete.
+        same_kind = [each for each in gone or before if each.get("kind") == line.get("kind")]
+        like = (same_kind or gone or before)[-COMPARED_LIMIT:]
         if words := min((list(_list_differences(each, line, told)) for each in like), key=len):
-            yield printable(f"{subject}: the new line {'; '.join(words)}.")
+            yield printable(f"{subject}: the {'new' if gone else 'added'} line {'; '.join(words)}.")
     if len(added) > COMPARED_LIMIT:
         yield f"{subject}: {len(added) - COMPARED_LIMIT} more new lines."
     if (fewer := len(gone) - len(added)) > 0 and not told:
@@ -81,8 +83,11 @@ def compare_terms(subject: str, old: Terms, new: Terms, told: Collection[str]) -
 
 
 def _list_differences(old: Line, new: Line, told: Collection[str]) -> Iterator[str]:
+    def quote(value: str) -> str:
+        return f'"{value}"' if " " in value else value
+
     def show(line: Line, name: str) -> str:
-        return f"{name}{'=' if name.isupper() else ' '}{line[name]}" if line[name] else name
+        return f"{name}{'=' if name.isupper() else ' '}{quote(line[name])}" if line[name] else name
 
     for name in sorted({*old, *new}.difference(told)):
         if name not in new:
@@ -90,4 +95,4 @@ def _list_differences(old: Line, new: Line, told: Collection[str]) -> Iterator[s
         elif name not in old:
             yield f"has {show(new, name)}"
         elif old[name] != new[name]:
-            yield f"has {show(new, name)}, not {old[name] or name}"
+            yield f"has {show(new, name)}, not {quote(old[name]) or name}"

@@ -6,6 +6,7 @@ import pytest
 
 from palclient import ConfigError, FeatureLine, LicenseFile
 from palclient.licenses.file.signing import new_key
+from palserver.cli import main
 from palserver.site.license_terms import compare_terms, list_terms
 from tests.licenses import signed
 from tests.palserver.virtual_site import Site
@@ -57,6 +58,15 @@ def test_a_renewal_that_waits_beside_the_license_is_compared_with_it(site):
     assert "lacks BORROW=48; lacks DUP_GROUP=U" in changes(site)
 
 
+def test_a_renewal_beside_an_add_on_is_compared_with_the_order_that_it_renews(site):
+    text = site.license.read_text().replace("INCREMENT", "FEATURE")
+    text += f"INCREMENT F {site.vendor} {LINE} SN=7 SIGN=00000000000A\n"
+    site.license.write_text(text)
+    renewal = f"FEATURE F {site.vendor} 2.0 31-dec-2031 4 SIGN=00000000000B\n"
+    site.start().license.write_text(text + renewal)
+    assert "F: the added line lacks BORROW=48; lacks DUP_GROUP=U" in changes(site)
+
+
 def test_the_terms_of_server_and_package_lines_are_named(site):
     text = site.license.read_text()
     package = f'PACKAGE S {site.vendor} 1.0 COMPONENTS="A B:1" OPTIONS=SUITE\n'
@@ -67,7 +77,7 @@ def test_the_terms_of_server_and_package_lines_are_named(site):
     )
     assert changes(site).splitlines() == [
         "SERVER 1: the new line has HEARTBEAT_INTERVAL=5; lacks PRIMARY_IS_MASTER.",
-        "PACKAGE S: the new line has COMPONENTS=B:2, not A B:1; lacks OPTIONS=SUITE.",
+        'PACKAGE S: the new line has COMPONENTS=B:2, not "A B:1"; lacks OPTIONS=SUITE.',
     ]
 
 
@@ -99,7 +109,7 @@ def busy(site):
         ("EXCLUDE F USER ann", "2 present holders of F"),
         ("MAX 3 F HOST pc", "1 present holder of F would be denied at the next checkout: dee@pc."),
         ("RESERVE 2 F USER eve", ": cy@pc, dee@pc."),
-        ("EXCLUDE_BORROW F USER dee", ": dee@pc. Line 1 of the options file excludes USER dee."),
+        ("EXCLUDE_BORROW F USER dee", "dee@pc would be told: Line 1 of the options file excludes"),
     ],
 )
 def test_new_rules_are_tried_on_the_holders(busy, rule, words):
@@ -158,6 +168,16 @@ def test_another_publishers_key_is_a_warning_until_a_forced_reread(site, by_rere
     assert warnings(site, force=True) == ""
     site.stop()
     assert site.start().warnings("key") == []
+
+
+def test_check_warns_of_another_publishers_key_while_the_server_is_stopped(site, capsys):
+    check = ["check", "--license", str(site.license), "--state-dir", str(site.settings.state_dir)]
+    sign(site, first := new_key())
+    site.start().stop()
+    for key, is_other in (new_key(), True), (first, False):
+        sign(site, key)
+        assert main(check) == 0
+        assert ("not signed with the publisher's key" in capsys.readouterr().err) == is_other
 
 
 def test_the_old_key_ends_the_warning_and_a_first_signature_gets_none(site):

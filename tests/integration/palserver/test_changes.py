@@ -13,7 +13,7 @@ import pytest
 import trustme
 
 import palserver.cli
-from palclient import PalError
+from palclient import Client, PalError
 from palserver.cli import main
 from palserver.install import systemd
 from palserver.install.program import split_windows_command
@@ -88,6 +88,30 @@ def test_check_uses_the_settings_of_the_running_server(server, command):
     with socket.create_server((HOST, 0)) as taken:
         code, said = command("check", "--listen", f"{HOST}:{taken.getsockname()[1]}", *state)
     assert (code, "already in use" in said) == (2, True)
+
+
+def test_check_says_whom_a_restart_with_or_without_tls_would_lock_out(server, command):
+    def check(*settings):
+        write(server, "palserver.ini", "\n".join(["[palserver]", "license = .", *settings]))
+        return command("check", "--config", ini, "--state-dir", server.state)
+
+    ini = server.license.with_name("palserver.ini")
+    tls = "tls-cert = tls.pem"
+    server.start()
+    certificate(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
+    code, said = check(tls, "allow-plain = yes")
+    assert (code, "certificate expired on 2020-01-0" in said) == (2, True)
+    pem = certificate(server)
+    assert "After a restart" not in check(tls, "allow-plain = yes")[1]
+    code, said = check(tls)
+    assert (code, "After a restart, clients without TLS cannot connect" in said) == (0, True)
+
+    server.kill()
+    server.start("--tls-cert", pem, "--allow-plain")
+    assert "After a restart" not in check(tls)[1]
+    assert "After a restart, clients with TLS=yes cannot connect" in check()[1]
+    with Client(f"{server.port}@{HOST}") as client, client.checkout("F"):
+        assert "1 client is still connected without TLS" in check(tls)[1]
 
 
 @needs_root
