@@ -1,7 +1,7 @@
 """Try the sources of a lease in the order that ``core/source_choice.py`` gives.
 
 `Checkout` makes a new lease, and `Refresh` moves a running one at its holder's request. `Keeper`
-moves a lease whose source ends; it sends no request, since ``core/renewal.py`` claims the seats.
+moves a lease whose source ends; ``core/renewal.py`` claims the seats, except at the end of a loan.
 """
 
 from __future__ import annotations
@@ -87,6 +87,16 @@ class Keeper(Origin):
                     self.session = found
             found.watch_moved(record.id)
         return found is session
+
+    def end_loan(self, record: LeaseRecord) -> None:
+        """Have the renewal thread look for the source that follows a loan."""
+        session = self.session
+        with session.leases.lock:
+            if record.id not in session.leases.borrowed or record.grant.is_local:
+                return
+            record.claim_at = inf
+        with suppress(PalError):
+            session.renewal_thread.submit(_LoanEnd(record).flow())
 
     def _is_renewed(self, record: LeaseRecord) -> bool:
         """Return whether ``license_file`` has a license for the instant at which this one ends."""
@@ -374,61 +384,13 @@ class _Rescue(_Move):
         return ended is None or found.ends_at > ended.ends_at or left_s < record.grant.ttl_s
 
 
-class Refresh(_Move):
-    """The choice of ``lease.refresh()``. Its flow runs on the transport of ``target``.
+class _Request(_Move):
+    """A move that may ask the servers of ``target``, on whose transport its flow runs."""
 
-    The constructor reads the configuration. With ``typed``, servers that are not saved yet are the
-    only source.
-    """
-
-    def __init__(self, record: LeaseRecord, limits: WaitLimits, typed: TypedServers | None) -> None:
-        sources, session = record.keeper.sources, record.keeper.session
-        self._limits = limits
-        self._config_error: ConfigError | None = None
-        search = sources.search if typed is None else {**sources.search, "servers": typed}
-        try:
-            self.target: Session = sources.find_session(search, session)
-        except ConfigError as error:
-            self.target, self._config_error = session, copy(error)
+    def __init__(self, record: LeaseRecord) -> None:
         super().__init__(record, Terms())
-        self._is_typed = typed is not None
-
-    def _read_terms(self) -> Terms:
-        origin, held, may_wait = self.origin, _find_held(self.record), self._limits.wait_s > 0
-        if self._is_typed:
-            return Terms(may_wait=may_wait, held=held if held is Source.SERVER else None)
-        return Terms(
-            has_file=origin.sources.license_file is not None,
-            has_trial=origin.sources.trial_file is not None,
-            has_loans=origin.session.has_loans(),
-            offline=origin.offline,
-            may_wait=may_wait,
-            held=held,
-        )
-
-    def flow(self) -> Flow[None]:
-        """Move the lease to the first source that gives seats. Raises what a checkout raises."""
-        record, began = self.record, monotonic()
-        # While seats become a loan or the reverse, only that change knows where they are.
-        while record.is_converting:
-            if (now := monotonic()) >= began + self._limits.timeout_s:
-                raise CheckoutTimeout(
-                    f"{record.grant.feature}: the seat is being borrowed or returned, and no"
-                    " license server has confirmed that yet.",
-                    advice="Try again when the license servers can be reached.",
-                )
-            yield from sleep(now, now + LEAST_POLL_S)
-        self.terms = self._read_terms()
-        try:
-            yield from self.take_any(self._limits)
-        except PalError as error:
-            if self.target.is_closed:
-                raise make_closed_error() from error
-            if self.terms.held is None and record.is_valid(monotonic()) and not self._is_typed:
-                return  # a claim of the renewal thread was faster
-            if record.grant.is_local and not self._is_typed:
-                self.origin.session.leases.note_error(record, copy(error), monotonic())
-            raise
+        self.target: Session = record.keeper.session
+        self._config_error: ConfigError | None = None
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:  # noqa: ARG002
         """See `_Move`."""
@@ -493,6 +455,87 @@ class Refresh(_Move):
             self.origin.session = target
         target.watch_moved(record.id)
         return True
+
+
+class Refresh(_Request):
+    """The choice of ``lease.refresh()``.
+
+    The constructor reads the configuration. With ``typed``, servers that are not saved yet are the
+    only source.
+    """
+
+    def __init__(self, record: LeaseRecord, limits: WaitLimits, typed: TypedServers | None) -> None:
+        super().__init__(record)
+        sources = self.origin.sources
+        search = sources.search if typed is None else {**sources.search, "servers": typed}
+        try:
+            self.target = sources.find_session(search, self.target)
+        except ConfigError as error:
+            self._config_error = copy(error)
+        self._limits = limits
+        self._is_typed = typed is not None
+
+    def _read_terms(self) -> Terms:
+        origin, held, may_wait = self.origin, _find_held(self.record), self._limits.wait_s > 0
+        if self._is_typed:
+            return Terms(may_wait=may_wait, held=held if held is Source.SERVER else None)
+        return Terms(
+            has_file=origin.sources.license_file is not None,
+            has_trial=origin.sources.trial_file is not None,
+            has_loans=origin.session.has_loans(),
+            offline=origin.offline,
+            may_wait=may_wait,
+            held=held,
+        )
+
+    def flow(self) -> Flow[None]:
+        """Move the lease to the first source that gives seats. Raises what a checkout raises."""
+        record, began = self.record, monotonic()
+        # While seats become a loan or the reverse, only that change knows where they are.
+        while record.is_converting:
+            if (now := monotonic()) >= began + self._limits.timeout_s:
+                raise CheckoutTimeout(
+                    f"{record.grant.feature}: the seat is being borrowed or returned, and no"
+                    " license server has confirmed that yet.",
+                    advice="Try again when the license servers can be reached.",
+                )
+            yield from sleep(now, now + LEAST_POLL_S)
+        self.terms = self._read_terms()
+        try:
+            yield from self.take_any(self._limits)
+        except PalError as error:
+            if self.target.is_closed:
+                raise make_closed_error() from error
+            if self.terms.held is None and record.is_valid(monotonic()) and not self._is_typed:
+                return  # a claim of the renewal thread was faster
+            if record.grant.is_local and not self._is_typed:
+                self.origin.session.leases.note_error(record, copy(error), monotonic())
+            raise
+
+
+class _LoanEnd(_Request):
+    """The choice for a lease whose loan is about to end. If no source is at hand, it runs out."""
+
+    def flow(self) -> Flow[None]:
+        """Move the lease, unless its loan was extended. Raises nothing."""
+        record = self.record
+        with suppress(PalError, ImportError, OSError):
+            from palclient.client.borrowing import follow_extension
+
+            if not follow_extension(self.target, record) and _find_held(record) is Source.LOAN:
+                self.terms = Terms(has_file=self.origin.sources.license_file is not None)
+                yield from self.take_any(WaitLimits(timeout_s=HANDOVER_S / 2))
+
+    def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
+        """See `_Choice`."""
+        from palclient.client.loan_changes import hand_over_flow
+
+        take_free_seat = super().use_servers(limits)
+        policy = self.origin.policy
+        yield from hand_over_flow(
+            self.target, self.record, policy, limits.timeout_s, take_free_seat
+        )
+        return None
 
 
 def _find_held(record: LeaseRecord) -> Source | None:

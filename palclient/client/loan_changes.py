@@ -24,7 +24,7 @@ from pathlib import Path
 from palclient import logs
 from palclient.client import borrowing
 from palclient.client.arguments import CheckoutArguments, new_id
-from palclient.client.borrowed_files import StoredSeat, new_file, read_seats
+from palclient.client.borrowed_files import GONE, StoredSeat, new_file, read_seats
 from palclient.client.borrowing import BorrowedUse, BorrowingSession
 from palclient.client.loan_extension import extend, settle_extension
 from palclient.client.loan_handover import Handover
@@ -49,6 +49,7 @@ from palclient.errors import (
     PalError,
     TriadUnavailable,
 )
+from palclient.events import Reacquired
 from palclient.licenses.versions import version_key
 from palclient.models import BorrowedSeat
 from palclient.platforms.clock import monotonic
@@ -284,6 +285,48 @@ def return_lease_flow(
     return _return_used(LoanServers(session, policy, timeout_s), record)
 
 
+def hand_over_flow(
+    session: BorrowingSession,
+    record: LeaseRecord,
+    policy: RetryPolicy,
+    timeout_s: float,
+    take_free_seat: Flow[object],
+) -> Flow[None]:
+    """End a loan that is about to run out, and let its lease go on with a seat of the servers.
+
+    The lease keeps the seats of the loan. If other programs use them too, or the server is older
+    than 0.4.0, ``take_free_seat`` moves the lease instead. Raises PalError.
+    """
+    use, former = _get_use(session, record), record.grant
+    if use.seat.tells_sharing:
+        with suppress(ConfigError):
+            yield from _return_used(LoanServers(session, policy, timeout_s), record, use.seat.id)
+            if record.is_valid(monotonic()):
+                same_seat = record.grant.seq == former.seq
+                moved = Reacquired(lease_id=record.id, grant=record.grant, same_seat=same_seat)
+                session.report_move(record.id, [moved])
+            return
+    if borrowing.follow_extension(session, record) or record.grant is not former:
+        return
+    if session.leases.borrowed.get(record.id) is use:
+        yield from take_free_seat
+    if record.grant is former:
+        return
+    stored = StoredSeat(use.stored.path, GONE)
+    try:
+        # Servers keep an ended loan for another ttl, unless it is returned.
+        if stored.begin_change() and not _is_extended(stored, use.seat.id) and stored.take():
+            yield from _return_locked(LoanServers(session, policy), stored)
+    finally:
+        stored.release()
+
+
+def _is_extended(stored: StoredSeat, loan_id: str) -> bool:
+    """Return whether the loan that had this id was extended, or may have been."""
+    seat = stored.content
+    return not isinstance(seat, str) and (seat.id != loan_id or bool(stored.read_extension()))
+
+
 def _read_seats_of(feature: str) -> Iterator[StoredSeat]:
     for stored in read_seats():
         if isinstance(stored.content, SeatFile) and stored.content.feature == feature:
@@ -345,12 +388,12 @@ def _return_locked(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
     stored.remove()
 
 
-def _return_used(servers: LoanServers, record: LeaseRecord) -> Flow[None]:
-    """Make a loan the seats of the lease that uses it."""
+def _return_used(servers: LoanServers, record: LeaseRecord, only_id: str = "") -> Flow[None]:
+    """Make a loan the seats of the lease that uses it; with ``only_id``, not if it was extended."""
     session, feature = servers.session, record.grant.feature
     yield from servers.wait_for_turn(partial(_begin_change, session.leases, record), feature)
     try:
-        stored = yield from _leave_loan(servers, record)
+        stored = yield from _leave_loan(servers, record, only_id)
     except BaseException:
         record.is_converting = False
         raise
@@ -378,7 +421,7 @@ def _get_use(session: BorrowingSession, record: LeaseRecord) -> BorrowedUse:
     return use
 
 
-def _leave_loan(servers: LoanServers, record: LeaseRecord) -> Flow[StoredSeat]:
+def _leave_loan(servers: LoanServers, record: LeaseRecord, only_id: str) -> Flow[StoredSeat]:
     """Make a borrowed lease one that the servers must confirm; return its loan, with both locks."""
     session, feature = servers.session, record.grant.feature
     use = _get_use(session, record)
@@ -394,15 +437,19 @@ def _leave_loan(servers: LoanServers, record: LeaseRecord) -> Flow[StoredSeat]:
     try:
         yield from servers.wait_for_turn(stored.begin_change, feature)
         yield from settle_extension(servers, stored)
-        _take_from_lease(session, record, stored)
+        _take_from_lease(session, record, stored, only_id)
     except BaseException:
         stored.end_change()
         raise
     return stored
 
 
-def _take_from_lease(session: BorrowingSession, record: LeaseRecord, stored: StoredSeat) -> None:
+def _take_from_lease(
+    session: BorrowingSession, record: LeaseRecord, stored: StoredSeat, only_id: str
+) -> None:
     """Lock a loan for its return, and end the lease's use of it. Raises ConfigError."""
+    if only_id and _is_extended(stored, only_id):
+        raise ConfigError(f"The loan of {record.grant.feature} was extended meanwhile.")
     with session.moving:
         use = _get_use(session, record)
         if not stored.take():

@@ -15,7 +15,7 @@ RENEWABLE = (Phase.HELD, Phase.SUSPECT)
 
 
 class LeaseKeeper(Protocol):
-    """Finds a lease another source. Both methods read files, and are called without a lock."""
+    """Finds a lease another source. The methods read files, and are called without a lock."""
 
     def go_on(self, record: LeaseRecord, *, has_loans: bool) -> None:
         """Move a lease that is not valid to a source that needs no request, if there is one."""
@@ -25,6 +25,9 @@ class LeaseKeeper(Protocol):
 
         If not, the claim has been put off, or the lease has gone to another table.
         """
+
+    def end_loan(self, record: LeaseRecord) -> None:
+        """Begin to move a lease from a loan that is about to end; its claim is then not due."""
 
 
 class LeaseRecord:

@@ -39,7 +39,7 @@ MAX_PENDING_RETURNS = 10_000
 CLAIM_PAUSE_S = 5.0
 # How long a claim waits for the return of the lease's former seats, which may be the last ones.
 AFTER_RETURN_S = 2.0
-# How long before the end of a local license a seat is claimed, so that no invalid moment is left.
+# How long before a local license or loan ends a seat is claimed, to leave no invalid moment.
 HANDOVER_S = 10.0
 # How often a lease looks for a seat that has the trial only because its servers gave none.
 TRIAL_PAUSE_S = 60.0
@@ -188,6 +188,7 @@ class LeaseTable:
                 self.give_up(record.grant.id, now=max(record.tried_at, record.confirmed_at))
             record.grant, record.valid_until, record.error = grant, until, None
             self._revive(record, LeaseEvent.BORROWED)
+            self._plan_handover(record, until - grant.ttl_s)
             former, self.borrowed[record.id] = self.borrowed.get(record.id), lease
         if was_local and former is not None:
             former.end()
@@ -303,7 +304,7 @@ class LeaseTable:
 
     def hold_granted(self, record: LeaseRecord, grant: Grant, sent_at: float) -> None:
         """Renew the seats that a master has granted to a lease that was taken out."""
-        if record.grant.is_local and record.touched_at < inf:
+        if (record.grant.is_local or record.grant.borrowed_until) and record.touched_at < inf:
             # Otherwise a user who has paused would lose the seat in the moment that it takes over.
             record.touched_at = max(record.touched_at, sent_at)
         record.take(self._intern(grant), sent_at=sent_at)
@@ -339,8 +340,11 @@ class LeaseTable:
         record.step(event)
 
     def _plan_handover(self, record: LeaseRecord, now: float) -> None:
-        """Say when a valid local license next looks for a seat."""
+        """Say when a lease with a local license or a loan next looks for a seat."""
         if not record.grant.is_local:
+            # A shorter loan would be returned in the moment that the lease begins to use it.
+            is_long = record.grant.ttl_s > HANDOVER_S
+            record.claim_at = record.valid_until - HANDOVER_S if is_long else inf
             return
         first_at = record.valid_until - min(HANDOVER_S, record.ttl_s / 2)
         record.claim_at = first_at if now < first_at else now + self._draw_pause_s(record)
@@ -351,7 +355,8 @@ class LeaseTable:
         """Note why the servers gave no seat to a lease with a local license."""
         with self.lock:
             record.error = error
-            if record.is_valid(now):
+            # Also if it has just run out: a claim that stayed due would be repeated for ever.
+            if record.phase in RENEWABLE:
                 self._plan_handover(record, now)
         self.wake()
 
@@ -573,7 +578,7 @@ class LeaseTable:
                 )
             ]
             unserved = (lease.record for lease in tuple(self.borrowed.values()))
-            claims += [record for record in unserved if record.grant.is_local and record.reacquire]
+            claims += [record for record in unserved if record.reacquire]
             first = min(claims, key=self._get_claim_time, default=None)
             return (inf, None) if first is None else (self._get_claim_time(first), first)
 

@@ -3,7 +3,7 @@
 - ``keep_renewing`` renews leases in batches, at 0.9 to 1.0 of ttl/3;
 - ``keep_watching`` reports leases that become suspect, or end;
 - ``keep_claiming`` claims seats again that the master does not know, or that were lost, and seats
-  that take over from a local license;
+  that take over from a local license or a loan;
 - ``keep_returning`` repeats returns until a master confirms them.
 
 The renewal thread runs them side by side; ``LeaseTable.wake`` resumes those that wait.
@@ -18,6 +18,7 @@ from math import inf
 from palclient.core.checkout import LEAST_POLL_S, give_back, sleep
 from palclient.core.error_messages import explain_no_seat
 from palclient.core.flow import Flow, Step
+from palclient.core.lease_record import RENEWABLE
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.lease_timing import LONGEST_ATTEMPT_S, MOST_TWELFTHS, attempt_s
@@ -112,6 +113,8 @@ def keep_claiming(leases: LeaseTable, context: RequestContext, *, now: float) ->
         if record is None or claim_at > now:
             event = yield Step(wake_at=_as_wake_time(claim_at))
             now = event.now
+        elif record.phase in RENEWABLE and not record.grant.is_local:
+            record.keeper.end_loan(record)
         elif not record.grant.is_local or record.keeper.prepare_claim(record):
             now = yield from _claim(record, leases, make_renewal_context(context, leases), now)
 

@@ -6,8 +6,9 @@ and in the end no seat is missing.
 
 import os
 from collections import Counter
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
+from math import inf
 from random import Random
 
 import pytest
@@ -419,3 +420,60 @@ def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
             lease.refresh(timeout=1)
         lease.refresh(timeout=30)
         assert (lease.valid, lease.is_local, office.site.in_use()) == (True, False, 1)
+
+
+@pytest.fixture
+def borrow(tmp_path, monkeypatch):
+    """Open windows on one computer that share a loan of 300 s; return the office and the leases."""
+
+    def open_windows(count, *, seats, reacquire="auto"):
+        sold = {"seats": seats, "borrow_hours": 1, "dup_group": "UH"}
+        office = stack.enter_context(Office(tmp_path, monkeypatch.setattr, Random(0), sold))
+        days = Days(office, Random(0), tmp_path, is_shared=True)
+        for _ in range(count):
+            office.running = Program(days.computers[0])
+            office.running = program = days.new_program(days.computers[0])
+            program.lease = office.keep(program.client.checkout("F", reacquire=reacquire))
+            if not days.programs:
+                program.lease.borrow(for_s=300)
+            days.programs.append(program)
+        return office, [program.lease for program in days.programs]
+
+    with ExitStack() as stack:
+        yield open_windows
+
+
+def count_losses(office, leases, seconds):
+    """Let time pass; return how often a lease was not valid when the server got a request."""
+    losses, check = [], office.check
+    office.check = lambda: (check(), losses.extend(each for each in leases if not each.valid))
+    office.wait(seconds)
+    return len(losses)
+
+
+@pytest.mark.parametrize("windows, seats", [(1, 1), (2, 2)])
+def test_a_loan_ends_in_a_seat_without_an_invalid_moment(borrow, windows, seats):
+    office, leases = borrow(windows, seats=seats)
+    assert count_losses(office, leases, 305) == 0
+    assert [(each.valid, each.is_borrowed) for each in leases] == [(True, False)] * windows
+    assert (office.site.in_use(), list(read_seats())) == (1, [])
+
+
+@pytest.mark.parametrize("reacquire, trouble", [("auto", "away"), ("never", "")])
+def test_a_loan_that_no_seat_follows_lasts_to_its_end(borrow, reacquire, trouble):
+    office, [lease] = borrow(1, seats=1, reacquire=reacquire)
+    office.running.computer.trouble, office.running.computer.trouble_until = trouble, inf
+    office.wait(298)
+    assert (lease.valid, lease.is_borrowed) == (True, True)
+    office.wait(3)
+    assert not (lease.valid and lease.is_borrowed)
+
+
+@pytest.mark.parametrize("at_s", [100, 290.001])
+def test_a_loan_that_another_window_has_extended_is_not_ended(borrow, at_s):
+    office, [first, second] = borrow(2, seats=2)
+    office.wait(first.expires_in() - 300 + at_s - 0.002)
+    until = second.borrow(for_s=3000).until
+    second.checkin()
+    assert count_losses(office, [first], 400) == 0
+    assert (first.borrowed_until, office.site.in_use()) == (until.replace(microsecond=0), 1)
