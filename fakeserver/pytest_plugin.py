@@ -7,6 +7,7 @@ with palclient, so it imports other modules only when a test needs a triad.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -109,6 +110,9 @@ def _own_state(
         if _locate_state() == vars(request.config)["fakeserver_state"]:
             patch.setenv(STATE_VARIABLE, str(tmp_path_factory.mktemp("state")))
         yield
+        # The seat of `palclient.seat` outlasts its last use, and would be claimed in the next test.
+        if shared_seat := sys.modules.get("palclient.client.shared_seat"):
+            shared_seat.return_unused_seats()
 
 
 def _locate_state() -> str | None:

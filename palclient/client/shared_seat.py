@@ -20,7 +20,7 @@ from palclient.client.default_clients import find_default
 from palclient.client.lease import Lease
 from palclient.core.checkout import WaitLimits
 from palclient.core.flow import Flow, Step
-from palclient.core.lease_states import LeaseEvent
+from palclient.core.lease_states import LeaseEvent, Phase
 from palclient.core.lease_table import LeaseRecord
 from palclient.errors import PalError, TriadUnavailable
 from palclient.formats.access_key import AccessKey
@@ -38,6 +38,8 @@ LAST_TRY_S = 0.1
 ONCE_S = 5.0
 
 _seats: dict[object, SharedSeat] = {}
+# By the arguments of a call: the seat that it last got, under the configuration of that time.
+_latest_seats: dict[object, SharedSeat] = {}
 _user_numbers = count()
 
 
@@ -74,9 +76,22 @@ def share_lease(
     )
     # setdefault is atomic.
     seat = _seats.setdefault(key, SharedSeat())
+    sources = client._sources  # noqa: SLF001 - private to this package
+    files = (sources.license_file, sources.trial_file)
+    call = (key[1:], str(servers), str(ini), app, files, sources.keys)
+    latest = _latest_seats.get(call, seat)
+    # After the user has saved a server, the process must not take a second seat there.
+    seat = _latest_seats[call] = latest if latest is not seat and latest.serves(client) else seat
     user = next(_user_numbers)
     shared = seat.acquire(user, partial(client.checkout, feature, **arguments), limits)
     return SharedLease(shared, user)
+
+
+def return_unused_seats() -> None:
+    """Return the seats that have no user now, instead of after ``LINGER_S``. Does not block."""
+    for seat in tuple(_seats.values()):
+        if (shared := seat.current) is not None:
+            seat.return_if_unused(shared)
 
 
 class LeaseUsers:
@@ -102,9 +117,16 @@ class SharedSeat:
         self.acquiring = Mutex()
         # Never held for long: the renewal thread takes it, too.
         self._changing = Mutex()
-        self._current: LeaseUsers | None = None
+        self.current: LeaseUsers | None = None
         # Whether the last checkout ended because no master answered.
         self._was_unanswered = False
+
+    def serves(self, client: Client) -> bool:
+        """Return whether the lease is valid, and has a local license or this client's servers."""
+        shared = self.current
+        if shared is None or not (lease := shared.lease).valid:
+            return False
+        return lease.is_local or lease._session.route == client._open_locally().route  # noqa: SLF001
 
     def acquire(self, user: int, checkout: Callable[..., Lease], limits: WaitLimits) -> LeaseUsers:
         """Join the lease, or check it out. Waiting for another thread uses up the limits."""
@@ -141,7 +163,7 @@ class SharedSeat:
     def join(self, user: int) -> LeaseUsers | None:
         """Add a user. Returns the lease with its users, or None if there is none that is valid."""
         with self._changing.lock:
-            shared = self._current
+            shared = self.current
             if shared is None or not shared.lease.valid:
                 return None
             shared.users[user] = None
@@ -151,26 +173,46 @@ class SharedSeat:
         """Share a new lease; a lost one stays with those who use it."""
         shared = LeaseUsers(lease, user)
         with self._changing.lock:
-            self._current = shared
-        renewal_thread = lease._session.renewal_thread  # noqa: SLF001 - private to this package
-        shared.wake = renewal_thread.submit(self._return_unused(shared)).wake
+            self.current = shared
+        self._watch(shared)
         return shared
+
+    def _watch(self, shared: LeaseUsers) -> None:
+        """Have the thread that renews the lease return it after its last use."""
+        session = shared.lease._session  # noqa: SLF001 - private to this package
+        if not (session.is_foreign or session.is_closed):
+            shared.wake = session.renewal_thread.submit(self._return_unused(shared)).wake
+            if not shared.users:
+                shared.wake()
 
     def _return_unused(self, shared: LeaseUsers) -> Flow[None]:
         """Return the lease when it has had no user for ``LINGER_S``."""
         unused_since: float | None = None
         while True:
-            event = yield Step(wake_at=None if unused_since is None else unused_since + LINGER_S)
+            wake_at = None if unused_since is None else unused_since + LINGER_S
+            try:
+                event = yield Step(wake_at=wake_at)
+            except GeneratorExit:
+                # The thread of a session ends when its last lease has moved to other servers.
+                if shared.lease._record.phase is not Phase.RETURNED:  # noqa: SLF001
+                    with suppress(PalError):
+                        self._watch(shared)
+                raise
             if shared.users:
                 unused_since = None
             elif unused_since is None:
                 unused_since = event.now
-            elif event.now >= unused_since + LINGER_S:
-                with self._changing.lock:
-                    if not shared.users:
-                        self._current = None if self._current is shared else self._current
-                        break
+            elif event.now >= unused_since + LINGER_S and self.return_if_unused(shared):
+                return
+
+    def return_if_unused(self, shared: LeaseUsers) -> bool:
+        """Return the lease unless it has a user; say whether it had none."""
+        with self._changing.lock:
+            if shared.users:
+                return False
+            self.current = None if self.current is shared else self.current
         shared.lease.checkin(wait=False)
+        return True
 
 
 class SharedLease(Lease):

@@ -5,6 +5,7 @@ import gc
 import sys
 import threading
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 import pytest
 
@@ -22,7 +23,8 @@ from palclient import (
     cli,
     save_servername,
 )
-from palclient.client import default_clients
+from palclient.client import default_clients, shared_seat
+from palclient.core import renewal
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.platforms.clock import monotonic
 from tests import hostile
@@ -214,6 +216,19 @@ def test_the_renewal_in_the_file_takes_over_at_midnight(local_license, site):
         assert (lease.license_expires, lease.is_local, in_use(site)) == (later, True, 0)
 
 
+def test_a_claim_is_put_off_if_the_trial_has_just_ended_and_no_server_is_set(local_license):
+    """Else the renewal thread would repeat it for ever, and never come to report the end."""
+    local_license.write_trial("CAM", shipped=True)
+    with checkout("CAM", **local_license.arguments) as lease:
+        record, thread = lease._record, lease._session.renewal_thread
+        thread.stop()
+        thread.join(LIMIT_S)
+        local_license.trial_path.unlink()
+        record.valid_until = record.claim_at = ended_at = monotonic()
+        assert not record.keeper.prepare_claim(record)
+        assert lease._session.leases.next_claim()[0] > ended_at
+
+
 def test_with_reacquire_never_an_ended_license_stays_ended_until_refresh(local_license):
     local_license.write_trial("CAM", days=1)
     with checkout("CAM", reacquire="never", **local_license.arguments) as lease:
@@ -273,6 +288,25 @@ def test_refresh_follows_the_server_that_the_user_saves(
 
 
 @pytest.mark.real
+def test_a_shared_seat_stays_one_seat_when_it_follows_a_saved_server(
+    local_license, site, monkeypatch
+):
+    monkeypatch.setattr(renewal, "IDLE_S", 0.05)
+    monkeypatch.setattr(shared_seat, "LINGER_S", 0.05)
+    local_license.write_trial("CAM", shipped=True)
+    use = partial(palclient.seat, "CAM", timeout=LIMIT_S, **local_license.arguments)
+    with use() as lease:
+        first_thread = lease._session.renewal_thread
+        save_servername(site.servername)
+        with use() as before:
+            assert before.id == lease.id
+        lease.refresh()
+        with use() as after:
+            assert (after.id, after.is_local, in_use(site)) == (lease.id, False, 1)
+        first_thread.join(LIMIT_S)
+    wait_until(lambda: in_use(site) == 0, "the seat is returned after its last use")
+
+
 def test_refresh_takes_tls_and_an_access_key_from_the_file(local_license, tmp_path):
     import trustme
 
@@ -415,6 +449,21 @@ def test_the_fixtures_go_from_a_trial_to_a_signed_triad(local_license, triad):
         assert (lease.valid, lease.is_trial) == (True, True)
         local_license.move_clock(days=2)
         assert (lease.valid, lease.is_local) == (True, False)
+
+
+@pytest.fixture
+def ended_with_the_test(monkeypatch):
+    """Leases that must be returned once the fixtures after this one have ended."""
+    monkeypatch.setattr(shared_seat, "LINGER_S", LIMIT_S)
+    yield (leases := [])
+    assert [each.valid for each in leases] == [False]
+
+
+def test_a_shared_seat_does_not_linger_into_the_next_test(ended_with_the_test, local_license):
+    """Else it would be claimed from the triad of the next test, and fill its pool."""
+    local_license.write("CAM")
+    with palclient.seat("CAM", **local_license.arguments) as use:
+        ended_with_the_test.append(use._shared.lease)
 
 
 def test_move_clock_ends_a_running_trial(local_license):
