@@ -70,13 +70,22 @@ async def await_turn(scheduler: Scheduler, address: str, sock: socket.socket) ->
         if waited_s > LATE_S:
             # Let the next ones pass. A patient client, such as a browser, is still there then.
             await asyncio.sleep(GIVEN_UP_S - waited_s)
-        poll = select.poll()
-        poll.register(sock, select.POLLRDHUP)
-        if poll.poll(0):
+        if may_have_left(sock):
             raise ConnectionAbortedError
     elif waited_s > LATE_S:
         # Other systems do not tell whether the client has left. It connects again.
         raise ConnectionAbortedError
+    scheduler.note_handshake()
+
+
+def may_have_left(sock: socket.socket) -> bool:
+    """Whether the client has closed a socket that is not read yet. Only Linux can tell."""
+    if sys.platform == "linux":
+        poll = select.poll()
+        poll.register(sock, select.POLLRDHUP)
+        return bool(poll.poll(0))
+    else:  # noqa: RET505 - for mypy
+        return True
 
 
 def charge(scheduler: Scheduler, address: str, tls: TimedTls) -> None:

@@ -26,6 +26,7 @@ from palserver.web import connections, handshakes
 from palserver.web.app import new_app
 from palserver.web.connections import Connection
 from palserver.web.crowd import Crowd
+from palserver.web.lobby import Lobby
 from palserver.web.scheduler import Scheduler
 
 WINDOWS_SOCKETS = 100_000
@@ -92,6 +93,8 @@ class WebServer:
         self._accepting: list[asyncio.Task[None]] = []
         self._is_full = False
         self._crowd = Crowd()
+        self._lobby = Lobby(self._admit)
+        self._admitted: dict[Connection, str] = {}
         self.scheduler = Scheduler(node.is_store_late, node.storing_s)
         self.state = ServerState()
         self.config = Config(
@@ -115,6 +118,7 @@ class WebServer:
             await asyncio.sleep(1)
             for each in [each for each in (*self._kept, *self._guests) if each.closes_at < now]:
                 self._drop(each)
+            self._lobby.sweep()
             self.scheduler.shares.forget_idle(time.perf_counter())
             await self._follow_crowd()
 
@@ -137,6 +141,7 @@ class WebServer:
         """Stop accepting, let the last replies leave, and close all connections."""
         for task in self._accepting:
             task.cancel()
+        self._lobby.close()
         if self.state.tasks:
             await asyncio.wait(self.state.tasks, timeout=CLOSING_S)
         for connection in (*self._kept, *self._guests):
@@ -205,20 +210,39 @@ class WebServer:
 
     def _add_waiting(self, listener: socket.socket) -> None:
         """Empty the system's queue, where a client would wait behind all those of a loop."""
-        room = self._sockets_limit - len(self._kept) - len(self._guests)
         with suppress(BlockingIOError):
-            for _ in range(min(room, ACCEPTED_AT_ONCE)):
+            for _ in range(min(self._free_sockets, ACCEPTED_AT_ONCE)):
                 self._add(*listener.accept())
 
+    @property
+    def _free_sockets(self) -> int:
+        return self._sockets_limit - len(self._kept) - len(self._guests) - len(self._lobby)
+
     def _add(self, sock: socket.socket, peer: tuple[str, int]) -> None:
+        if self.node.files.tls:
+            self._lobby.enter(sock, peer[0])
+        else:
+            self._begin_opening(sock, peer[0])
+
+    def _admit(self, sock: socket.socket, address: str) -> None:
+        connection = self._begin_opening(sock, address)
+        self._admitted[connection] = address
+        self._opening[connection].add_done_callback(lambda _: self._free_place(connection))
+
+    def _free_place(self, connection: Connection) -> None:
+        if connection in self._admitted:
+            self._lobby.leave(self._admitted.pop(connection))
+
+    def _begin_opening(self, sock: socket.socket, address: str) -> Connection:
         sock.setblocking(False)
-        connection = Connection(self, peer[0])
+        connection = Connection(self, address)
         self._guests[connection] = time.monotonic()
         self._opening[connection] = asyncio.create_task(self._open(connection, sock))
+        return connection
 
     async def _make_room(self) -> None:
         """Wait until there is a descriptor. Meanwhile new clients wait in the system's queue."""
-        while len(self._kept) + len(self._guests) >= self._sockets_limit:
+        while self._free_sockets <= 0:
             silent = next((each for each in self._guests if not each.is_waiting), None)
             if silent and self._guests[silent] < time.monotonic() - SILENT_S:
                 self._drop(silent)
@@ -231,6 +255,8 @@ class WebServer:
         try:
             has_tls = self.node.files.tls and await self._await_handshake(connection, sock)
             connection.is_waiting = False
+            # Not only after the handshake, which a silent client never completes.
+            self._free_place(connection)
             tls = self.node.files.tls if has_tls else None
             if tls:
                 tls.sslobject_class = handshakes.TimedTls

@@ -18,6 +18,9 @@ TIMER_S = 0.001
 REST_S = 0.1
 """Between two slices while the store is late: time for a whole call to etcd."""
 
+HANDSHAKE_TURNS = 16
+"""Turns of the loop without a slice, after each TLS handshake."""
+
 Turn = asyncio.Future[bool]
 
 
@@ -38,6 +41,7 @@ class Scheduler:
         self.refused = 0
         self._next: asyncio.Handle | None = None
         self._next_at = NEVER
+        self._turns_to_skip = 0
 
     async def take_turn(self, account: Account[Turn]) -> bool:
         """Wait until a request may be worked on (True), or until its refusal may be sent."""
@@ -56,6 +60,15 @@ class Scheduler:
         await self.take_turn(self.shares.account(Rank.REFUSAL, account.address))
         return False
 
+    def note_handshake(self) -> None:
+        """Leave the next turns of the loop to the work that does not wait here.
+
+        A handshake computes for several milliseconds, and a call to etcd takes dozens of turns.
+        With a handshake in each turn, as after a failover, the new master would not renew its
+        lease in etcd in time. An empty turn costs some microseconds.
+        """
+        self._turns_to_skip = min(self._turns_to_skip + HANDSHAKE_TURNS, 3 * HANDSHAKE_TURNS)
+
     def _wake_at(self, at: float, now: float) -> None:
         if at < self._next_at and self._next_at > now:
             if self._next:
@@ -67,6 +80,10 @@ class Scheduler:
                 self._next = self._loop.call_later(max(at - now, TIMER_S), self._begin_slice)
 
     def _begin_slice(self) -> None:
+        if self._turns_to_skip:
+            self._turns_to_skip -= 1
+            self._next = self._loop.call_soon(self._begin_slice)
+            return
         now, self._next, self._next_at = perf_counter(), None, NEVER
         is_late = self._is_store_late()
         if is_late:
