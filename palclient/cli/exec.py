@@ -131,7 +131,6 @@ def run(options: argparse.Namespace) -> int:
             app=options.app,
             ini_names=options.ini_name,
             on_event=make_loss_listener(options.feature, command.stop if must_stop else None),
-            reacquire="never" if must_stop else "auto",
             publisher_keys=options.publisher_key,
             license_file=options.license_file,
             trial_file=options.trial_file,
@@ -152,12 +151,17 @@ def run(options: argparse.Namespace) -> int:
 
 def make_loss_listener(feature: str, stop: Callable[[], None] | None) -> Callable[[Event], None]:
     """Return a listener that reports the loss of the seat, and then calls ``stop``."""
+    is_ending = False
 
     def on_event(event: Event) -> None:
+        nonlocal is_ending
+        if is_ending:
+            return
         if isinstance(event, Lost):
             suffix = "; ending the command" if stop else ""
             print_message(f"palclient: lost the seat of {feature}: {event.reason}{suffix}")
             if stop is not None:
+                is_ending = True
                 stop()
         elif isinstance(event, Reacquired) and not event.same_seat:
             print_message(f"palclient: holding a seat of {feature} again")

@@ -23,6 +23,7 @@ from palclient import (
     cli,
     save_servername,
 )
+from palclient.cli.exec import ChildProcess
 from palclient.client import default_clients, shared_seat
 from palclient.core import renewal
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
@@ -214,6 +215,23 @@ def test_the_renewal_in_the_file_takes_over_at_midnight(local_license, site):
     with checkout("CAM", servers=site.servername, **local_license.arguments) as lease:
         assert stays_valid(lease, until=lambda: lease.license_expires != last)
         assert (lease.license_expires, lease.is_local, in_use(site)) == (later, True, 0)
+
+
+def test_a_command_that_stops_at_a_loss_goes_on_with_the_renewal(local_license, monkeypatch):
+    last = TODAY + timedelta(days=10)
+    year = local_license.write("CAM", expires=last).read_text()
+    renewal = local_license.write("CAM", starts=last + timedelta(days=1)).read_text()
+    local_license.path.write_text(year + renewal)
+    run = ChildProcess.run
+
+    def run_past_midnight(command):
+        local_license.move_clock(days=12)
+        return run(command)
+
+    monkeypatch.setattr(ChildProcess, "run", run_past_midnight)
+    flags = ["--license-file", str(local_license.path), "--publisher-key", local_license.key.public]
+    command = [sys.executable, "-c", "exit(7)"]
+    assert cli.main(["exec", "CAM", "--on-loss", "stop", *flags, "--", *command]) == 7
 
 
 def test_a_claim_is_put_off_if_the_trial_has_just_ended_and_no_server_is_set(local_license):
