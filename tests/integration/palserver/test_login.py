@@ -175,3 +175,17 @@ def test_two_tunnels_on_localhost_have_a_cookie_each(server):
     for each in tunnels:
         each.headers["Cookie"] = "; ".join(map("=".join, jar.items()))
     assert [each.is_in for each in tunnels] == [True, True]
+
+
+def test_wrong_passwords_from_one_machine_slow_down_no_other(server, admin):
+    server.start("--alias", "lic.example", "--trusted-proxy", HOST)
+    proxied = {"Host": "lic.example", "X_Forwarded_Proto": "https"}
+    guesser, other = (Visitor(server, X_Forwarded_For=f"192.0.2.{n}", **proxied) for n in (7, 8))
+    assert [guesser.log_in("wrong").status for _ in range(6)] == [401] * 5 + [429]
+    assert [other.log_in().status, admin.log_in().status] == [303, 303]
+
+
+def test_programs_get_no_page_and_a_wrong_method_is_named(server):
+    assert server.start().ask("GET", "/").problem == "bad-request"
+    refused = Visitor(server).get("/console/logout")
+    assert (refused.status, refused.headers["allow"]) == (405, "POST")
