@@ -52,7 +52,7 @@ Test one part; each target installs the tools that it needs
 Test for Windows; all but the last run under Wine
   test-windows          the fast tests
   test-windows-system   only those that touch the operating system
-  test-dialogs-windows  the frozen Tk and Qt examples (5 min)
+  test-dialogs-windows  the frozen Tk and Qt examples
   test-bundle-windows   the zip for Windows
   test-powershell       the scripts for Intune, in PowerShell 7
 

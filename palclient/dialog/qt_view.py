@@ -237,6 +237,7 @@ class _Window:
             self._fill_field(page, is_new=old is None or old.turn != page.turn)
         if old is None or (old.turn, old.buttons) != (page.turn, page.buttons):
             self._make_buttons(page)
+            self._show_buttons(page)
             self._set_focus(page)
         if not self.dialog.isVisible():
             self.dialog.show()
@@ -300,6 +301,11 @@ class _Window:
             self._footer.insertWidget(0, self._buttons[action])
         for action in page.answers:
             self._footer.addWidget(self._buttons[action])
+
+    def _show_buttons(self, page: Page) -> None:
+        # A layout would show them a moment later, and until then they could not take the focus.
+        for widget in (*self._buttons.values(), *self._in_rows):
+            widget.show()
         inputs = (self._entry, self._choice, self._table)
         for first, second in pairwise((*inputs, *self._buttons.values())):
             self.dialog.setTabOrder(first, second)

@@ -161,7 +161,8 @@ class Acquisition:
         if now >= self._look_at:
             self._look_at = NEVER
             self._start("look", partial(self._work.look_around, self._lease), self._take_look)
-        if now >= self._watch_at:
+        # The end of a task shows the lease anew; to do so twice would move the focus twice.
+        if now >= self._watch_at and "task" not in self._calls:
             self._watch()
         if self._work.places:
             self._place = self._work.places.pop()

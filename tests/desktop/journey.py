@@ -63,12 +63,12 @@ def travel(user, world):
     assert server.pool("SKETCH")["in_use"] == 1
 
     user.chooses("Borrow")
-    user.sees("You have borrowed Sketch", "Extend until")
+    user.sees("You have borrowed Sketch", "Extend until", "is borrowed until")
     user.photographs("7-loan")
     user.chooses("Return now")
     user.sees("is returned", "Borrow until")
     user.chooses("Borrow")
-    user.sees("You have borrowed Sketch")
+    user.sees("is borrowed until")
     user.chooses("Copy details")
     user.sees("details are copied")
     user.photographs("8-details")

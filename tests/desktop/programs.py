@@ -272,6 +272,8 @@ class User:
         if folder := os.environ.get("PICTURES"):
             self._run("sleep", "0.7")
             self.child.send_line("print('now', json.dumps(last), flush=True)")
-            x, y, width, height = json.loads(self.child.wait_for("now {")[4:])["place"]
+            # Waiting for this line skips those that told of changes meanwhile.
+            self.shown = json.loads(self.child.wait_for("now {")[4:])
+            x, y, width, height = self.shown["place"]
             path = Path(folder, f"{self._name}-{name}.png")
             self._run("import", "-window", "root", "-crop", f"{width}x{height}+{x}+{y}", path)
