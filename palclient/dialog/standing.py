@@ -76,7 +76,7 @@ def read_standing(lease: Lease, name: str) -> Standing:
         is_idle = error.reason.startswith(IDLE_REASON)
         return Standing(
             kind=Kind.LOST,
-            loss=tell(error, name),
+            loss=_tell_loss(error, name),
             has_run_out=lease.is_local,
             is_idle=is_idle,
             is_claimed=is_claimed(lease, is_idle=is_idle),
@@ -95,6 +95,15 @@ def read_standing(lease: Lease, name: str) -> Standing:
         borrowed_until=until,
         loan_ends=list_loan_ends(now, lease.borrow_limit_s, last_day, until),
     )
+
+
+def _tell_loss(error: LeaseLost, name: str) -> str:
+    # The error's own message asks for a restart, but this window has a button that does as much.
+    if error.cause == "id-returned" and not error.reason.startswith(IDLE_REASON):
+        return translate(
+            "Your administrator has taken back your license for {feature}.", feature=name
+        )
+    return tell(error, name)
 
 
 def list_loan_ends(

@@ -92,7 +92,7 @@ class Acquisition:
         self._lease, self._owns_lease = lease, lease is None
         self._standing: Standing | None = None
         self._may_remind = self._product.remind_days > 0
-        self._can_go_back = False
+        self._can_go_back = self._has_installed = False
         # Why there is no seat, and why the user's last request failed.
         self._error: PalError | None = None
         self._task_error: PalError | None = None
@@ -174,6 +174,9 @@ class Acquisition:
         ``text`` is the content of the field, the path of the chosen file, or the pasted text.
         """
         if "task" in self._calls and action not in _ALWAYS:
+            return ""
+        # A quick shop answers between the two clicks of a double click, and the field is emptied.
+        if action is Action.ACTIVATE and self._has_installed and not text:
             return ""
         self._problem = self._notice = ""
         match action:
@@ -377,6 +380,9 @@ class Acquisition:
             self._retry_at = monotonic() + RETRY_S
         else:
             self._enter(State.REFUSED)
+            # Otherwise the same page would come back, as if the button had done nothing.
+            if wants_access_key(error) and self._typed and self._typed.access_key:
+                self._problem = translate("The server has not accepted this key.")
 
     def _keep_present(self, error: PalError) -> None:
         """Tell why an attempt has failed, while the program still has a license."""
@@ -491,7 +497,7 @@ class Acquisition:
             self._problem = translate("Enter the key that you got from your supplier.")
 
     def _use_installed(self, _: None) -> None:
-        self._may_remind, self._typed = False, None
+        self._may_remind, self._has_installed, self._typed = False, True, None
         if self._lease is None:
             self._start_again()
         elif self._standing is not None:

@@ -266,6 +266,8 @@ class _Window:
             self._choice.configure(values=field.choices)
             if is_new or self._choice.get() not in field.choices:
                 self._choice.set(field.text)
+                # Tk would keep as many characters selected as the former choice had.
+                self._choice.selection_clear()
         else:
             self._entry.configure(show="\N{BULLET}" if field.is_secret else "")
             self._entry.delete(0, "end")

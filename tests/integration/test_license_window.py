@@ -160,6 +160,15 @@ def test_a_key_takes_effect_on_the_running_lease_and_a_failure_changes_nothing(
     assert (lease.valid, lease.is_trial) == (True, False)
 
 
+def test_the_second_click_of_a_double_click_keeps_the_news_of_the_activation(begin, trial, sell):
+    dialog = begin(checkout("F", **trial), Product("Sketch", activate=lambda *_: sell()))
+    dialog.press(Action.ACTIVATE, "key")
+    assert not reach(dialog, State.LEASE, "is installed").field.text
+    dialog.press(Action.ACTIVATE, "")
+    page = dialog.advance()
+    assert (page.status, page.problem) == ("The license is installed.", "")
+
+
 def test_a_shop_that_hangs_is_asked_once_and_given_up(begin, trial, monkeypatch):
     calls, free = [], threading.Event()
     product = Product("Sketch", activate=lambda *given: calls.append(given) or free.wait(60))
@@ -392,7 +401,9 @@ def test_a_seat_that_the_administrator_removed_is_taken_again_only_on_request(be
         dialog = begin(lease := client.checkout("F", ttl=1))
         user = server.pool()["holders"][0]["holder"]["user"]
         assert server.command("remove", "F", user, "--force").returncode == 0
-        assert "does not try" in reach(dialog, State.LEASE, "has taken back").status
+        page = reach(dialog, State.LEASE, "has taken back")
+        assert "does not try" in page.status
+        assert page.text == "Your administrator has taken back your license for F."
         dialog.press(Action.RETRY)
         reach(dialog, State.LEASE, "from your server")
         assert (lease.valid, server.pool()["in_use"]) == (True, 1)

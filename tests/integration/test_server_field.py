@@ -94,11 +94,12 @@ def test_an_access_key_is_asked_for_and_saved_once_it_is_right(
     if not is_typed:
         set_site(tmp_path, server.servername, "LICENSE_ACCESS_KEY=the-key-of-last-year")
     dialog = connect(begin(), server.servername) if is_typed else begin()
-    assert reach(dialog, State.REFUSED, "Access key:").field.is_secret
+    page = reach(dialog, State.REFUSED, "Access key:")
+    assert (page.field.is_secret, page.problem) == (True, "")
     dialog.press(Action.USE_ACCESS_KEY, "two words")
     reach(dialog, State.REFUSED, "is one word")
     dialog.press(Action.USE_ACCESS_KEY, "a-wrong-key-0123456789")
-    reach(dialog, State.REFUSED, "missing or wrong")
+    assert "not accepted this key" in reach(dialog, State.REFUSED, "missing or wrong").problem
     assert not any("wrong-key" in each.read_text() for each in tmp_path.glob("user/*"))
     dialog.press(Action.USE_ACCESS_KEY, f" \u202aLICENSE_ACCESS_KEY={KEY}\u202c\n")
     finish(dialog).checkin()
