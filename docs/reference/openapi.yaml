@@ -301,9 +301,9 @@ paths:
               allOf: [{$ref: "#/components/schemas/Ids"}]
               properties:
                 idle:
-                  description: Those of the ids that are returned because of `idle_s`.
-                  type: array
-                  items: {$ref: "#/components/schemas/CheckoutId"}
+                  description: >-
+                    A list of those ids that are returned because of `idle_s`. Any other value is
+                    ignored, as servers before 0.4.0 ignore the member.
       responses:
         "200":
           description: A result for each id. None of them can be used again.

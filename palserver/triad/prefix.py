@@ -87,8 +87,14 @@ class PrefixFinder:
             return prefix
         folders = dict.fromkeys([*self._by_vendor, *await self._list_folders()])
         found = {each: await self._weigh(each, own, cluster) for each in folders}
-        self._look_at = clock.elapsed_s() + LOOK_S
         best = max(found, key=found.__getitem__)
+        if prefix is None and best not in self._by_vendor and not found[best].has_own_table:
+            # The keys of killed servers stay until their leases end. Those of another vendor's
+            # triad on the same ports would pass for peers, and this triad would take its seats.
+            await asyncio.sleep(LOOK_S)
+            found = {each: await self._weigh(each, own, cluster) for each in folders}
+            best = max(found, key=found.__getitem__)
+        self._look_at = clock.elapsed_s() + LOOK_S
         # Two lone servers that went to each other's folder would never meet.
         if prefix is not None and found[best].peers < 2:
             return prefix

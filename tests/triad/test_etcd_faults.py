@@ -210,4 +210,5 @@ def test_doctor_advises_on_an_old_etcd_without_a_warning(triad):
     assert "Upgrade" not in triad.primary.warnings()
     with Child("palclient", "doctor", "--servers", triad.servername, module=True) as doctor:
         doctor.end()
-    assert "to the latest release of 3.5." in " ".join(" ".join(doctor.said).split())
+    said = " ".join(" ".join(doctor.said).split())
+    assert ("to the latest release of 3.5" in said, "or 3.6" in said) == (True, False)

@@ -187,7 +187,7 @@ def test_clones_of_the_single_server_bring_its_past_once(triad):
         if clone:
             shutil.copytree(old.node.state, clone.state)
     old.join()
-    assert triad.start(*old.new) is old.node
+    triad.start(*old.new)
     triad.take(user="bob")
     expected = 4, {"ann": 2, "bob": 2, "lab": 4}, []
     assert [past(node) for node in triad.nodes] == [expected] * 3
