@@ -23,7 +23,9 @@ def is_begun(monkeypatch, waited_s, gives_up_after_s):
     monkeypatch.setattr(handshakes, "perf_counter", lambda: clock.now)
     monkeypatch.setattr(handshakes, "asyncio", SimpleNamespace(sleep=sleep))
     shares = SimpleNamespace(account=lambda *_: None)
-    scheduler = SimpleNamespace(shares=shares, take_turn=lambda _: sleep(waited_s))
+    scheduler = SimpleNamespace(
+        note_handshake=lambda: None, shares=shares, take_turn=lambda _: sleep(waited_s)
+    )
     with ours, theirs:
         try:
             asyncio.run(handshakes.await_turn(scheduler, "192.0.2.7", ours))
