@@ -8,6 +8,7 @@ import socket
 import ssl
 import sys
 from contextlib import suppress
+from traceback import walk_tb
 
 from palclient.core.flow import Outcome
 from palclient.errors import ConfigError
@@ -137,12 +138,16 @@ class Handshake:
         # keep the client from the others.
         is_system = type(self._context).__module__.startswith("truststore.")
         in_steps = is_system and _is_truststore_sound()
-        wrapped = self._context.wrap_socket(
-            sock,
-            server_hostname=server_hostname,
-            session=self._session,
-            do_handshake_on_connect=not in_steps,
-        )
+        try:
+            wrapped = self._context.wrap_socket(
+                sock,
+                server_hostname=server_hostname,
+                session=self._session,
+                do_handshake_on_connect=not in_steps,
+            )
+        except OSError as error:
+            _close_abandoned(error)
+            raise
         try:
             if in_steps:
                 _shake_hands(wrapped, by)
@@ -150,6 +155,17 @@ class Handshake:
             wrapped.close()
             raise
         return wrapped
+
+
+def _close_abandoned(error: OSError) -> None:
+    """Close the socket that ``wrap_socket`` has made before it raised this error.
+
+    Early releases of Python 3.11 and 3.12 leave it open if the peer has reset the connection
+    (python/cpython#113280). It has taken over the file descriptor, and only the traceback has it.
+    """
+    for frame, _ in walk_tb(error.__traceback__):
+        if isinstance(made := frame.f_locals.get("self"), ssl.SSLSocket):
+            made.close()
 
 
 def _shake_hands(sock: ssl.SSLSocket, by: float) -> None:

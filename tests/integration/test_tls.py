@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import datetime as dt
+import gc
+import select
+import socket
 import ssl
+import threading
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -16,9 +21,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from palclient import AsyncClient, Client, ConfigError, NoServerReachable, find_servername
+from palclient.transport.tls import Handshake
 from tests import hostile
 from tests.canned import CannedMaster
-from tests.children import wait_until
+from tests.children import LIMIT_S, wait_until
 
 CA = trustme.CA()
 LONG_AGO = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
@@ -337,3 +343,24 @@ def test_variables_outrank_the_ini_file(tmp_path: Path, monkeypatch: pytest.Monk
     monkeypatch.setenv("PALCLIENT_TLS", "maybe")
     with pytest.raises(ConfigError, match="TLS must be yes or no, got maybe"):
         find_servername(ini=ini)
+
+
+def test_a_connection_that_is_reset_before_its_handshake_is_closed():
+    """As when a server is killed between accepting a connection and reading from it."""
+    is_connected = threading.Event()
+
+    def resets_at_once(visit):
+        is_connected.wait(LIMIT_S)
+        visit.reset()
+
+    with (
+        hostile.Server(resets_at_once) as server,
+        socket.create_connection(("127.0.0.1", server.port), LIMIT_S) as sock,
+    ):
+        is_connected.set()
+        assert select.select([sock], [], [], LIMIT_S)[0]
+        with warnings.catch_warnings(record=True, action="always") as unclosed:
+            with pytest.raises(ConnectionError):
+                Handshake(ssl.create_default_context(), None).wrap_socket(sock, "localhost")
+            gc.collect()
+    assert [str(each.message) for each in unclosed] == []
