@@ -605,11 +605,12 @@ class LeaseTable:
                 local = self.take_out(record, served.now, keeps_id=True)
                 self.hold_granted(record, grant, served.sent_at)
         if is_tracked:
-            if local is not None:
-                local.end()
             if is_news:
                 self.emit(Reacquired(lease_id=record.id, grant=grant, same_seat=same_seat))
             self.wake()
+            # Last, since it writes a file: a lease that is returned meanwhile has no listener.
+            if local is not None:
+                local.end()
         else:
             # Its holder returned it meanwhile.
             self.give_up(grant.id, now=served.now)

@@ -25,6 +25,7 @@ from palclient import (
 )
 from palclient.cli.exec import ChildProcess
 from palclient.client import default_clients, shared_seat
+from palclient.client.local_license import LocalUse
 from palclient.core import renewal
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.platforms.clock import monotonic
@@ -169,19 +170,23 @@ def test_a_mistake_in_servername_is_not_hidden_by_the_trial(local_license, tmp_p
 
 
 @pytest.mark.real
-def test_a_running_trial_ends_in_a_seat_without_an_invalid_moment(local_license, site):
+def test_a_running_trial_ends_in_a_seat_without_an_invalid_moment(local_license, site, monkeypatch):
     local_license.write_trial("CAM", days=1)
     end_soon(local_license, 14, after_days=1)
     events = []
     with checkout("CAM", on_event=events.append, **local_license.arguments) as lease:
-        first_id = lease.id
+        first_id, disk = lease.id, threading.Event()
+        # The record of the trial's last use is on a slow disk, which must not hold up the event.
+        monkeypatch.setattr(LocalUse, "end", lambda _: disk.wait(2 * LIMIT_S))
         # The administrator sets the server while the program runs.
         save_servername(site.servername)
         assert lease.is_trial
         assert stays_valid(lease, until=lambda: not lease.is_local)
         assert (lease.id, lease.is_trial, in_use(site)) == (first_id, False, 1)
+        wait_until(lambda: len(events) >= 2, "the event of the move")
+        disk.set()
     assert in_use(site) == 0
-    wait_until(lambda: len(events) == 3, "the events")
+    wait_until(lambda: len(events) >= 3, "the event of the return")
     assert [type(each).__name__ for each in events] == ["Acquired", "Reacquired", "Returned"]
 
 
