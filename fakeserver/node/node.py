@@ -13,6 +13,7 @@ from fakeserver.consensus.replica import Replica
 from fakeserver.consensus.states import LEADING, ReplicaState
 from fakeserver.model import events
 from fakeserver.model.peer_messages import Reply as PeerReplyMessage
+from fakeserver.node.expired_features import CheckoutsWithExpired
 from fakeserver.node.pending import UnackedReplies
 from palclient.licenses.options.reader import OptionsFile
 from palserver.licensing.option_rules import OptionRules, rules_of
@@ -230,13 +231,13 @@ class Node:
             failover=replica.failover_s,
             now=now,
             rules=self._rules,
-            expired=self._expired,
         )
+        self._service.checkouts = CheckoutsWithExpired(self._service.state, self._expired)
         replica.out.append(self._report({"event": "CONNECTED", "master": self.config.role.value}))
 
     def _close_service_if_deposed(self, now: float) -> None:
         """Stop serving when the term that the service was made for is over."""
-        if self._service is None or self._service.write_log is self._replica.replication:
+        if self._service is None or self._service.state.write_log is self._replica.replication:
             return
         self._service = None
         # Never report success: the next master may not have these records (G4).
@@ -253,8 +254,10 @@ class Node:
         else:
             self.config = replace(self.config, wall_epoch_s=event.wall_epoch_s)
         if self._service:
-            self._service.config = self.config
-            self._service.rules, self._service.expired = self._rules, self._expired
+            state = self._service.state
+            state.config = self.config
+            state.rules = self._rules
+            self._service.checkouts = CheckoutsWithExpired(state, self._expired)
 
     def _expire(self, service: LicenseService, now: float) -> None:
         """Free expired leases. A draining node writes nothing more, or draining might not end."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 
-from palserver.licensing.service import Decision
+from palserver.licensing.decision import Decision
 from palserver.model.timing import NEVER
 
 

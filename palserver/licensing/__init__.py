@@ -6,7 +6,9 @@ the numbers (``model.license_lines``). The *seat table* has at most one record f
 
 The way of one checkout::
 
-    service          is this id returned, or granted already? Then refuse it, or answer again.
+    service          takes each request, and passes it on by its kind
+       |
+    checkouts        is this id returned, or granted already? Then refuse it, or answer again.
        |
     eligibility      which seats could it ever take?            None: denied.
        |                 asks option_rules (INCLUDE, EXCLUDE) and borrowing
@@ -16,15 +18,16 @@ The way of one checkout::
        |                 and seat_choice (which numbers, and who moves to make way)
     write_planner    the records that give it these seats
        |
-    Decision         the reply, the records, and the events for usage_log
+    decision         the reply (from grant_reply), the records, and the events for usage_log
 
 Nothing here writes to the seat table. ``serving.master`` applies a decision's records before it
 asks for the next one, stores them, and only then sends the reply. The store refuses the writes of a
 deposed master, so no grant of such a master reaches a client.
 
-Seats come back by a return (`service`, `lingering`), when renewals stop (`expiry`), and when the
-server ends a checkout (`removal`). A renewal is not stored, unless it changes the ttl
-(`longer_ttl`).
+A lease lasts while its client renews it (`renewals`). A renewal is not stored, unless it changes
+the ttl (`longer_ttl`). Seats come back by a return (`returns`, `lingering`), when renewals stop
+(`expiry`), and when the server ends a checkout (`removal`). All decisions of a term work on one
+`term_state`, which also says how long a seat is kept.
 
 The other modules work outside a checkout:
 

@@ -19,8 +19,9 @@ from typing import Any
 from palserver import clock
 from palserver.events.causes import Causes
 from palserver.history.recorder import Change
+from palserver.licensing.decision import Decision
 from palserver.licensing.option_rules import rules_of
-from palserver.licensing.service import Decision, LicenseService
+from palserver.licensing.service import LicenseService
 from palserver.licensing.sharing import feature_of
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model import timing
@@ -162,9 +163,9 @@ class Master:
             # schedules their ends again.
             self.service = self._new_service(config)
             self._schedule_expiry()
-        self.service.config = config
+        self.service.state.config = config
         # A client must not hear a ttl that cannot be stored: the next term would not wait for it.
-        self.service.grown_ttl_s = 0.0 if self.is_read_only else grown_ttl_s
+        self.service.state.grown_ttl_s = 0.0 if self.is_read_only else grown_ttl_s
         if self._expiry is not None and self._expiry_at <= clock.elapsed_s():
             # The timers of an event loop stand still while the machine sleeps.
             self._expiry.cancel()

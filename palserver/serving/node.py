@@ -19,7 +19,7 @@ from palserver.events.causes import with_cause
 from palserver.events.log import FAILS, EventLog
 from palserver.history.denials import Denials, problem_of
 from palserver.history.recorder import Change, Recorder
-from palserver.licensing.service import deny
+from palserver.licensing.decision import deny
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.addresses import named
 from palserver.model.alerts import Alert, Condition, has_valid_line

@@ -67,7 +67,7 @@ def counts_of(triad: VirtualTriad) -> tuple[int, int, int, int, int]:
     """
     service = triad.node(triad.run_until_serving(5.0))._service
     assert service is not None
-    kept = service._count_seats()
+    kept = service.state.count_seats()
     assert kept is not None
     found = SeatCounts(kept.rules, kept._table)
     while not found.is_complete:
@@ -144,8 +144,8 @@ def test_a_large_table_is_counted_in_steps_while_leases_are_renewed(
     # Before it is counted.
     tokens.append(triad.ask(master, Return(ids=("0",))))
     assert node._service is not None
-    assert node._service._counts is not None
-    assert not node._service._counts.is_complete
+    assert node._service.state.counts is not None
+    assert not node._service.state.counts.is_complete
     triad.run(0.01)
     assert [triad.answers[token].status for token in tokens] == [503, 200, 200]
     # One of them lingers.
@@ -169,7 +169,7 @@ def test_seats_are_counted_only_for_rules_that_need_it(options: bytes, *, expect
     assert ask(triad, checkout("1", ANN)) == 201
     service = triad.node(PRIMARY)._service
     assert service is not None
-    assert (service._counts is not None) is expected
+    assert (service.state.counts is not None) is expected
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -7,7 +7,7 @@ from functools import partial
 from typing import NamedTuple
 from unittest.mock import patch
 
-from palserver.licensing.service import LicenseService
+from palserver.licensing import service
 from palserver.triad import replica
 from palserver.triad.election import Election
 from palserver.triad.lineage import LAST_WRITE
@@ -47,8 +47,8 @@ def _stands_still_in_sleep(server):
 
 
 def _renewing(**changes):
-    """Return `LicenseService._renew`, with these changes to a decision that writes."""
-    renew = LicenseService._renew
+    """Return `decide_renewal`, with these changes to a decision that writes."""
+    renew = service.decide_renewal
 
     def changed(*arguments):
         decision = renew(*arguments)
@@ -69,10 +69,10 @@ MUTATIONS = {
         "watches", _without(replica, "_continues", _trusts_the_watch)
     ),
     "the record of a longer ttl": Mutation(
-        "crowds", _without(LicenseService, "_renew", _renewing(records=(), needs_op=0))
+        "crowds", _without(service, "decide_renewal", _renewing(records=(), needs_op=0))
     ),
     "the wait for that record": Mutation(
-        "crowds", _without(LicenseService, "_renew", _renewing(needs_op=0))
+        "crowds", _without(service, "decide_renewal", _renewing(needs_op=0))
     ),
     "the master's own deadline": Mutation(
         "pauses", _without(Election, "is_master", property(lambda self: self.fence is not None))

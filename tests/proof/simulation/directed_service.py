@@ -169,7 +169,7 @@ def left_line() -> tuple[str, ...]:
     sim.world.run_until(sim.world.now + 3.5)
     master = _master(sim).node
     assert master is not None
-    in_line = master._service._queue.length(FEATURE) if master._service else 0
+    in_line = master._service.state.queue.length(FEATURE) if master._service else 0
     return (*(["left line: the place is kept"] if in_line else []), *failed_checks(sim))
 
 

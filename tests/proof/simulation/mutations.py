@@ -32,10 +32,11 @@ from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.licenses.file.signing import Signature
 from palclient.transport import signed, signed_license
-from palserver.licensing import allocation, service
+from palserver.licensing import allocation, term_state
+from palserver.licensing.checkouts import Checkouts
 from palserver.licensing.queue import WaitQueue
-from palserver.licensing.service import LicenseService
 from palserver.licensing.sharing import Groups
+from palserver.licensing.term_state import TermState
 from palserver.model import seats, timing
 from palserver.model.node_config import REPLICATED
 from palserver.model.parking import ParkedRequests
@@ -242,15 +243,15 @@ def _own_records_kept() -> Iterator[None]:
 
 @contextmanager
 def _no_full_ttl() -> Iterator[None]:
-    original = LicenseService.__init__
+    original = TermState.__init__
 
-    def replacement(self: LicenseService, *args: Any, now: float, **members: Any) -> None:
+    def replacement(self: TermState, *args: Any, now: float, **members: Any) -> None:
         original(self, *args, now=now, **members)
-        for seat in self._table.held():
+        for seat in self.table.held():
             if seat.grant is not None:
-                self._ends.extend(seat.grant.id, now + 0.2)
+                self.ends.extend(seat.grant.id, now + 0.2)
 
-    with patch.object(LicenseService, "__init__", replacement):
+    with patch.object(TermState, "__init__", replacement):
         yield
 
 
@@ -383,13 +384,13 @@ def _one_confirms_all() -> Iterator[None]:
 
 @contextmanager
 def _asked_again_in_vain() -> Iterator[None]:
-    original = LicenseService._repeat
+    original = Checkouts._repeat
 
-    def repeat(self: LicenseService, *args: Any) -> Any:
-        with patch.object(LicenseService, "_extend", lambda *_: None):
+    def repeat(self: Checkouts, *args: Any) -> Any:
+        with patch.object(TermState, "extend", lambda *_: None):
             return original(self, *args)
 
-    with patch.object(LicenseService, "_repeat", repeat):
+    with patch.object(Checkouts, "_repeat", repeat):
         yield
 
 
@@ -428,12 +429,12 @@ def _groups_forgotten() -> Iterator[None]:
         groups._owners.clear()
         return groups
 
-    with patch.object(service, "Groups", without_owners):
+    with patch.object(term_state, "Groups", without_owners):
         yield
 
 
-def _extended_by_a_ttl(self: LicenseService, grant: Grant, now: float) -> None:
-    self._ends.extend(grant.id, now + timing.held_s(grant.ttl_s))
+def _extended_by_a_ttl(self: TermState, grant: Grant, now: float) -> None:
+    self.ends.extend(grant.id, now + timing.held_s(grant.ttl_s))
 
 
 @contextmanager
@@ -639,7 +640,7 @@ _ALL = (
     Mutation(
         rule="G3 a repeated request takes one seat",
         off=_attribute(
-            LicenseService,
+            Checkouts,
             "_repeat",
             lambda self, ask, _held, waited, now: self._decide_new(ask, waited, now),
         ),
@@ -727,7 +728,7 @@ _ALL = (
     ),
     Mutation(
         rule="the wait queue survives a failover",
-        off=_attribute(service, "WaitQueue", lambda _held: WaitQueue(())),
+        off=_attribute(term_state, "WaitQueue", lambda _held: WaitQueue(())),
         directed="line",
     ),
     Mutation(
@@ -844,8 +845,8 @@ _ALL = (
     Mutation(
         rule="B1 a borrowed seat is kept until its end without renewals",
         off=_both(
-            _attribute(LicenseService, "_extend", _extended_by_a_ttl),
-            _attribute(LicenseService, "_is_on_loan", lambda *_: False),
+            _attribute(TermState, "extend", _extended_by_a_ttl),
+            _attribute(TermState, "is_on_loan", lambda *_: False),
         ),
         profiles=("borrowed",),
     ),

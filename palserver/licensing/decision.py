@@ -1,0 +1,68 @@
+"""What the licensing rules return for a request: the reply, and the records to store first."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Protocol
+
+from palserver.licensing.option_rules import describe_seen
+from palserver.licensing.usage_log import UsageEvent, request_event
+from palserver.model.fast_dataclass import fast_dataclass
+from palserver.model.limits import SEATS_LIMIT
+from palserver.model.problems import Outcome, problem
+from palserver.model.requests import Checkout
+from palserver.model.seats import Record, Version
+
+BACKLOG_LIMIT = SEATS_LIMIT // 2
+"""While so many records wait to be stored, only single seats are granted and returned.
+
+Otherwise a few requests for thousands of seats could occupy the master for seconds, and its peers
+would take it for lost.
+"""
+
+BUSY = problem("overloaded", "Thousands of seats wait to be stored.", retry_after_s=0.05)
+
+
+class WriteLog(Protocol):
+    """How far the master has got with storing the decisions of its term.
+
+    Attributes:
+        next_version: The version for the records of the next decision. Each decision with records
+            is one *operation*, and `Version.op` counts them.
+    """
+
+    term: int
+    next_version: Version
+
+    def unconfirmed_records(self) -> int:
+        """Count the records that are decided and not stored yet."""
+
+
+@fast_dataclass
+class Decision:
+    """The reply to a request, and what must be stored before it is sent.
+
+    Attributes:
+        reply: What to answer.
+        needs_op: The operation that must be stored before the reply may leave; 0 for none. If the
+            reply left earlier and the master failed, the next master would grant the same seats to
+            somebody else.
+        records: The records to write first, as a new operation.
+        usage: What to log when the reply leaves.
+    """
+
+    reply: Outcome
+    needs_op: int = 0
+    records: tuple[Record, ...] = ()
+    usage: tuple[UsageEvent, ...] = ()
+
+
+def deny(request: Checkout, refused: Outcome) -> Decision:
+    """Return the decision that refuses a checkout for good, with its event for the log."""
+    body = {**refused.body, "detail": f"{refused.body['detail']} {describe_seen(request)}"}
+    refused = replace(refused, body=body)
+    reason = str(body["title"])
+    kind = body["type"]
+    code = body["code"]
+    event = request_event("DENIED", request, reason=reason, type=kind, code=code)
+    return Decision(reply=refused, usage=(event,))

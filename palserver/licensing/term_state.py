@@ -1,0 +1,200 @@
+"""What the master knows during one term, and the steps that several kinds of request share.
+
+Only the seat table is stored. When each lease ends, the order of the queues, the groups and the
+counts are in memory, and each new master derives them from the table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+
+from palserver.licensing.decision import Decision, WriteLog
+from palserver.licensing.expiry import STEPS_LIMIT, EndTimes
+from palserver.licensing.lingering import is_lingering
+from palserver.licensing.option_rules import OptionRules
+from palserver.licensing.queue import QUEUED_PREFIX, WaitQueue
+from palserver.licensing.removal import outlived
+from palserver.licensing.seat_counts import SeatCounts
+from palserver.licensing.sharing import SUITE_PREFIX, Groups
+from palserver.licensing.usage_log import UsageEvent, request_event
+from palserver.licensing.write_planner import WritePlanner
+from palserver.model import timing
+from palserver.model.node_config import NodeConfig
+from palserver.model.problems import Outcome
+from palserver.model.seats import Grant, Record, SeatRecord, Table, grant_of
+
+LICENSE_ENDED = "LICENSE ENDED"
+"""The reason in the log for a lease that has outlived its license."""
+
+
+class TermState:
+    """The seat table of one term, with its indexes and rules. ``now`` is the master's elapsed time.
+
+    Attributes:
+        config: Replaced by the master when the files or the clock change; so are the ``rules``.
+        table: Is only read here. The master applies the records of each decision to it.
+        grown_ttl_s: Set by the master while leases are to last longer than the ttl of ``config``.
+        failover_s: How long a change of master may take.
+        poll_s: How often a queued checkout should ask again.
+        has_cutoff: Whether held leases end at all after their license, ``grace_s`` later.
+        ends: When each checkout and each place in a queue expires, unless it is renewed.
+        counts: The held seats by rule of the options file; None until `count_seats` is called.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        table: Table,
+        write_log: WriteLog,
+        *,
+        failover_s: float,
+        now: float,
+        rules: OptionRules | None,
+        grace_s: float,
+    ) -> None:
+        self.config = config
+        self.table = table
+        self.write_log = write_log
+        self.rules = rules
+        self.grown_ttl_s = 0.0
+        self.failover_s = failover_s
+        self.poll_s = timing.poll_s(config.ttl_s)
+        self._grace_s = grace_s
+        self.has_cutoff = grace_s != timing.NEVER
+        self.groups = Groups(table)
+        self.ends = EndTimes()
+        self._began = now
+        # A table of 100,000 leases would delay the first answers if all were scheduled here.
+        self._unscheduled = list(table.held())
+        self.queue = WaitQueue(self._unscheduled)
+        self.counts: SeatCounts | None = None
+        self.schedule_some()
+
+    @property
+    def next_expiry(self) -> float:
+        """When `LicenseService.expire` has work again. No lease expires before this."""
+        is_counting = self.counts is not None and not self.counts.is_complete
+        return self._began if self._unscheduled or is_counting else self.ends.next_check_at
+
+    def update_indexes(self, records: Sequence[Record]) -> None:
+        """Update the groups and the counts. They need the table as it is before these records."""
+        self.groups.update(records)
+        if self.counts is not None:
+            self.counts.update(records)
+
+    def count_seats(self) -> SeatCounts | None:
+        """Return the counts for the present options file; None if it needs none.
+
+        The table is scanned once for each options file, when the first request needs the counts.
+        `LicenseService.expire` continues the scan of a large table.
+        """
+        if self.rules is None or not self.rules.needs_counts:
+            return None
+        if self.counts is None or self.counts.rules is not self.rules:
+            self.counts = SeatCounts(self.rules, self.table)
+        return self.counts
+
+    def planner(self, now: float) -> WritePlanner:
+        """Return what makes the records of the next operation."""
+        return WritePlanner(
+            config=self.config,
+            rules=self.rules,
+            table=self.table,
+            groups=self.groups,
+            version=self.write_log.next_version,
+            wall_s=self.config.wall_epoch_s + now,
+        )
+
+    # --- what a reply waits for -------------------------------------------------------------------
+
+    def decision(
+        self,
+        reply: Outcome,
+        records: Sequence[Record],
+        usage: Sequence[UsageEvent],
+        needs_op: int = 0,
+    ) -> Decision:
+        """Return a decision whose reply waits for its records; without any, for ``needs_op``."""
+        needs_op = self.write_log.next_version.op if records else needs_op
+        return Decision(reply=reply, needs_op=needs_op, records=tuple(records), usage=tuple(usage))
+
+    def op_of(self, record: Record) -> int:
+        """Return the operation that a reply about this record must wait for.
+
+        That is 0 for a record of an earlier term: it was stored before this term began.
+        """
+        return record.version.op if record.version.term == self.write_log.term else 0
+
+    # --- keeping seats ----------------------------------------------------------------------------
+
+    def schedule_some(self) -> None:
+        """Give some more of the leases of earlier terms a full ttl from the start of this one.
+
+        Renewals are not stored, so nobody knows when a seat was last renewed. The last master may
+        have confirmed a renewal just before it failed, and that client goes on for a whole ttl. The
+        same holds for the polls that keep a place in a queue.
+        """
+        some = self._unscheduled[-STEPS_LIMIT:]
+        del self._unscheduled[-STEPS_LIMIT:]
+        for seat in some:
+            grant = grant_of(seat)
+            # The seats of a suite end with those of the component.
+            if grant.id.startswith(SUITE_PREFIX):
+                continue
+            if grant.id not in self.ends and self.table.holding(grant.id):
+                self.extend(grant, self._began)
+
+    def extend(self, grant: Grant, now: float) -> None:
+        """Keep the seats of a checkout, or its place in a queue, for another ttl.
+
+        The ttl of a borrowed seat starts when the loan ends, since the borrower's clock may be
+        behind (B5). But the wait for that end is never longer than the loan was: a loan dated by a
+        clock that was years ahead would otherwise keep its seat for years.
+        """
+        lent_s = grant.borrowed_until - grant.granted_at
+        since = max(now, min(grant.borrowed_until - self.config.safe_epoch_s, now + lent_s))
+        self.ends.extend(grant.id, since + timing.held_s(grant.ttl_s))
+
+    def is_borrowed(self, grant: Grant, now: float) -> bool:
+        """Whether this is a loan whose end has not come."""
+        return grant.borrowed_until > self.config.safe_epoch_s + now
+
+    def is_on_loan(self, grant: Grant, now: float) -> bool:
+        """Whether a loan lasts now. One that begins in the future was dated by a wrong clock."""
+        return grant.granted_at <= self.config.safe_epoch_s + now < grant.borrowed_until
+
+    # --- freeing seats ----------------------------------------------------------------------------
+
+    def release(
+        self, ids: Collection[str], now: float, *, reason: str = ""
+    ) -> tuple[list[Record], list[UsageEvent]]:
+        """End these checkouts. Without a ``reason`` they were returned, so seats may linger."""
+        if not ids:
+            return [], []
+        seats, usage = self.planner(now).released(ids, reason)
+        for checkout_id in ids:
+            self.ends.drop(checkout_id)
+        for seat in seats:
+            if seat.grant and is_lingering(seat.grant):
+                self.extend(seat.grant, now)
+        return [*seats], usage
+
+    def leave_queue(
+        self, checkout_id: str, reason: str = ""
+    ) -> tuple[tuple[SeatRecord, ...], tuple[UsageEvent, ...]]:
+        """The records that free a place, and what to log; nothing for an id without a place."""
+        request = self.queue.leave(checkout_id)
+        if request is None:
+            return (), ()
+        self.ends.drop(QUEUED_PREFIX + checkout_id)
+        freed = self.table.freed(QUEUED_PREFIX + checkout_id, self.write_log.next_version)
+        return freed, (request_event("DEQUEUED", request, reason=reason),)
+
+    def outlived(self, ids: Iterable[str], now: float) -> Collection[str]:
+        """Return those of these leases whose license has ended, and whose grace is over."""
+        if not self.has_cutoff:
+            return ()
+        wall_s = self.config.safe_epoch_s + now
+        return dict.fromkeys(
+            outlived(self.table, self.config, ids, wall_s=wall_s, grace_s=self._grace_s)
+        )
