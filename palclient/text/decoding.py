@@ -125,9 +125,13 @@ def read_as_western(text: str) -> str:
 
 
 def list_readings(text: str) -> list[str]:
-    """Return a text, and what it may have been before it was read in a wrong code page."""
+    """Return a text, and what it may have been in another code page or form of Unicode."""
     readings = [text]
     if not text.isascii():
+        from unicodedata import normalize
+
+        # Some programs of macOS split an accented letter into a letter and an accent. Others join.
+        readings += [normalize(form, text) for form in ("NFC", "NFD")]
         # The second: an editor has opened UTF-8 as Western text, and saved that.
         for wrong, right in (*(("latin-1", each) for each in _CODE_PAGES), ("cp1252", "utf-8")):
             with suppress(UnicodeError, LookupError):  # LookupError: a frozen program lacks it

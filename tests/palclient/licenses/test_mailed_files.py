@@ -4,6 +4,7 @@ import io
 import quopri
 import textwrap
 import zipfile
+from unicodedata import normalize
 
 import pytest
 
@@ -92,6 +93,17 @@ def test_a_code_page_is_found_by_the_signature(owner, codec):
     text = issue(owner)
     assert_restored(text.encode(codec), text)
     assert_restored(wrap(text, 64).encode(codec), text)
+
+
+@pytest.mark.parametrize("served", [True, False])
+@pytest.mark.parametrize("signed, arrived", [("NFC", "NFD"), ("NFD", "NFC")])
+def test_accents_in_the_other_unicode_form_are_found_by_the_signature(signed, arrived, served):
+    text = issue(normalize(signed, "Soci\xe9t\xe9 M\xfcller, \uc11c\uc6b8"), served=served)
+    mailed = normalize(arrived, text)
+    assert_restored(mailed.encode(), text)
+    assert_restored(wrap(mailed, 64).encode("utf-16"), text)
+    changed = mailed.replace("Soci", "Suci")
+    assert read_license_file(changed.encode()).text == changed
 
 
 def test_lines_keep_their_numbers():
