@@ -96,7 +96,10 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
     same = old if installed and installed.user == user else None
     state_dir = SERVICE_FOLDER.with_name(name) if arguments.user or kept_user else None
     settings = service_settings.new_settings(arguments, same, state_dir)
-    unit = systemd.unit(run.flags_of(settings), settings.state_dir, user)
+    flags = run.flags_of(settings)
+    folder = str(settings.state_dir)
+    shown = service_settings.hide_misplaced_keys([*flags, folder, user], settings)
+    unit = systemd.unit(flags, settings.state_dir, user)
     service_settings.warn_of_losses(old, settings)
     if installed and installed.user != user:
         service_settings.warn(
@@ -104,7 +107,8 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
             f" this command with --user {installed.user}."
         )
     if not arguments.install:
-        print(service_settings.hide_misplaced_keys(unit, settings), end="")
+        shown_flags = [shown[each] for each in flags]
+        print(systemd.unit(shown_flags, Path(shown[folder]), shown[user]), end="")
         return
     files = service_settings.check_start(old, settings)
     path = systemd.install(name, unit, lambda: _prepare_account(name, user, files, installed))

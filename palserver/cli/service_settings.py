@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,19 +22,34 @@ from palserver.state.admin_channel import send_command
 
 def warn(text: str) -> None:
     """Print a warning."""
-    print(f"Warning: {text}", file=sys.stderr)
+    print(f"Warning: {hide_secrets(text)}", file=sys.stderr)
 
 
-def hide_misplaced_keys(text: str, settings: Settings) -> str:
-    """Return the description of a service without a key that stands in place of its file."""
+def hide_misplaced_keys(words: Iterable[str], settings: Settings) -> dict[str, str]:
+    """Return each word of a service's description as it may be shown, and warn of keys in them.
+
+    Call it before the words are quoted: a key with an escaped ``$`` or ``%`` is not recognized.
+    """
     with suppress(ConfigError):  # the unit may be for another machine
         read_access_keys(settings.access_keys)  # only a known key is hidden whatever its form
-    for path in settings.paths():
-        name = str(path)
-        if not os.path.lexists(name) and (hidden := hide_secrets(name)) != name:
+    files = {*map(str, settings.paths()), *(str(path) for _, path in settings.overridden)}
+    shown = {word: _hide_key(word, is_file=word in files) for word in words}
+    for word, hidden in shown.items():
+        if hidden != word:
             warn(f"{hidden} looks like a key. Name the file that has the key, not the key itself.")
-            text = text.replace(name, hidden)
-    return hide_secrets(text, guesses=False)
+    return shown
+
+
+def _hide_key(word: str, *, is_file: bool) -> str:
+    if os.path.lexists(word):
+        return hide_secrets(word, guesses=False)
+    # A key that was given for a path has the working folder before it by now.
+    with suppress(OSError):  # that folder may have been removed
+        typed = word.removeprefix(str(Path.cwd()).rstrip(os.sep) + os.sep)
+        if hide_secrets(typed) == "***":
+            return word.removesuffix(typed) + "***"
+    # A host, a prefix or a new state folder may have a random part, and the unit must still work.
+    return hide_secrets(word, guesses=is_file)
 
 
 def read_old(installed: Installed | None) -> Settings | None:

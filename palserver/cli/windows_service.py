@@ -6,7 +6,7 @@ import argparse
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -56,7 +56,9 @@ def execute(arguments: argparse.Namespace) -> None:
         _install(name, arguments, state_dir)
     else:
         settings = service_settings.new_settings(arguments, None, state_dir)
-        print(service_settings.hide_misplaced_keys(_command(name, settings), settings))
+        flags = run.flags_of(settings)
+        shown = service_settings.hide_misplaced_keys(flags, settings)
+        print(_command(name, [shown[each] for each in flags]))
 
 
 class _Hosted:
@@ -90,8 +92,7 @@ def _noting_failure(folder: Path) -> Iterator[None]:
         raise
 
 
-def _command(name: str, settings: Settings) -> str:
-    flags = run.flags_of(settings)
+def _command(name: str, flags: Sequence[str]) -> str:
     words = [*own_command(), "service", "--hosted", f"--name={name}", *flags]
     command = subprocess.list2cmdline(words)
     if command.count("%") > 1:
@@ -115,7 +116,9 @@ def _install(name: str, arguments: argparse.Namespace, state_dir: Path) -> None:
             advice="Set an account with a password in services.msc, after the installation.",
         )
     account, sids = ACCOUNTS[user.lower()]
-    command, folder = _command(name, settings), settings.state_dir
+    flags = run.flags_of(settings)
+    service_settings.hide_misplaced_keys(flags, settings)  # for its warnings
+    command, folder = _command(name, flags), settings.state_dir
     service_settings.warn_of_losses(old, settings)
     if had and had.lower() != user.lower():
         service_settings.warn(f"The service will run as {user}, not as {had}.")

@@ -84,13 +84,39 @@ def test_no_command_prints_a_key(main, command, secret, capsys):
     assert part not in printed.lower()
 
 
+def print_service(capsys, *flags):
+    assert server_cli.main(["service", "--license", "a.lic", *flags]) == 0
+    return "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("key", [PHRASE, "the-design-office-$50%"], ids=["plain", "escaped"])
 @pytest.mark.parametrize("flag", ["--server-key", "--state-dir", "--listen"])
-def test_a_service_unit_does_not_show_a_key_of_its_own_key_file(flag, capsys):
-    Path("keys.txt").write_text(f"{PHRASE}\n")
-    server_cli.main(["service", "--license", "a.lic", "--access-keys", "keys.txt", flag, PHRASE])
-    printed = "".join(capsys.readouterr())
-    assert "keys.txt" in printed
-    assert PHRASE not in printed
+def test_a_service_unit_does_not_show_a_key_of_its_own_key_file(flag, key, capsys):
+    Path("keys.txt").write_text(f"{key}\n")
+    printed = print_service(capsys, "--access-keys", "keys.txt", flag, key)
+    assert ("keys.txt" in printed, "design-office" in printed) == (True, False)
+
+
+@pytest.mark.parametrize("key", [HEX, BASE64, f"{BASE64}/{BASE64[:11]}="])
+@pytest.mark.parametrize(
+    "flags",
+    ["--alias {}", "--listen {}", "--etcd-prefix {}", "--state-dir {}", "--tls-key {} --tls-key k"],
+)
+def test_a_service_unit_does_not_show_what_looks_like_a_key(flags, key, capsys):
+    printed = print_service(capsys, *flags.format(key).split())
+    assert ("looks like a key" in printed, key[:12] in printed) == (True, False)
+
+
+def test_a_service_unit_does_not_show_a_key_that_reads_as_a_path_of_short_names(capsys):
+    key = "/".join([BASE64[:10], BASE64[10:20], BASE64[20:]])
+    assert BASE64[:10] not in print_service(capsys, "--state-dir", key)
+
+
+def test_a_service_unit_keeps_names_that_only_contain_a_random_part(capsys, tmp_path):
+    names = f"{HEX}.example.org", f"/palserver/{HEX}", str(tmp_path / "servers" / HEX)
+    flags = "--alias", names[0], "--etcd-prefix", names[1], "--state-dir", names[2]
+    printed = print_service(capsys, *flags)
+    assert (printed.count(HEX) >= len(names), "***" in printed) == (True, False)
 
 
 @pytest.mark.parametrize("text", [PEM, BODY])
