@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import sys
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
-from palserver.cli.arguments import add_state_dir, administered_dir
+from palclient.errors import ConfigError
+from palserver.cli import run
+from palserver.cli.arguments import add_state_dir, path
 from palserver.state.admin_channel import send_command
+from palserver.state.state_folder import used_state_dir
 
 SUMMARY = "make the running server read its settings, license, options and certificate again"
 
@@ -18,17 +23,35 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
     meaning = "also if programs lose their seats, or clients are locked out"
     parser.add_argument("--force", action="store_true", help=meaning)
+    meaning = "the server's settings file, which may name its state folder"
+    parser.add_argument("--config", metavar="FILE", type=path, help=meaning)
     add_state_dir(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
 
 
 def execute(arguments: argparse.Namespace) -> None:
     """Ask the server, and print what has changed and what it serves now."""
-    result = send_command(administered_dir(arguments), "reread", force=arguments.force)
+    folder = run.named_values(arguments).get("state_dir") or used_state_dir()
+    if arguments.config:
+        _check_is_read(arguments.config, folder)
+    result = send_command(folder, "reread", force=arguments.force)
     if arguments.json:
         print(json.dumps(result))
     else:
         show(result, "In force", "Changed")
+
+
+def _check_is_read(config: Path, folder: Path) -> None:
+    """Raise ConfigError unless the server reads this file. An edit would seem to be in force."""
+    own = send_command(folder, "served").get("config")
+    if not own or os.path.realpath(own) != os.path.realpath(config):
+        instead = f"but {own}" if own else "nor any other settings file"
+        raise ConfigError(
+            f"The server that runs with {folder} does not read {config}, {instead}.",
+            advice="Nothing was reread. Leave out --config, or name another server with"
+            " --state-dir. To change to this file, start the server with this --config, or give"
+            " that to `palserver service --install`.",
+        )
 
 
 def show(result: Mapping[str, Any], serves: str, changed: str) -> None:

@@ -57,7 +57,9 @@ class Administration:
                 key = self._node.settings.server_key
                 held = count_held(self._node.held())
                 served = {"served": asdict(self.disk.served), "held": held}
-                return served | {"key": key and str(key), "port": self._port}
+                config = self._node.settings.config
+                paths = {"key": key and str(key), "config": config and str(config)}
+                return served | paths | {"port": self._port}
             case "remove":
                 return await self.remove(**arguments)
             case "history":

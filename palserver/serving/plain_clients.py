@@ -44,10 +44,8 @@ class PlainClients:
 
     def alerts(self, settings: Settings, *, is_master: bool) -> list[Alert]:
         """Return the warning. Only a master has the connections of running programs."""
-        if not settings.allow_plain:
+        if not (settings.allow_plain and settings.tls_cert):
             return []
-        if not settings.tls_cert:
-            return [Alert(kind=KIND, text="--allow-plain is set, but TLS is off. Add --tls-cert.")]
         if count := len(self._connections):
             found = _describe(count)
         elif is_master:

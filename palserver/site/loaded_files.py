@@ -59,6 +59,7 @@ _REMEDIES = {
     license_check.BAD_SIGNATURE: RESTORE,
 }
 _NOBODY = "The options file admits nobody. Correct it, and run `palserver reread`."
+_NO_TLS = "--allow-plain is set, but TLS is off. Add --tls-cert."
 _NO_RULES = (
     "Correct that, and run `palserver reread`. If no rules are wanted, write only a comment into"
     " the options file."
@@ -244,6 +245,7 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         "key": _check_keys(read, server, key_path),
         "options": _check_options(licenses, options),
         "flags": _check_flags(settings, sources),
+        "plain": [_NO_TLS] if settings.allow_plain and not tls else [],
     }
     chosen = _choose(sources, judgment, wall_s, settings.notice_s)
     # These warnings point to weak keys. So they are no alerts, which clients without a key can

@@ -92,3 +92,9 @@ def test_a_damaged_password_can_be_set_again(set_password, tmp_path, content):
     (tmp_path / "password.json").write_text(content)
     set_password("a good long one")
     assert read_password(tmp_path).matches("a good long one")
+
+
+def test_check_warns_of_allow_plain_without_a_certificate(check):
+    assert "TLS is off" not in check()[1]
+    code, told = check("--allow-plain")
+    assert (code, "Warning: --allow-plain is set, but TLS is off" in told) == (0, True)

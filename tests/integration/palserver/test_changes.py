@@ -98,6 +98,7 @@ def test_check_says_whom_a_restart_with_or_without_tls_would_lock_out(server, co
     ini = server.license.with_name("palserver.ini")
     tls = "tls-cert = tls.pem"
     server.start()
+    assert "TLS is off" in check("allow-plain = yes")[1]
     certificate(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
     code, said = check(tls, "allow-plain = yes")
     assert (code, "certificate expired on 2020-01-0" in said) == (2, True)
@@ -112,6 +113,39 @@ def test_check_says_whom_a_restart_with_or_without_tls_would_lock_out(server, co
     assert "After a restart, clients with TLS=yes cannot connect" in check()[1]
     with Client(f"{server.port}@{HOST}") as client, client.checkout("F"):
         assert "1 client is still connected without TLS" in check(tls)[1]
+
+
+def test_reread_takes_the_settings_file_as_check_does(server, command):
+    settings = f"[palserver]\nlicense = .\nstate-dir = {server.state}\n"
+    ini = write(server, "palserver.ini", settings)
+    server.start("--config", ini)
+    ini.write_text(f"{settings}warn-days = 5\n")
+    other = write(server, "other.ini", ini.read_text())
+    code, said = command("reread", "--config", other)
+    assert (code, f"does not read {other}" in said, f"but {ini}" in said) == (2, True, True)
+    (link := ini.with_name("link.ini")).symlink_to(ini)
+    code, said = command("reread", "--config", link)
+    assert (code, "Changed: The setting warn-days" in said) == (0, True)
+
+
+def test_reread_does_not_pretend_to_load_settings_into_a_server_with_flags(server, command):
+    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
+    code, said = command("reread", "--config", ini, "--state-dir", server.start().state)
+    assert (code, f"does not read {ini}" in said) == (2, True)
+
+
+@pytest.mark.usefixtures("systemctl")
+def test_an_installation_warns_of_allow_plain_without_a_certificate(server, command):
+    flags = ["--license", server.license, "--state-dir", server.state, "--allow-plain"]
+    assert command("service", "--install", *flags)[1].count("TLS is off") == 1
+
+
+@pytest.mark.usefixtures("systemctl")
+def test_an_installation_warns_of_a_misplaced_key_and_never_shows_it(server, command):
+    install, key = ["service", "--install", "--license", server.license], "5d1e" * 8
+    first, second = command(*install, "--alias", key)[1], command(*install)[1]
+    assert ("looks like a key" in first, "go: --alias ***" in second) == (True, True)
+    assert key not in first + second
 
 
 @needs_root
