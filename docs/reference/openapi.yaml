@@ -1,5 +1,6 @@
 # The calls of protocol.md. Not generated; tests/docs/test_openapi.py checks client and server
-# against it.
+# against it. No reply narrows the values of an enum, because the generator openapi-python-client
+# 0.29.1 would leave such a reply out.
 openapi: 3.1.0
 info:
   title: palclient wire protocol
@@ -7,7 +8,7 @@ info:
   summary: Floating licenses from three redundant servers.
   description: |
     How a client checks out, renews and returns the seats that a triad serves. protocol.md explains
-    the members, which node to ask, and parking. Clients ignore members that they do not know.
+    the rules, which node to ask, and parking. Clients ignore members that they do not know.
   license:
     name: MIT
     identifier: MIT
