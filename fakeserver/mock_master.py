@@ -27,12 +27,12 @@ from fakeserver.model.events import (
     PeerSend,
     Tick,
 )
+from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.peer_messages import Message
 from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl
 from fakeserver.node.inactive import node_info
 from fakeserver.node.node import Node
 from palclient.formats.servername import parse_servername
-from palserver.model.node_config import NodeConfig
 from palserver.model.requests import ClientCall, Status
 from palserver.model.roles import Role
 from palserver.wire import codec
@@ -97,7 +97,7 @@ class _Triad:
         self._now = 0.0
         self._nodes = {
             role: Node(
-                NodeConfig(
+                FakeNodeConfig(
                     role=role,
                     triad=names,
                     cluster="mock",

@@ -12,6 +12,7 @@ from typing import Any
 from fakeserver.backends.memory import describe_shortage
 from fakeserver.model.config import GRANTS, Settings, check_loopback
 from fakeserver.model.errors import FakeTriadError
+from fakeserver.model.node_config import REPLICATED
 from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl, default_ttl_s
 from fakeserver.runtime.license_source import read_options
 from palclient import __version__
@@ -19,7 +20,6 @@ from palclient.errors import LicenseFileError
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine
 from palserver.model.addresses import is_loopback
-from palserver.model.node_config import REPLICATED
 from palserver.model.roles import Role
 from palserver.model.timing import DEFAULT_INTERVAL_S
 

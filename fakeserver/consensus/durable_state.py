@@ -12,7 +12,7 @@ from typing import Any
 from fakeserver.consensus import voting_rules
 from fakeserver.model import events
 from fakeserver.model.lineage import Lineage, extended, position
-from palserver.model.node_config import NodeConfig
+from fakeserver.model.node_config import FakeNodeConfig
 from palserver.model.roles import Role
 from palserver.model.seats import FRESH, Record, Table, Version, first_number
 from palserver.model.timing import LONG_AGO, NEVER
@@ -35,7 +35,7 @@ class DurableState:
     """
 
     def __init__(
-        self, config: NodeConfig, disk: events.DiskImage, *, failover_s: float, now: float
+        self, config: FakeNodeConfig, disk: events.DiskImage, *, failover_s: float, now: float
     ) -> None:
         self.voter = voting_rules.voter_state_at_start(
             disk, failover=failover_s, ttl_s=config.ttl_s, now=now

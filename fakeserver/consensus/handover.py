@@ -16,8 +16,8 @@ from fakeserver.consensus.states import Transition
 from fakeserver.consensus.voting_rules import CANDIDATES
 from fakeserver.model.events import JournalLine, PeerSend
 from fakeserver.model.lineage import position
+from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.peer_messages import Transfer
-from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role
 from palserver.model.timing import LONG_AGO, NEVER
 
@@ -40,7 +40,7 @@ class Handover:
         drain_until: When draining is given up.
     """
 
-    def __init__(self, config: NodeConfig, durable: DurableState, *, failover_s: float) -> None:
+    def __init__(self, config: FakeNodeConfig, durable: DurableState, *, failover_s: float) -> None:
         self._config = config
         self._durable = durable
         self._failover_s = failover_s

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from fakeserver.consensus.failure_detector import FailureDetector
 from fakeserver.model.events import DebugLine, JournalLine
+from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.roles import OTHER_ROLES
 from palserver.model.digests import PARTS, differing_parts
-from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role
 
 
@@ -18,7 +18,7 @@ class LinkLog:
     Also logs the nodes whose license or options files differ from the local ones.
     """
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: FakeNodeConfig) -> None:
         self._role = config.role
         self._names = dict(zip(Role, config.triad, strict=True))
         hosts = [name.partition("@")[2] for name in config.triad]

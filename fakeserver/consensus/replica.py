@@ -19,6 +19,7 @@ from fakeserver.consensus.vote_exchange import Voting
 from fakeserver.consensus.voting_rules import Verdict
 from fakeserver.model.events import DiskImage, Halt, JournalLine, PeerSend, SaveBallot
 from fakeserver.model.lineage import Lineage, position
+from fakeserver.model.node_config import FLEXNET, FakeNodeConfig
 from fakeserver.model.peer_messages import (
     Append,
     AppendReply,
@@ -36,7 +37,6 @@ from fakeserver.model.peer_messages import (
 )
 from fakeserver.model.roles import OTHER_ROLES
 from palserver.model.digests import digest_configuration
-from palserver.model.node_config import FLEXNET, NodeConfig
 from palserver.model.roles import Role
 from palserver.model.seats import Record, Version
 from palserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER, failover_s
@@ -57,7 +57,7 @@ class Replica:
     ``now`` is the node's clock in seconds. Effects are collected in ``out``.
     """
 
-    def __init__(self, config: NodeConfig, disk: DiskImage, now: float) -> None:
+    def __init__(self, config: FakeNodeConfig, disk: DiskImage, now: float) -> None:
         self.role = config.role
         self.state = ReplicaState.FOLLOWING
         self.failover_s = failover_s(config.heartbeat_s, config.heartbeat_interval_s)

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from fakeserver.model.node_config import FLEXNET, REPLICATED
 from palserver.model.addresses import is_loopback
-from palserver.model.node_config import FLEXNET, REPLICATED
 from palserver.model.roles import ROLES
 from palserver.model.timing import DEFAULT_INTERVAL_S, failover_s
 

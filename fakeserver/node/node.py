@@ -12,6 +12,7 @@ from dataclasses import replace
 from fakeserver.consensus.replica import Replica
 from fakeserver.consensus.states import LEADING, ReplicaState
 from fakeserver.model import events
+from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.peer_messages import Reply as PeerReplyMessage
 from fakeserver.node.expired_features import CheckoutsWithExpired
 from fakeserver.node.pending import UnackedReplies
@@ -21,7 +22,6 @@ from palserver.licensing.service import LicenseService
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model import timing
 from palserver.model.digests import digest_configuration, digests_by_part
-from palserver.model.node_config import NodeConfig
 from palserver.model.parking import CALLS_LIMIT, MasterHint, ParkedRequest, ParkedRequests
 from palserver.model.problems import Outcome, problem, utc_text
 from palserver.model.requests import ClientCall, Status
@@ -38,7 +38,7 @@ class Node:
     random number or reads a clock.
     """
 
-    def __init__(self, config: NodeConfig, disk: events.DiskImage, now: float) -> None:
+    def __init__(self, config: FakeNodeConfig, disk: events.DiskImage, now: float) -> None:
         self.config = config
         self.wake_at = now
         self._names = dict(zip(Role, config.triad, strict=True))
@@ -349,7 +349,7 @@ def _unconfirmed(refused: Outcome) -> Outcome:
     return Outcome(status=refused.status, body={**refused.body, "may_have_acted": True})
 
 
-def _option_rules(config: NodeConfig, options: OptionsFile | None) -> OptionRules | None:
+def _option_rules(config: FakeNodeConfig, options: OptionsFile | None) -> OptionRules | None:
     if options is None:
         return None
     # A node without an options file does not load this.

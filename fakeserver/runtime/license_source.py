@@ -10,13 +10,13 @@ from dataclasses import dataclass, field, replace
 from datetime import date
 
 from fakeserver.model.config import DEFAULT_VENDOR, Settings
+from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.runtime.clock import wall_epoch_s
 from palclient.errors import LicenseFileError
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palserver.model.addresses import named
 from palserver.model.license_lines import LicensedLine, last_day
-from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role
 
 
@@ -27,7 +27,7 @@ class LicenseSource:
     ``facts`` are for the journal, and ``daemon`` is the vendor daemon that the debug log names.
     """
 
-    config: NodeConfig
+    config: FakeNodeConfig
     facts: Mapping[str, object] = field(default_factory=dict)
     daemon: str = DEFAULT_VENDOR
     file: LicenseFile | None = None
@@ -39,7 +39,7 @@ def read_license(settings: Settings) -> LicenseSource:
     Raises LicenseFileError if the file is not for this node, or was altered (T12). The message
     names the file, the line, the number of the field and the reason.
     """
-    config = NodeConfig(
+    config = FakeNodeConfig(
         role=Role(settings.role),
         triad=tuple(map(named, settings.triad)),
         cluster=settings.cluster,

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from palserver.licensing.option_rules import OptionRules
 from palserver.model.license_lines import LicensedLine, covers
-from palserver.model.node_config import FLEXNET, NodeConfig
+from palserver.model.node_config import NodeConfig
 from palserver.model.problems import Outcome, problem
 from palserver.model.requests import Checkout
 from palserver.model.seats import Grant
@@ -29,11 +29,8 @@ def borrow_refusal(
     """Say why this client may not borrow seats of a pool at all; None if it may."""
     feature = request.feature
     lines = config.lines.get(request.feature, ())
-    # Borrowers do not renew, so a master that starts with an empty table would never learn of the
-    # loan, and would grant its seat again.
-    if config.grants == FLEXNET:
-        detail = "The next master would not know of the seat (grants='flexnet')."
-        return problem("not-borrowable", detail, feature=feature)
+    if config.why_no_loans:
+        return problem("not-borrowable", config.why_no_loans, feature=feature)
     refused = rules.borrow_refusal(feature, request.client) if rules else None
     if refused is None and rules and not rules.max_borrow_s(feature):
         detail = f"The options file allows no time for {feature!r} (MAX_BORROW_HOURS)."

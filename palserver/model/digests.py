@@ -36,15 +36,6 @@ def digest_configuration(
     Comments, blank lines and the paths of the files do not count. ``pools`` are compared in the
     place of the lines of ``config``.
     """
-    servers = (
-        config.triad,
-        config.server_lines,
-        config.primary_is_master,
-        config.heartbeat_interval_s,
-        config.heartbeat_s,
-        config.ttl_s,
-        config.grants,
-    )
     features = config.features
     if pools is None:
         pools = config.lines
@@ -58,7 +49,7 @@ def digest_configuration(
             for line in lines
         ),
     )
-    parts = (servers, licenses, tuple(_effective(options)) if options else ())
+    parts = (config.compared_settings, licenses, tuple(_effective(options)) if options else ())
     return " ".join(
         [sha256(repr(part).encode("utf-8")).hexdigest()[:DIGEST_DIGITS] for part in parts]
     )

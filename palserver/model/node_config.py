@@ -10,13 +10,6 @@ from palserver.model.license_lines import LicensedLine
 from palserver.model.roles import Role
 from palserver.model.timing import DEFAULT_INTERVAL_S
 
-REPLICATED, FLEXNET = "replicated", "flexnet"
-"""Whether the next master knows the grants of the last one.
-
-palserver is always ``REPLICATED`` (G2). With ``FLEXNET`` a new master starts empty, as FLEXnet's
-own servers do (G5).
-"""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
@@ -24,25 +17,20 @@ class NodeConfig:
 
     Attributes:
         triad: ``port@host`` of the three nodes in role order.
-        cluster: The id that a fresh triad takes.
         features: The seats of each pool.
+        heartbeat_s: Only goes into the digest. A triad puts the length of its lease in etcd here.
         wall_epoch_s: The wall clock (seconds since 1970) when the monotonic clock was 0.
         ahead_s: How far the wall clock may be ahead. What ends by it is kept so much longer.
         lines: The license lines behind a pool. A pool without any covers all versions forever.
         unserved: The features with a license line that is not served.
-        server_lines: What the SERVER lines of its own license file say, to compare with others.
         options: The options file (G7).
-        grants: ``REPLICATED`` or ``FLEXNET``. It is part of the digest that servers compare.
-        piece_records: For nodes that send each other their tables: the records in one piece.
-            palserver has no use for it.
     """
 
     role: Role
     triad: tuple[str, ...]
-    cluster: str
     features: Mapping[str, int]
-    heartbeat_s: float
     ttl_s: float
+    heartbeat_s: float = 0.0
     primary_is_master: bool = True
     heartbeat_interval_s: float = DEFAULT_INTERVAL_S
     wall_epoch_s: float = 0.0
@@ -50,10 +38,7 @@ class NodeConfig:
     software: str = ""
     lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)
     unserved: frozenset[str] = frozenset()
-    server_lines: str = ""
     options: OptionsFile | None = None
-    grants: str = REPLICATED
-    piece_records: int = 500
 
     @property
     def safe_epoch_s(self) -> float:
@@ -62,3 +47,25 @@ class NodeConfig:
         It leaves out a jump of the clock that is in doubt, which would end loans too early.
         """
         return self.wall_epoch_s - self.ahead_s
+
+    @property
+    def why_no_loans(self) -> str:
+        """Why this server lends no seats, whatever the license says; empty if it does lend."""
+        return ""
+
+    @property
+    def compared_settings(self) -> tuple[object, ...]:
+        """What the servers of a triad must have in common, apart from licenses and options.
+
+        The two fixed texts are part of the digest of each release. Without them, the servers would
+        warn of differing files during an upgrade.
+        """
+        return (
+            self.triad,
+            "",
+            self.primary_is_master,
+            self.heartbeat_interval_s,
+            self.heartbeat_s,
+            self.ttl_s,
+            "replicated",
+        )

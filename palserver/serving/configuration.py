@@ -29,9 +29,7 @@ def node_config(settings: Settings, files: Files) -> NodeConfig:
     return NodeConfig(
         role=files.role,
         triad=tuple(named((host_of(server), server.port or 0)) for server in read.servers),
-        cluster="",
         features=files.features,
-        heartbeat_s=0.0,
         ttl_s=settings.ttl or DEFAULT_TTL_S,
         primary_is_master=read.primary_is_master,
         heartbeat_interval_s=read.heartbeat_interval_s,

@@ -21,6 +21,7 @@ from referencing import Registry
 from referencing.jsonschema import DRAFT202012
 
 from fakeserver.model import events as server_events
+from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.peer_messages import Message
 from fakeserver.node.node import Node
 from palclient.core import protocol, reports
@@ -29,7 +30,6 @@ from palclient.core.flow import Answered, HttpRequest, Outcome
 from palclient.core.protocol import NOT_SERVING, ROLE_INDEPENDENT
 from palclient.models import Grant, Holder, Role
 from palserver.model import problems
-from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role as ServerRole
 from palserver.wire import codec as server_wire
 from tests.systems import wine_gap
@@ -719,8 +719,8 @@ class Triad:
             for role in ServerRole
         }
 
-    def _config(self, role: ServerRole, features: Mapping[str, int]) -> NodeConfig:
-        return NodeConfig(
+    def _config(self, role: ServerRole, features: Mapping[str, int]) -> FakeNodeConfig:
+        return FakeNodeConfig(
             role=role,
             triad=("27000@lic1", "27000@lic2", "27000@lic3"),
             cluster="9f1c62d0",

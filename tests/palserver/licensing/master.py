@@ -39,10 +39,8 @@ class Master:
         self.config = NodeConfig(
             role=Role.PRIMARY,
             triad=("27000@lic1",),
-            cluster="c",
             features={name: sum(line.seats for line in pool) for name, pool in pools.items()},
             lines=pools,
-            heartbeat_s=1.0,
             ttl_s=self._ttl_s,
             wall_epoch_s=START,
         )

@@ -11,11 +11,11 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 
+from fakeserver.model.node_config import FakeNodeConfig
 from palclient import values
 from palclient.errors import PalError
 from palclient.models import Endpoint, ServerName
 from palserver.model.license_lines import LicensedLine
-from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role
 from palserver.model.timing import failover_s, smallest_ttl_s
 from tests.proof.simulation.checks import Checks, Violation
@@ -196,9 +196,9 @@ class History:
             flush_s=self.profile.flush_s,
         )
 
-    def _config(self, role: Role) -> NodeConfig:
+    def _config(self, role: Role) -> FakeNodeConfig:
         shared = LicensedLine(version="1", seats=self.profile.seats, shared_by=("user",))
-        return NodeConfig(
+        return FakeNodeConfig(
             role=role,
             triad=("27000@primary", "27000@secondary", "27000@tertiary"),
             cluster=CLUSTER,

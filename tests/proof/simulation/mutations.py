@@ -21,6 +21,7 @@ from fakeserver.consensus.states import ReplicaState
 from fakeserver.consensus.table_transfer import TableFetch
 from fakeserver.consensus.voting_rules import VoterState
 from fakeserver.model.events import AppendRecords, DiskImage
+from fakeserver.model.node_config import REPLICATED
 from fakeserver.model.peer_messages import Append, AppendReply, HeartbeatReply, TableReply
 from fakeserver.node import node
 from fakeserver.node.pending import UnackedReplies
@@ -38,7 +39,6 @@ from palserver.licensing.queue import WaitQueue
 from palserver.licensing.sharing import Groups
 from palserver.licensing.term_state import TermState
 from palserver.model import seats, timing
-from palserver.model.node_config import REPLICATED
 from palserver.model.parking import ParkedRequests
 from palserver.model.seats import DeadId, Grant, Record, Table
 from palserver.model.timing import LONG_AGO, NEVER

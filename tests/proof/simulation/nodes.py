@@ -35,13 +35,13 @@ from fakeserver.model.events import (
     Stop,
     Tick,
 )
+from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.node.node import Node
 from fakeserver.runtime import driver
 from palserver.licensing.queue import is_place
 from palserver.licensing.sharing import is_guest
 from palserver.model import seats
-from palserver.model.node_config import NodeConfig
 from palserver.model.requests import Checkout, ClientCall
 from palserver.wire import codec
 from tests.proof.simulation.descriptions import answered, happened
@@ -137,7 +137,7 @@ class VirtualNode:
 
     def __init__(
         self,
-        config: NodeConfig,
+        config: FakeNodeConfig,
         world: World,
         clock: Clock,
         *,

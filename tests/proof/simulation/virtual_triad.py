@@ -34,11 +34,11 @@ from fakeserver.model.events import (
     Stop,
     Tick,
 )
+from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.peer_messages import Message
 from fakeserver.model.roles import OTHER_ROLES
 from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.node.node import Node
-from palserver.model.node_config import NodeConfig
 from palserver.model.requests import ClientCall, Request, Status
 from palserver.model.roles import Role
 
@@ -58,7 +58,7 @@ class TwoMasters(AssertionError):
 class Host:
     """The machine of one node: the disk outlives the process."""
 
-    config: NodeConfig
+    config: FakeNodeConfig
     disk: DiskImage = field(default_factory=DiskImage)
     log: TableLog = field(default_factory=TableLog)
     node: Node | None = None
@@ -101,7 +101,7 @@ class VirtualTriad:
         self.now = 0.0
         self.hosts = {
             role: Host(
-                config=NodeConfig(
+                config=FakeNodeConfig(
                     role=role,
                     triad=TRIAD,
                     cluster="c1",
