@@ -280,7 +280,7 @@ def _check_kind(feature: Feature, *, has_servers: bool) -> None:
 
 
 def _find_doubts(license_file: LicenseFile, today: date) -> Iterator[str]:
-    unserved = dict(not_served(license_file, strict=True))
+    unserved = dict(not_served(license_file))
     for line in license_file.features:
         why = explain_not_local(line) if line.count is None else unserved.get(line.line)
         if why:

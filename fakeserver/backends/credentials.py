@@ -209,7 +209,7 @@ def _signing_keys(
     terms = {
         stand_in(name, line)
         for path in license_files
-        for name, pool in licensed_lines(read_license_file(path)).items()
+        for name, pool in licensed_lines(read_license_file(path), strict=False).items()
         for line in pool
     }
 

@@ -198,7 +198,7 @@ def _by_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfi
     hostids = options.hostids or [server.hostid for server in machines]
     if len(hostids) != 3:
         raise ValueError(f"A triad has three host IDs, not {len(hostids)}.")
-    pools = licensed_lines(files[0])
+    pools = licensed_lines(files[0], strict=False)
     features = {feature: sum(line.seats for line in lines) for feature, lines in pools.items()}
     if shortage := describe_shortage(sum(features.values())):
         raise FakeTriadError(f"{files[0].path} licenses {shortage}.")

@@ -64,14 +64,14 @@ def read_license(settings: Settings) -> LicenseSource:
     refused = triad_objection(read) or license_check.objection(read, settings.hostids)
     if refused is not None:
         raise LicenseFileError(str(refused), path=refused.path, line=refused.line)
-    not_served = enforcement.not_served(read)
+    not_served = enforcement.not_served(read, strict=False)
     facts = {
         "file": read.path,
         "problems": [str(problem) for problem in read.problems],
         "not_served": [f"line {line}: {reason}" for line, reason in not_served],
         "not_enforced": not_enforced(read, None),
     }
-    lines = served_lines.licensed_lines(read)
+    lines = served_lines.licensed_lines(read, strict=False)
     signed = settings.credentials.license_text
     if signed and signed != read.text:
         # Clients refuse terms that the test publisher has not signed, as after an edit of the file.

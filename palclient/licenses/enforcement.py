@@ -44,10 +44,11 @@ def unenforced_restrictions(line: FeatureLine | PackageLine) -> tuple[str, ...]:
     return tuple(found)
 
 
-def not_served(license_file: LicenseFile, *, strict: bool = False) -> Iterator[tuple[int, str]]:
+def not_served(license_file: LicenseFile, *, strict: bool = True) -> Iterator[tuple[int, str]]:
     """Yield the FEATURE, INCREMENT and UPGRADE lines that add no seats: line number and reason.
 
-    ``strict`` is the policy of palserver, which serves no line with an unenforced restriction.
+    palserver serves no line with a restriction that it does not enforce. Without ``strict``, such
+    a line counts as served.
     """
     vendors = {vendor.name for vendor in license_file.vendors}
     of_package = {p.line: unenforced_restrictions(p) for p in license_file.packages}

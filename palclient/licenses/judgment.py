@@ -188,7 +188,7 @@ def _report_mixed(
 
 
 def _check_pools(served: LicenseFile, log: DiagnosticLog) -> None:
-    unserved = dict(not_served(served, strict=True))
+    unserved = dict(not_served(served))
     seats = Counter[str]()
     for each in entitlements(served):
         if each.line.line not in unserved and seats[each.name] <= POOL_LIMIT:

@@ -202,7 +202,7 @@ def _group_by_name_and_file(
 
 
 def _can_be_served(license_file: LicenseFile, line: FeatureLine) -> bool:
-    return not any(not_served(replace(license_file, features=(line,)), strict=True))
+    return not any(not_served(replace(license_file, features=(line,))))
 
 
 def _find_outranked(

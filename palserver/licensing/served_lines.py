@@ -1,7 +1,7 @@
 """Turn the lines of a license file into the lines behind each pool.
 
-palserver always passes ``strict``: a line with a restriction that it does not enforce then licenses
-nothing, and denials name no path. Without ``strict`` such a line is served without its restriction.
+A line with a restriction that the server does not enforce licenses nothing, and denials name no
+folder. palserver never turns off ``strict``, which would serve such a line without its restriction.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _HOLDER_MEMBERS = {"U": "user", "H": "host", "D": "display"}
 
 
 def licensed_lines(
-    license_file: LicenseFile, *, strict: bool = False
+    license_file: LicenseFile, *, strict: bool = True
 ) -> dict[str, tuple[LicensedLine, ...]]:
     """Return the lines behind each pool, in the order in which their seats are numbered.
 
@@ -65,7 +65,7 @@ def licensed_lines(
 
 def unserved_features(license_file: LicenseFile) -> frozenset[str]:
     """The features and components of the lines that palserver does not serve."""
-    unserved = {line for line, _ in not_served(license_file, strict=True)}
+    unserved = {line for line, _ in not_served(license_file)}
     names = {line.name for line in license_file.features if line.line in unserved}
     names.update(each.name for each in entitlements(license_file) if each.line.line in unserved)
     return frozenset(names)

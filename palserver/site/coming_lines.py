@@ -56,7 +56,7 @@ def find_coming_lines(
     return ComingLines(
         from_s=max((each for each in marks if each <= wall_s), default=LONG_AGO),
         until_s=min((each for each in marks if each > wall_s), default=NEVER),
-        pools={turn: licensed_lines(each, strict=True) for turn, each in chosen.items()},
+        pools={turn: licensed_lines(each) for turn, each in chosen.items()},
         new_keys=tuple(_list_new_keys(served, chosen)),
     )
 

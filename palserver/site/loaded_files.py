@@ -176,7 +176,7 @@ class Files:
 
 def _choose(sources: Sources, judgment: Judgment, wall_s: float, notice_s: float) -> dict[str, Any]:
     """Return the members of `Files` that depend on the day."""
-    lines = licensed_lines(judgment.license, strict=True)
+    lines = licensed_lines(judgment.license)
     return {
         "license": judgment.license,
         "license_of_0_3": sources.choose_as_0_3(wall_s),
@@ -294,7 +294,7 @@ def _list_remarks(judgment: Judgment) -> Iterator[str]:
     yield from map(str, judgment.findings)
     unserved = [
         Diagnostic(line=line, column=1, severity="warning", message=reason, advice="")
-        for line, reason in not_served(judgment.license, strict=True)
+        for line, reason in not_served(judgment.license)
     ]
     for each in place_problems(judgment.license, unserved):
         yield f"{each.path}, line {each.problem.line} is not served: {each.text}."

@@ -92,7 +92,7 @@ class TriadNode(Node):
         compared = replace(
             self.config, triad=tuple(own.servers), heartbeat_s=store.lease_s, ttl_s=ttl_s
         )
-        pools_of_0_3 = licensed_lines(files.license_of_0_3, strict=True)
+        pools_of_0_3 = licensed_lines(files.license_of_0_3)
         self.digests = digest_configuration(compared, files.options, pools_of_0_3)
         self.names = dict(zip(own.servers, self.config.triad, strict=True))
         store.names |= self.names

@@ -34,7 +34,7 @@ class Master:
             read_options_file(options.encode()),
         )
         assert read.errors + rules.errors == ()
-        pools = licensed_lines(read, strict=True)
+        pools = licensed_lines(read)
         self.rules = rules_of(rules, pools) if options else None
         self.config = NodeConfig(
             role=Role.PRIMARY,

@@ -29,7 +29,7 @@ class Orders(Master):
         ]
         verdict = judge_files(files, today=date(2030, 1, 1))
         assert verdict.errors == ()
-        pools = licensed_lines(verdict.license, strict=True)
+        pools = licensed_lines(verdict.license)
         self.rules = rules_of(read_options_file(options.encode()), pools) if options else None
         self.config = replace(self.config, features=dict.fromkeys(pools, 0), lines=pools)
         self.taken = getattr(self, "taken", 0)

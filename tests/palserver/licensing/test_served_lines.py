@@ -32,9 +32,9 @@ def read(lines):
 def test_a_line_with_a_restriction_is_served_only_by_the_fake(more, word):
     """An unknown keyword may be a restriction."""
     file = read(LINE + more)
-    assert "A" in licensed_lines(file)
-    assert licensed_lines(file, strict=True) == {}
-    assert word in dict(not_served(file, strict=True))[3]
+    assert "A" in licensed_lines(file, strict=False)
+    assert licensed_lines(file) == {}
+    assert word in dict(not_served(file))[3]
     assert word in not_enforced(file, None)[0]
 
 
@@ -75,7 +75,7 @@ def test_what_is_enforced_or_only_describes_is_not_named():
     """The line is served."""
     file = read(LINE + "HOSTID=ANY DUP_GROUP=UH OVERDRAFT=1 BORROW NOTICE=x SN=1 sort=1 SIGN=12")
     options = read_options_file(b"GROUP g x\nMAX_OVERDRAFT A 1\nMAX 1 A GROUP ALL_GROUPS")
-    assert [*not_enforced(file, options), *not_served(file, strict=True), *options.problems] == []
+    assert [*not_enforced(file, options), *not_served(file), *options.problems] == []
 
 
 def test_keywords_that_the_signature_does_not_cover_license_nothing():
