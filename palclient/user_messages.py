@@ -62,9 +62,9 @@ LOAN_DENIALS = {
     "not-included": DENIALS["not-borrowable"],
 }
 
-_NOT_SECURE = mark(
-    "No secure connection to the license server can be made. Check the name of the server and the"
-    " date of this computer, or ask your administrator."
+NO_TLS = mark(
+    "The license server does not offer a secure connection (TLS), but your settings or the address"
+    " that you entered require one. Check the name of the server, or ask your administrator."
 )
 # By the outcome of a request, for servers that were reached.
 UNUSABLE = {
@@ -72,8 +72,11 @@ UNUSABLE = {
         "The license server has no license from the publisher of this program. Check the name of"
         " the server, or ask your administrator."
     ),
-    "not trusted": _NOT_SECURE,
-    "no TLS": _NOT_SECURE,
+    "not trusted": mark(
+        "No secure connection to the license server can be made. Check the name of the server and"
+        " the date of this computer, or ask your administrator."
+    ),
+    "no TLS": NO_TLS,
 }
 
 WAS_IDLE = mark("The license was given back, because the program was not used for a while.")
@@ -138,6 +141,10 @@ CLOCK_IS_RIGHT = mark("If they are right, ask your supplier for a newly issued l
 
 # What a file is that cannot be read as a license.
 FILE_HINTS = {
+    "trial": mark(
+        "The trial that comes with this program cannot be used. Install the program again, or ask"
+        " your supplier."
+    ),
     "rtf": mark(
         "This file was saved as rich text (RTF). Use the license file that your supplier sent you,"
         " or save it as plain text."

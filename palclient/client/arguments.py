@@ -201,7 +201,9 @@ def check_license_file(
     """Return the absolute path. Raises ConfigError if there is no key to check the file with."""
     if path is None:
         return None
-    if not isinstance(path, str | os.PathLike):
+    # An empty name would mean the working directory. Releases have accepted it as license_file.
+    is_empty = path == "" and name == "trial_file"
+    if is_empty or not isinstance(path, str | os.PathLike):
         raise ConfigError(f"{name} must be a path, got {quoted(path)}.")
     if not keys:
         raise ConfigError(

@@ -67,8 +67,11 @@ def install_for(
     keys: tuple[bytes, ...],
     feature: str = "",
     version: str = "0",
-) -> None:
-    """Do what `install_license` does; with a ``feature``, only if the license is for that."""
+) -> tuple[LicenseFile, LicenseFile]:
+    """Do what `install_license` does; return what the file had before, and the new license.
+
+    With a ``feature``, only a license for that feature is accepted.
+    """
     new = check_installable(
         source if isinstance(source, bytes) else str(source), feature, version, keys
     )
@@ -86,6 +89,7 @@ def install_for(
     except OSError as error:
         message = f"The license is not copied to {target}: {explain(error)}."
         raise ConfigError(message, path=target, reason="not-copied") from error
+    return old, new
 
 
 @contextmanager

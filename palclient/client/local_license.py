@@ -57,6 +57,7 @@ _CODES = {
 }
 # A license that is refused for one of these causes may be good on another day.
 _PASSING = frozenset({"not-started", "clock", "state"})
+_DAMAGED = frozenset({"unreadable", "changed", "other-publisher", "not-local"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -193,10 +194,19 @@ def find_license(
             usable += _list_usable(beside, feature, version, keys, only=only, at=at)
     try:
         usable += _list_usable(os.fspath(path), feature, version, keys, only=only, at=at)
-    except LocalLicenseRefused:
+    except LocalLicenseRefused as refusal:
+        if only == "trial":
+            _name_trial_file(refusal)
         if not usable:
             raise
     return _choose(usable)
+
+
+def _name_trial_file(refusal: LocalLicenseRefused) -> None:
+    """Reword a refusal for ``trial_file``, which the user has neither chosen nor been sent."""
+    refusal.args = (refusal.message.replace("the license file", "the trial file", 1),)
+    if refusal.cause in _DAMAGED:
+        refusal._hint = "trial"  # noqa: SLF001 - not for applications
 
 
 def _list_usable(
@@ -290,6 +300,8 @@ def _explain(
     path: str, read: LicenseFile, feature: str, objections: dict[FeatureLine, _Objection]
 ) -> LocalLicenseRefused:
     """Return the error for a file without a usable line. What was bought goes before a trial."""
+    if not read.text.strip():
+        return _refusal(path, feature, "unreadable", "it is empty")
     found = [(not is_trial(line), line.name, each) for line, each in objections.items()]
     # A line that names the feature and cannot be read may be the bought one.
     named = re.findall(rf"(?im)^\s*(?:FEATURE|INCREMENT)\s+{re.escape(feature)}\s", read.text)

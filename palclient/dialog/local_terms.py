@@ -7,12 +7,15 @@ from datetime import date, timedelta
 
 from palclient.client import borrowing
 from palclient.client.first_and_last_use import FirstAndLastUse
-from palclient.client.local_license import check_installable, find_license
+from palclient.client.local_license import check_installable, find_license, read_today
 from palclient.dialog.standing import DAY_S
 from palclient.errors import ConfigError, PalError
-from palclient.licenses.file.feature_lines import parse_date
+from palclient.licenses.computer import is_this_computer
+from palclient.licenses.file.feature_lines import FeatureLine, parse_date
+from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.local import is_trial
+from palclient.licenses.versions import version_key
 from palclient.values import Value
 
 
@@ -38,7 +41,7 @@ def read_terms(
     with suppress(PalError):
         for line in read_license_file(path).features:
             if line.name == feature and not is_trial(line):
-                starts[line] = parse_date(line.attribute("START") or "") or date.min
+                starts[line] = _read_start(line)
     for line in sorted(starts, key=starts.__getitem__):
         if last_day is None or starts[line] - last_day > timedelta(1):
             break
@@ -46,6 +49,37 @@ def read_terms(
             check_installable(path, feature, version, keys, among=[line.sign or ""])
             last_day = line.expiry and max(last_day, line.expiry)
     return Terms(licensee=licensee, last_day=last_day)
+
+
+def find_first_gain(old: LicenseFile, new: LicenseFile, feature: str) -> date | None:
+    """Return the first day, from today, on which ``new`` gives this computer more than ``old``.
+
+    None if it never does. Trials of ``feature`` do not count: only the lease knows what they add.
+    """
+    today = read_today()
+
+    def covers(had: FeatureLine, line: FeatureLine) -> bool:
+        return (
+            had.name == line.name
+            and is_this_computer(had.hostid or "")
+            and (is_trial(line) or not is_trial(had))
+            and version_key(had.version) >= version_key(line.version)
+            and _read_start(had) <= max(today, _read_start(line))
+            and (had.expiry or date.max) >= (line.expiry or date.max)
+        )
+
+    starts = (
+        max(today, _read_start(line))
+        for line in new.features
+        if is_this_computer(line.hostid or "")
+        and not (line.is_expired(today) or (line.name == feature and is_trial(line)))
+        and not any(covers(had, line) for had in old.features)
+    )
+    return min(starts, default=None)
+
+
+def _read_start(line: FeatureLine) -> date:
+    return parse_date(line.attribute("START") or "") or date.min
 
 
 def claim_reminder(name: str) -> bool:

@@ -10,11 +10,18 @@ from unicodedata import category
 from palclient.client.client import Client
 from palclient.config import Config, TypedServers
 from palclient.core.flow import Outcome
-from palclient.errors import ServerNameError
+from palclient.errors import PalError, ServerNameError
 from palclient.formats.access_key import INI_KEY, AccessKey, parse_access_key
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, NodeStatus, ServerName
+from palclient.user_messages import NO_TLS
 from palclient.values import Value, replace
+
+
+class TlsNotOffered(PalError):
+    """TLS is required, and all typed servers answer without it."""
+
+    _for_user = NO_TLS
 
 
 class Finding(Value):
@@ -67,7 +74,7 @@ def read_key(text: str) -> AccessKey | None:
 def examine(typed: TypedServers, find_config: Callable[[TypedServers], Config]) -> Finding:
     """Find out whether the servers speak TLS, and are part of a triad. Blocks for some seconds.
 
-    Raises ConfigError if the other settings are invalid.
+    Raises TlsNotOffered, and ConfigError if the other settings are invalid.
     """
     config = find_config(replace(typed, tls=False))
 
@@ -77,7 +84,14 @@ def examine(typed: TypedServers, find_config: Callable[[TypedServers], Config]) 
             return client.status().nodes
 
     tls, nodes = True, ask(typed.servername, tls=True)
-    if not (typed.tls or config.tls.wanted or any(node.reachable for node in nodes)):
+    is_required = typed.tls or config.tls.wanted
+    if is_required and all(node.outcome == Outcome.NO_TLS.value for node in nodes):
+        source = config.tls.source if config.tls.wanted else "the user's input"
+        raise TlsNotOffered(
+            f"{typed.servername} does not speak TLS, which is required by: {source}",
+            advice="The dialog never turns TLS off. Enable it on the server, or stop requiring it.",
+        )
+    if not (is_required or any(node.reachable for node in nodes)):
         has_certificate = any(node.outcome == Outcome.NOT_TRUSTED.value for node in nodes)
         nodes = ask(typed.servername, tls=False)
         # If neither works, the error has to name the certificate and not the network.

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import datetime
+from datetime import date, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from palclient.client.lease import Lease
+from palclient.client.local_license import read_today
 from palclient.config import TypedServers
 from palclient.dialog import desktop, running
 from palclient.dialog.page import Action as Action
@@ -496,20 +497,29 @@ class Acquisition:
         else:
             self._problem = translate("Enter the key that you got from your supplier.")
 
-    def _use_installed(self, _: None) -> None:
+    def _use_installed(self, gain_from: date | None) -> None:
         self._may_remind, self._has_installed, self._typed = False, True, None
         if self._lease is None:
             self._start_again()
         elif self._standing is not None:
+            confirm = partial(self._confirm_license, self._standing, gain_from)
             self._show_lease()
             # It is told also if the lease cannot move to it yet.
             self._notice = translate("The license is installed.")
             refresh = partial(self._work.refresh, self._lease, None, 0.0)
-            self._start_task(translate("Checking the license"), refresh, self._confirm_license)
+            self._start_task(translate("Checking the license"), refresh, confirm)
 
-    def _confirm_license(self, _: Lease) -> None:
+    def _confirm_license(self, old: Standing, gain_from: date | None, _: Lease) -> None:
+        """Tell what an entered license has changed since ``old``, or when it will."""
         self._show_lease()
-        self._notice = translate("The license is installed.")
+        assert self._standing is not None
+        is_same = (old.kind, old.last_day) == (self._standing.kind, self._standing.last_day)
+        if is_same and gain_from is None:
+            self._notice = translate("You already have this license or a better one.")
+        elif is_same and gain_from is not None and gain_from > read_today():
+            self._notice = translate("The license is installed. It starts on {day}.", day=gain_from)
+        else:
+            self._notice = translate("The license is installed.")
 
     def _change_loan(self, action: Action, text: str) -> None:
         if (lease := self._lease) is None or self._standing is None:
@@ -534,7 +544,7 @@ class Acquisition:
     def _show_lease(self) -> None:
         assert self._lease is not None
         self._stop()
-        self._error = self._typed = self._draft = None
+        self._error = self._typed = self._draft = self._offered = None
         self._standing = read_standing(self._lease, self._product.name)
         self._look_at, self._watch_at = 0.0, monotonic() + WATCH_S
         self._enter(State.LEASE)

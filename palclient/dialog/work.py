@@ -8,7 +8,7 @@ import sys
 from collections import deque
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +27,7 @@ from palclient.client.lease import Lease
 from palclient.config import Config, TypedServers, check_search, find_servername
 from palclient.core.retry import RetryPolicy
 from palclient.dialog import running
-from palclient.dialog.local_terms import Terms, claim_reminder, read_terms
+from palclient.dialog.local_terms import Terms, claim_reminder, find_first_gain, read_terms
 from palclient.dialog.server_field import Finding, examine
 from palclient.dialog.standing import DAY_S
 from palclient.errors import ActivationRefused, CheckoutDenied, ConfigError, PalError, SeatsTaken
@@ -104,6 +104,7 @@ class Work:
         self.feature = feature
         self.wait_s = checked.limits.wait_s
         self.license_file = check_license_file(every["license_file"], self._keys)
+        check_license_file(every["trial_file"], self._keys, "trial_file")
         # The latest place in the queue, from the thread of the events.
         self.places: deque[Waiting] = deque(maxlen=1)
         # Why the typed server, which works, was not saved.
@@ -205,17 +206,22 @@ class Work:
 
     # --------------------------------------------------------------------- local licenses and loans
 
-    def install_license(self, source: Path | str | bytes) -> None:
-        """Check a file or a text, and add it to ``license_file``. Raises PalError."""
+    def install_license(self, source: Path | str | bytes) -> date | None:
+        """Check a file or a text, and add it to ``license_file``. Raises PalError.
+
+        Returns the first day on which it gives more than the file did; None if it never does.
+        """
         from palclient.client.install import install_for
 
         assert self.license_file is not None
         if isinstance(source, str):
             source = source.encode(errors="replace")
-        install_for(source, self.license_file, self._keys, self.feature, self._arguments["version"])
+        version = self._arguments["version"]
+        old, new = install_for(source, self.license_file, self._keys, self.feature, version)
+        return find_first_gain(old, new, self.feature)
 
-    def activate(self, product: Product, key: str) -> None:
-        """Get the license of a key from the publisher's shop, and install it. Raises PalError."""
+    def activate(self, product: Product, key: str) -> date | None:
+        """Get the license of a key from the publisher's shop, and pass it to `install_license`."""
         from palclient.licenses.computer import computer_id
 
         assert product.activate is not None
@@ -227,7 +233,7 @@ class Work:
             raise ShopUnreachable(f"activate raised {type(error).__name__}: {error}") from error
         if not isinstance(text, str | bytes):
             raise ShopUnreachable(f"activate returned {type(text).__name__}, not a license.")
-        self.install_license(text)
+        return self.install_license(text)
 
     def borrow(self, lease: Lease, until: datetime) -> datetime:
         """Borrow the seat of a lease, or extend its loan; return the end. Raises PalError."""

@@ -4,6 +4,7 @@
 import threading
 import webbrowser
 from datetime import UTC, date, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
@@ -212,6 +213,56 @@ def test_a_renewal_is_pasted_before_it_starts(begin, sell, local_license):
     page = reach(dialog, State.LEASE, "Renewed until")
     assert (facts(page)["Renewed until:"], page.purchase) == (str(day(369)), None)
     finish(begin("F", SKETCH, **local_license.arguments)).checkin()
+
+
+@pytest.mark.parametrize("kind", ["same", "shorter", "later and shorter", "trial"])
+def test_a_license_that_changes_nothing_is_not_called_installed(begin, sell, local_license, kind):
+    trial = local_license.write_trial("F").read_text()
+    texts = {
+        "same": local_license.write("F", expires=day(300)).read_text(),
+        "shorter": sell(expires=day(30)),
+        "later and shorter": sell(starts=day(9), expires=day(300)),
+        "trial": trial,
+    }
+    dialog = begin(lease := checkout("F", **local_license.arguments), SKETCH)
+    dialog.press(Action.PASTE, texts[kind])
+    wait_until(lambda: not dialog.advance().is_busy, "the check")
+    assert "already have this license or a better one" in dialog.advance().status
+    assert (lease.valid, lease.is_trial, lease.license_expires) == (True, False, day(300))
+
+
+@pytest.mark.parametrize("more", [Feature("G"), Feature("F", version="2.0", expires=day(30))])
+def test_a_module_or_an_upgrade_is_installed_though_the_lease_stays(begin, local_license, more):
+    local_license.write("F")
+    features = [Feature("F", expires=day(30)), more]
+    text = issue_license(local_license.key, vendor="test", features=features, hostid=computer_id())
+    dialog = begin(checkout("F", **local_license.arguments), SKETCH)
+    dialog.press(Action.PASTE, text)
+    wait_until(lambda: not dialog.advance().is_busy, "the check")
+    assert dialog.advance().status == "The license is installed."
+
+
+def test_a_license_that_begins_after_a_gap_is_installed_and_names_its_start(begin, trial, sell):
+    dialog = begin(lease := checkout("F", **trial), SKETCH)
+    dialog.press(Action.PASTE, sell(starts=(first := day(60))))
+    reach(dialog, State.LEASE, f"is installed. It starts on {first}.")
+    assert lease.is_trial
+
+
+@pytest.mark.parametrize("kept, why", [(0, "it is empty"), (-20, "line")])
+def test_a_damaged_trial_file_is_told_as_a_part_of_the_program(begin, trial, kept, why):
+    path = Path(trial["trial_file"])
+    path.write_text(path.read_text()[:kept])
+    dialog = begin("F", SKETCH, **trial)
+    page = reach(dialog, State.NO_LICENSE)
+    assert page.text.startswith("The trial that comes with this program")
+    assert f"the trial file {path} cannot be used: {why}" in dialog.press(Action.COPY_DETAILS)
+
+
+def test_an_empty_name_of_the_trial_file_is_raised(trial):
+    for start in (checkout, lambda feature, **given: Acquisition(feature, None, given)):
+        with pytest.raises(ConfigError, match="trial_file must be a path, got ''"):
+            start("F", **trial | {"trial_file": ""})
 
 
 def test_a_chosen_file_keeps_the_license_of_the_other_computer(

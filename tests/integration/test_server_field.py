@@ -10,10 +10,12 @@ from palclient.dialog.server_field import read_typed
 from palclient.dialog.states import Action, State
 from tests.children import STEADY_S
 from tests.dialogs import begin, environ, finish, reach, server, set_site  # noqa: F401
+from tests.servers import PalServer
 
 pytestmark = pytest.mark.real
 
 KEY = "the-key-of-the-site-0123"
+NO_TLS = "does not offer a secure connection"
 
 
 @pytest.fixture
@@ -81,9 +83,36 @@ def test_tls_is_never_turned_off(begin, server, tmp_path, by):
     if by == "file":
         set_site(tmp_path, "1@127.0.0.1", "TLS=yes")
         text = server.servername
-    reach(connect(begin(timeout=0), text), State.NO_ANSWER, "No secure connection")
+    reach(connect(begin(timeout=0), text), State.REFUSED, NO_TLS)
     assert server.pool()["in_use"] == 0
     assert not (tmp_path / "user").exists()
+
+
+def test_a_plain_server_is_refused_with_the_file_that_has_saved_tls(
+    begin, server, trusted, tmp_path
+):
+    lease = finish(connect(begin(), server.start(*trusted).servername))
+    saved = (path := tmp_path / "user/palclient.ini").read_bytes()
+    with PalServer(tmp_path / "plain") as plain:
+        dialog = connect(begin(lease), plain.start().servername)
+        assert "date" not in reach(dialog, State.SERVER, NO_TLS).problem
+        details = dialog.press(Action.COPY_DETAILS)
+        assert str(path) in details.partition(f"{plain.servername} does not speak TLS")[2]
+        assert (lease.valid, plain.pool()["in_use"], path.read_bytes()) == (True, 0, saved)
+
+
+def test_a_plain_server_in_force_is_not_blamed_on_the_date(begin, server, tmp_path):
+    set_site(tmp_path, server.start().servername, "TLS=yes")
+    assert "date" not in reach(begin(timeout=0), State.NO_ANSWER, NO_TLS).text
+
+
+def test_an_https_address_demands_tls_until_the_user_goes_back(begin, server, tmp_path):
+    set_site(tmp_path, server.start().servername)
+    dialog = connect(begin(checkout("F")), f"https://127.0.0.1:{server.port}")
+    dialog.press(Action.CONNECT, reach(dialog, State.SERVER, NO_TLS).server)
+    reach(dialog, State.SERVER, NO_TLS)
+    dialog.press(Action.BACK)
+    assert not reach(connect(dialog, server.servername), State.LEASE).problem
 
 
 @pytest.mark.parametrize("is_typed", [True, False])
