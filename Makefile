@@ -1,6 +1,6 @@
 # Targets that need .venv create it first. Nothing outside this folder is changed, except that
 # some test-* targets install Debian packages when run as root.
-# Needs GNU make 3.81 (macOS) or later. For Windows see docs/install.md.
+# Needs GNU make 3.81 (macOS) or later. docs/install.md needs no make.
 
 PYTHON ?= python3
 

@@ -14,7 +14,7 @@ from urllib.parse import quote, urlsplit
 from palclient.errors import ConfigError
 from palclient.licenses.file.hostid import normalize_hostid
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.file.server_lines import ServerLine
+from palclient.licenses.file.server_lines import DEFAULT_SILENCE_S, ServerLine
 from palclient.text.decoding import decode, split_text
 from palclient.text.pem import SIZE_LIMIT_BYTES, load_ca_file
 from palclient.text.source import read_chunks
@@ -36,7 +36,7 @@ from palserver.triad.member_config import (
 )
 from palserver.triad.roster import Presence
 
-DEFAULT_LEASE_S = 3
+DEFAULT_LEASE_S = DEFAULT_SILENCE_S
 TIMEOUT_LIMIT_S = 10
 
 _match_url = re.compile(

@@ -28,6 +28,7 @@ from palclient.issuing import (
     sign_template,
 )
 from palclient.licenses.file.feature_lines import format_date
+from palclient.licenses.file.server_lines import DEFAULT_SILENCE_S
 
 
 def add_to(parts: Any) -> None:
@@ -79,7 +80,11 @@ def _add_server_lines(group: Any) -> None:
         help="let the primary become master again when it returns",
     )
     group.add_argument(
-        "--heartbeat-interval", metavar="S", type=int, help="0 to 120 seconds (default 20)"
+        "--heartbeat-interval",
+        metavar="S",
+        type=int,
+        help="0 to 120; a server of a triad is lost after about four times S seconds of silence"
+        f" (default: after {DEFAULT_SILENCE_S} s)",
     )
 
 

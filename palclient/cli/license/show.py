@@ -13,7 +13,7 @@ from palclient.cli.output import as_argument, print_json, print_message, print_r
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
-from palclient.licenses.file.server_lines import compute_silence_s
+from palclient.licenses.file.server_lines import DEFAULT_SILENCE_S, compute_silence_s
 from palclient.models import ROLES
 
 
@@ -65,7 +65,10 @@ def _print_servers(license_file: LicenseFile) -> None:
             if license_file.primary_is_master
             else "a returning primary stays standby"
         )
-        print_result(f"{master}; a server is lost after {silence_s} s of silence")
+        silence = f"{silence_s} s of silence"
+        if servers[0].heartbeat_interval_s is None:
+            silence = f"{DEFAULT_SILENCE_S} s of silence (with FLEXnet, after {silence_s} s)"
+        print_result(f"{master}; a server is lost after {silence}")
 
 
 def _print_vendors(license_file: LicenseFile) -> None:

@@ -14,6 +14,8 @@ from palclient.text.lexical import PORT_LIMIT, PORT_RULE, is_number
 
 # T10: more than the limit is an error, more than usual a warning.
 HEARTBEAT_LIMIT_S, HEARTBEAT_USUAL_S = 120, 30
+# Without HEARTBEAT_INTERVAL, palserver counts a silent server as lost after this time.
+DEFAULT_SILENCE_S = 3
 
 # Placeholders for a host name in templates. ``this_host`` is valid: clients replace it.
 _match_placeholder = re.compile(

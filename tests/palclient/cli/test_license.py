@@ -430,6 +430,12 @@ PACKAGE A palisade COMPONENTS="X Y:1.0" SIGN=123456789012
 """
 
 
+def test_show_gives_the_silence_that_palserver_applies_without_an_interval(folder, capsys):
+    (folder / "l.dat").write_text(FILE.replace(" HEARTBEAT_INTERVAL=10", ""))
+    said = run(capsys, "show", "l.dat")[1]
+    assert "a server is lost after 3 s of silence (with FLEXnet, after 79 s)\n" in said
+
+
 def test_control_characters_of_a_license_are_escaped(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
