@@ -12,13 +12,13 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from palclient.licenses.rivals import find_signers
 from palclient.text.excerpt import as_word, printable
 from palserver import clock
 from palserver.licensing.rehearsal import Denial, rehearse
 from palserver.model.alerts import Alert, some_of
 from palserver.model.seats import grant_of
 from palserver.serving.node import Node
+from palserver.site.changes import signers_by_feature
 from palserver.site.loaded_files import Files
 from palserver.state.json_file import read_json, write_json
 
@@ -73,10 +73,7 @@ class RereadWarnings:
         self._denied = {} if is_forced else barred
         if is_forced:
             # Also the keys of a renewal that has not started.
-            keys: dict[str, list[str]] = {}
-            for feature, key in sorted(set(find_signers(files.sources.joined))):
-                keys.setdefault(feature, []).append(key)
-            self._confirm(keys)
+            self._confirm(signers_by_feature(files.sources.joined))
 
     def look(self, signers: Signers) -> None:
         """Bring the standing warnings up to date; ``signers`` are those of the served lines."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from palclient.licenses.file.lexer import split_lines
+from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.rivals import find_signers
 from palclient.licenses.versions import version_key
 from palclient.secrecy import hide_secrets
@@ -76,9 +77,6 @@ class Served:
     @classmethod
     def of(cls, files: Files) -> Served:
         """Return what these files serve."""
-        signers: dict[str, list[str]] = {}
-        for feature, key in sorted(set(find_signers(files.license))):
-            signers.setdefault(feature, []).append(key)
         lines = (
             split_lines(hide_secrets(files.options.text, guesses=False)) if files.options else ()
         )
@@ -87,7 +85,7 @@ class Served:
                 name: [Seats(e.seats, e.version, e.from_s, e.until_s) for e in pool]
                 for name, pool in files.lines.items()
             },
-            signers=signers,
+            signers=signers_by_feature(files.license),
             rules=[
                 " ".join(words) for words in map(str.split, lines) if words and words[0][0] != "#"
             ],
@@ -145,6 +143,14 @@ class Comparison(NamedTuple):
 
     changes: list[str]
     harms: list[str]
+
+
+def signers_by_feature(license_file: LicenseFile) -> dict[str, list[str]]:
+    """Return the sorted public keys behind each feature; an empty one stands for unsigned lines."""
+    signers: dict[str, list[str]] = {}
+    for feature, key in sorted(set(find_signers(license_file))):
+        signers.setdefault(feature, []).append(key)
+    return signers
 
 
 def count_held(seats: Iterable[SeatRecord]) -> list[Held]:

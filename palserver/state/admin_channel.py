@@ -21,6 +21,7 @@ from typing import Any
 from palclient.errors import ConfigError, PalError
 from palclient.platforms.files import open_private
 from palclient.text.excerpt import printable
+from palserver.state.json_file import read_json
 
 NAME = "admin.json"
 HOST = "127.0.0.1"
@@ -74,7 +75,7 @@ async def outcome_of(execute: Execute, request: bytes) -> Mapping[str, object]:
 def send_command(folder: Path, command: str, **arguments: object) -> dict[str, Any]:
     """Return the result of a command. Blocks. Raises NotRunning, or the server's PalError."""
     try:
-        access = json.loads((folder / NAME).read_bytes())
+        access = read_json(folder / NAME)
         if access.get("takes_by"):  # a running server of 0.2.0 would refuse it
             arguments["by"] = _administrator()
         with socket.create_connection((HOST, access["port"]), ANSWER_S) as connection:

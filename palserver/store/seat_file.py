@@ -25,6 +25,7 @@ from palserver.model.record_codec import record_from_json, record_to_json
 from palserver.model.seats import DEAD_LIMIT, FRESH, DeadId, Record, Version
 
 NAME = "seats.db"
+MARK_NAME = "seats.mark"
 SCHEMA_VERSION = 1
 
 SCHEMA = f"""
@@ -69,7 +70,7 @@ class SeatFile:
     def __init__(self, folder: Path, *, will_adopt: bool = False) -> None:
         self._will_adopt = will_adopt
         self.path = folder / NAME
-        self._mark_path = folder / "seats.mark"
+        self._mark_path = folder / MARK_NAME
         self._unpruned = PRUNED_AT_ONCE
         with self._explained(), ExitStack() as opened:
             self._marked = self._read_mark()

@@ -41,7 +41,7 @@ def grow(folder: Path) -> None:
     etcd lacks these seats, so the server then brings them in by a repair.
     """
     path = folder / seat_file.NAME
-    mark_path = folder / "seats.mark"
+    mark_path = folder / seat_file.MARK_NAME
     # An empty seats.db beside a seats.mark is a damaged one, and `SeatFile` must report it.
     if not (_has_content(path) or (path.exists() and mark_path.exists())):
         return

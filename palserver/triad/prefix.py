@@ -8,7 +8,6 @@ the folder in its state folder, and a server without that memory looks for its t
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 from collections.abc import Collection
 from contextlib import suppress
@@ -16,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from palserver import clock
-from palserver.state.json_file import write_json
+from palserver.state.json_file import read_json, write_json
 from palserver.triad.etcd import PERMISSION_DENIED, Etcd, EtcdError
 from palserver.triad.lineage import LAST_WRITE, META
 from palserver.triad.replica import lineage_of
@@ -72,7 +71,7 @@ class PrefixFinder:
         self._has_met = False
         self._stored: object = None
         with suppress(OSError, ValueError, LookupError, TypeError):
-            self._stored = stored = json.loads(self._path.read_bytes())
+            self._stored = stored = read_json(self._path)
             # A state folder may have been copied to the machines of another triad.
             if str(stored["prefix"]).startswith(ROOT) and {*stored["servers"]} & {*servers}:
                 etcd.prefix = stored["prefix"]
