@@ -20,6 +20,9 @@ The way of one checkout::
        |
     decision         the reply (from grant_reply), the records, and the events for usage_log
 
+Queued checkouts, the guests of a group and removed ids are records of the same table, in pools of
+their own. So they are stored, and outlast a failover, as seats do.
+
 Nothing here writes to the seat table. ``serving.master`` applies a decision's records before it
 asks for the next one, stores them, and only then sends the reply. The store refuses the writes of a
 deposed master, so no grant of such a master reaches a client.

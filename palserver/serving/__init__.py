@@ -20,4 +20,7 @@ Where to change what:
     reread_warnings   warnings about files that a reread has accepted
     growing_ttl       the longer ttl of a site with many desktops on TLS
     plain_clients     the warning of ``--allow-plain``
+
+A standing warning is an `Alert`. `Node.alerts` collects them for the status reply, the log and the
+console. Code outside the node puts its own into `Node.notices`.
 """

@@ -43,7 +43,7 @@ class Administration:
         self._port = int(node.name.partition("@")[0])
         self.disk = DiskWatch(node, read)
         self._reread_warnings = RereadWarnings(node)
-        self._reread_warnings.look(self.disk.served.signers)
+        self._reread_warnings.refresh(self.disk.served.signers)
         self._rereading = asyncio.Lock()
         self._setting_password = asyncio.Lock()
 
@@ -99,7 +99,7 @@ class Administration:
                 changes += _list_settings(self.disk.plan)
                 denied = await self._reread_warnings.find_denied(files)
                 if preview:
-                    late = self._reread_warnings.foresee(denied, self.disk.found.signers)
+                    late = self._reread_warnings.for_result(denied, self.disk.found.signers)
                     late += self._foresee_tls(self.disk.plan)
                     alerts = [*late, *self.disk.notes, *files.alerts_at(clock.wall_s())]
                     return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
@@ -122,8 +122,8 @@ class Administration:
             node.settings = files.settings
             node.configure(files)
             self._reread_warnings.adopt(files, denied, is_forced=force)
-            self._reread_warnings.look(self.disk.served.signers)
-        late = self._reread_warnings.foresee(denied, {})
+            self._reread_warnings.refresh(self.disk.served.signers)
+        late = self._reread_warnings.for_result(denied, {})
         alerts = [*late, *node.alerts(), *self._foresee_tls(self.disk.plan)]
         return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
 
@@ -151,7 +151,7 @@ class Administration:
         notes += await asyncio.to_thread(
             check_next_place, files.server, settings.listen, self._port
         )
-        late = self._reread_warnings.foresee(
+        late = self._reread_warnings.for_result(
             await self._reread_warnings.find_denied(files), found.signers
         )
         alerts = [*late, *key_alerts(settings), *files.alerts_at(wall_s), *notes]
@@ -169,7 +169,7 @@ class Administration:
             async with self._rereading:
                 self._node.debug_log.reopen()
                 await self.disk.look()
-                self._reread_warnings.look(self.disk.served.signers)
+                self._reread_warnings.refresh(self.disk.served.signers)
 
     async def remove(
         self, *, feature: str, user: str, host: str | None, force: bool

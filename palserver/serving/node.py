@@ -84,7 +84,7 @@ class Node:
         self.history = Recorder(settings.state_dir, self.trust)
         self.events = EventLog(settings.state_dir)
         self.denials: Counter[tuple[str, str]] = Counter()
-        self._folded = Denials()
+        self._repeated_denials = Denials()
         self.growing_ttl = GrowingTtl(is_given=settings.ttl is not None)
         self.plain_clients = plain_clients.PlainClients()
         self.notices: dict[str, Sequence[Alert]] = {}
@@ -332,7 +332,9 @@ class Node:
 
     def _publish(self, changes: Sequence[Change], events: Sequence[UsageEvent]) -> None:
         """Pass stored changes and events to the history, the list of events and the debug log."""
-        listed, counts = self._folded.fold(events, self.config.features, clock.elapsed_s())
+        listed, counts = self._repeated_denials.fold(
+            events, self.config.features, clock.elapsed_s()
+        )
         self.history.note(changes, counts)
         self._list(listed)
         for event in events:
@@ -342,7 +344,7 @@ class Node:
 
     def list_repeats(self) -> None:
         """List the denials that are folded so far, without waiting for the end of their windows."""
-        self._list(self._folded.take_repeats(clock.elapsed_s(), is_last=True))
+        self._list(self._repeated_denials.take_repeats(clock.elapsed_s(), is_last=True))
 
     def _list(self, events: Sequence[UsageEvent]) -> None:
         if events:
@@ -364,7 +366,7 @@ class Node:
         if master := self.master:
             master.tick(self.config, self.growing_ttl.grown_s)
         self._follow_store()
-        self._list(self._folded.take_repeats(clock.elapsed_s()))
+        self._list(self._repeated_denials.take_repeats(clock.elapsed_s()))
         self._warn()
         if clock.elapsed_s() >= self._settled_at + SETTLE_S:
             self.settle_history()

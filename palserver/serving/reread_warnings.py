@@ -62,20 +62,21 @@ class RereadWarnings:
             if key in self._denied or key not in anyway or anyway[key].reason != denial.reason
         }
 
-    def foresee(self, denied: Mapping[str, Denial], signers: Signers) -> list[Alert]:
+    def for_result(self, denied: Mapping[str, Denial], signers: Signers) -> list[Alert]:
         """Return the warnings for a command's result. Unlike standing ones, they name holders."""
         return [*_describe(denied, names=True), *signer_alerts(self._confirmed, signers)]
 
     def adopt(self, files: Files, denied: Mapping[str, Denial], *, is_forced: bool) -> None:
-        """Note that a reread has put these files in force. Call `look` next."""
-        # A pool that is smaller than its use is no slip of a rule, and ends by itself.
+        """Note that a reread has put these files in force. Call `refresh` next."""
+        # Holders who would only find the pool full get no standing warning: no rule is at fault,
+        # and that ends when enough seats are returned.
         barred = {key: each for key, each in denied.items() if each.reason != "seats-taken"}
         self._denied = {} if is_forced else barred
         if is_forced:
-            # Also the keys of a renewal that has not started.
+            # All lines count, so the keys of a renewal that has not started are confirmed too.
             self._confirm(signers_by_feature(files.sources.joined))
 
-    def look(self, signers: Signers) -> None:
+    def refresh(self, signers: Signers) -> None:
         """Bring the standing warnings up to date; ``signers`` are those of the served lines."""
         if self._denied:
             held = {grant_of(seat).id for seat in self._node.held()}
@@ -83,7 +84,7 @@ class RereadWarnings:
         # No application can have relied on a key for a feature that is new, or was unsigned.
         self._confirm({f: k for f, k in signers.items() if not all(self._confirmed.get(f, [""]))})
         alerts = [*_describe(self._denied, names=False), *signer_alerts(self._confirmed, signers)]
-        self._node.notices["late harm"] = alerts
+        self._node.notices["reread"] = alerts
 
     def _confirm(self, signers: Signers) -> None:
         confirmed = self._confirmed | {feature: list(keys) for feature, keys in signers.items()}

@@ -1,4 +1,8 @@
-"""The settings of ``palserver run``, and which of them a running server can change."""
+"""The settings of ``palserver run``, and which of them a running server can change.
+
+A new setting needs a flag in ``cli.run.add_arguments``, and a member of the same name in
+`Settings`. That makes it a key of ``palserver.ini`` too. Add it to `REREAD` if it needs no restart.
+"""
 
 from __future__ import annotations
 

@@ -15,7 +15,8 @@ The servers agree only through etcd, a store that confirms a write when two of i
 have it. In this package a *lease* is etcd's: a timer that its owner must keep renewing, or else
 etcd deletes the keys that are attached to it. A *term* is the time from one election until that
 master stops serving. A *round* is one pass of a server's loop, normally every 0.75 s: it renews its
-lease, reads who is present, and acts on that.
+lease, reads who is present, and acts on that. Each election draws a random *token*, which tells its
+term from all others, even if a restored etcd repeats the term's number.
 
 Why two masters cannot both grant a seat:
 
@@ -43,11 +44,12 @@ Where to change what:
 
     the server        node (the `Node` of a triad), store (its `Store`, and the rounds),
                       configuration (flags and license), prefix (which folder in etcd)
-    who is master     election (the decisions), session (the lease and the master key),
+    who is master     election (who runs for master, and who gives way),
+                      session (the lease, the master key, and how long a successor waits),
                       roster (who is present, and in which role)
-    the seats         replica (load, follow, write, repair), rows (their form in etcd, merging),
-                      lineage (which writes a table has), local_copy (triad.db),
-                      growth (from one server to three, and back)
+    the seats         replica (load, follow, write behind the fence, repair),
+                      rows (their form in etcd, merging), lineage (which writes a table has),
+                      local_copy (triad.db), growth (from one server to three, and back)
     warnings          alerts (uncounted seats), absent_servers, snapshot_reset, clocks,
                       health and versions (of etcd), conditions (those of the other servers)
     administration    administration (commands), relay (to the other servers), password,

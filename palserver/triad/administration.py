@@ -156,6 +156,8 @@ class TriadAdministration(Administration):
                 " of seats is meant, with --force."
             )
             raise ConfigError("\n".join(refusals), advice=advice)
+        # Wait until the roster shows the others' new files, or the result would warn that the files
+        # differ.
         digests = {each["result"]["digests"] for each in outcomes.values() if each}
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S):

@@ -112,8 +112,9 @@ class Election:
         self._repair_needed_since = (
             min(self._repair_needed_since, clock.elapsed_s()) if roster.repairer else NEVER
         )
-        # A master needs the key, a second server for a quorum, and a table that lacks nothing.
-        # While another server has seats that etcd has lost, they would look free here.
+        # A master needs the key, a second server, and a table that lacks nothing. The second server
+        # is the license's rule: etcd may have a quorum of its own while only one server runs. And
+        # while another server has seats that etcd has lost, they would look free here.
         may_serve = self.session.holds_key and roster.peers and not roster.repairer
         # A term is writable or read-only as a whole, so it also ends when etcd fills up or has room
         # again.
@@ -128,6 +129,7 @@ class Election:
         session = self.session
         roster = self.roster
         token = roster.lineage.last_write.token
+        was_last_master = token == session.token
         if self._repair:
             if self._repair.done():
                 repair, self._repair = self._repair, None
@@ -140,7 +142,7 @@ class Election:
             await session.observe_master(token)
         elif self._is_candidate():
             await self._run_for_master()
-        elif not roster.master and token == session.token != session.released:
+        elif not roster.master and was_last_master and session.released != token:
             # This server was the last master, has lost its key, and is no candidate. It says that
             # it has stopped, so that the successor need not wait for a whole lease.
             await session.release()
@@ -225,6 +227,8 @@ class Election:
             if session.holds_key and not self.roster.repairer:
                 self._begin_term(is_read_only=True)
             return
+        # The watch would apply this election's rows a second time, and its lock would keep the new
+        # master from writing.
         await self.table_watch.stop()
         # Clients ignore a master whose term is below one that they have seen. After a restore the
         # local copy knows a later term than etcd, and if the copy is from a backup too, clients
@@ -267,6 +271,8 @@ class Election:
         if stored and is_in_time and self._awaited_term and not self._awaited_term.done():
             self.fence = self.session.fence()
             self._is_read_only = is_read_only
+            # A copy, since the master's table gets each grant before etcd has it. The replica must
+            # have only what is stored, or a later term would begin with grants that etcd lacks.
             table = stored.table.without(())
             self._awaited_term.set_result(
                 Term(number=number, table=table, is_read_only=is_read_only)

@@ -92,6 +92,8 @@ class TriadNode(Node):
         compared = replace(
             self.config, triad=tuple(own.servers), heartbeat_s=store.lease_s, ttl_s=ttl_s
         )
+        # During an upgrade, servers of 0.3.0 compare ``digests`` with their own. So these cover the
+        # lines that 0.3.0 would serve, and ``served_digests`` those that are really served.
         pools_of_0_3 = licensed_lines(files.license_of_0_3)
         self.digests = digest_configuration(compared, files.options, pools_of_0_3)
         self.names = dict(zip(own.servers, self.config.triad, strict=True))
@@ -176,7 +178,11 @@ class TriadNode(Node):
         clocks.own = self.trust.own
 
     def is_store_late(self) -> bool:
-        """See `Node`. The lease in etcd is renewed after a quarter of its time at the latest."""
+        """See `Node`.
+
+        The lease in etcd is due for renewal after a quarter of its time at the latest. If 40 % have
+        passed, the requests of clients may be crowding out the rounds, and the term would end.
+        """
         session = self.store.session
         return session.renewed_at + 0.4 * session.lease_s < clock.elapsed_s() < session.valid_until
 

@@ -54,6 +54,18 @@ class LastSecond(NamedTuple):
     ends_by: float = NEVER
 
 
+class Renewal(NamedTuple):
+    """A renewal of the lease that etcd has answered. It counts once a read has confirmed it.
+
+    Attributes:
+        sent_at: When its request was sent.
+        raft_term: The term of etcd's own leader election in which it was answered.
+    """
+
+    sent_at: float = LONG_AGO
+    raft_term: int = 0
+
+
 class Session:
     """One server's lease in etcd, and what it has last read about the other servers.
 
@@ -73,7 +85,8 @@ class Session:
         self._is_announced = False
         self._last_second = LastSecond()
         self._raft_term = 0
-        self._renewal = LONG_AGO, 0
+        self._renewal = Renewal()
+        # Since when each read has found no master key, and the token `_read_token` in the table.
         self._vacant_since = NEVER
         self._read_token = ""
         self.lease = 0
@@ -128,11 +141,12 @@ class Session:
         # 2. The master renews just in time, and may now serve for a whole lease.
         # 3. The master key is revoked early, while the master is cut off from etcd.
         # 4. The standby takes over by its note, and two masters serve.
-        # The write to `LATE_RENEWAL` voids the note of step 1.
+        # The write to `LATE_RENEWAL` voids the note of step 1. A renewal is late if, by any clock,
+        # the lease may already have had less than a second left.
         is_late = clock.elapsed_s() > self.renewed_at + LEASE_SHARE * (self.lease_s - 1)
         if is_late and self.holds_key and may_write:
             await self._etcd.transact([self._etcd.put(LATE_RENEWAL, b"1")])
-        self._renewal = sent_at, raft_term_of(answer)
+        self._renewal = Renewal(sent_at, raft_term_of(answer))
 
     async def read(self, own: Presence) -> Roster:
         """Return who is present, and the table's lineage, as a quorum of etcd confirms them."""
@@ -145,8 +159,8 @@ class Session:
         # end. This read does need a quorum. So a renewal counts only if it was answered in the raft
         # term that the read shows, or a later one.
         self._raft_term = raft_term_of(answer)
-        if self._renewal[1] >= self._raft_term:
-            self.renewed_at = self._renewal[0]
+        if self._renewal.raft_term >= self._raft_term:
+            self.renewed_at = self._renewal.sent_at
         present = [
             Presence.decode(e.value) for key, e in entries.items() if key.startswith(SERVERS)
         ]
@@ -199,10 +213,10 @@ class Session:
         # etcd rounds the remaining time down, so a TTL of 0 means less than a second. If the last
         # look saw that too, its earlier deadline stays. That is safe only while too little time has
         # passed for the lease to be renewed and to reach its last second again.
-        is_same = now < seen.asked_at + LEASE_SHARE * (int(answer["grantedTTL"]) - 1)
+        is_same_second = now < seen.asked_at + LEASE_SHARE * (int(answer["grantedTTL"]) - 1)
         if int(answer.get("TTL", 0)) > 0:
             self._last_second = LastSecond()
-        elif not (is_same and seen.token == token):
+        elif not (is_same_second and seen.token == token):
             self._last_second = LastSecond(token, self._late_renewal, asked_at, now + 1)
 
     @property

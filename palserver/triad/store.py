@@ -84,7 +84,8 @@ class EtcdStore:
         self._absence_loop = BackgroundLoop(self._ask_absent_servers)
         self._watched_url = etcd.url
         # The replica's last write, and since when the replica has been stuck there behind etcd.
-        self._stuck_at = WriteId(), NEVER
+        self._stuck_at = WriteId()
+        self._stuck_since = NEVER
         self._joined_as = own.server, lease_s
         self._election = Election(
             session=self.session,
@@ -229,6 +230,8 @@ class EtcdStore:
         """Move to another folder of etcd, if the triad turns out to be there."""
         await prefix.note(self.roster)
         found = await prefix.find(self.own, self._replica.lineage.meta.cluster)
+        # `leave` requires that this server does not serve. It has no term here, because the prefix
+        # changes only until a server has met a peer, and a term needs one.
         if found != self.etcd.prefix:
             await self.session.leave()
             await self._roster_watch.stop()
@@ -244,8 +247,11 @@ class EtcdStore:
         roster = await self.session.read(self.own)
         self._health.note_answer(clock.elapsed_s() - asked_at)
         self.clocks.note(asked_at)
+        # If etcd lacks that write, it has lost grants. `brings` asks the triad for a repair then,
+        # and nobody serves until it is done.
         brings = [] if roster.lineage.contains(known) else [known.term, known.writes]
         is_ready = self._replica.stored is not None and not brings
+        # Before the first election, all servers must hear of an absent one that has granted seats.
         awaits = [] if roster.lineage.last_write.token else sorted(self.absent_servers.with_table)
         own = replace(roster.own, is_ready=is_ready, brings=brings, awaits=awaits)
         self._election.update_term(replace(roster, own=own))
@@ -263,10 +269,10 @@ class EtcdStore:
         write_id = self._replica.lineage.last_write
         now = clock.elapsed_s()
         has_moved, self._watched_url = self._watched_url != self.etcd.url, self.etcd.url
-        if write_id == self.roster.lineage.last_write or write_id != self._stuck_at[0]:
-            self._stuck_at = write_id, now
-        if has_moved or now > self._stuck_at[1] + self.etcd.timeout_s:
-            self._stuck_at = write_id, now
+        if write_id == self.roster.lineage.last_write or write_id != self._stuck_at:
+            self._stuck_at, self._stuck_since = write_id, now
+        if has_moved or now > self._stuck_since + self.etcd.timeout_s:
+            self._stuck_at, self._stuck_since = write_id, now
             await self._roster_watch.stop()
             if self._replica.stored:
                 await self._table_watch.stop()
