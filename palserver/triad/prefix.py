@@ -88,8 +88,7 @@ class PrefixFinder:
         found = {each: await self._weigh(each, own, cluster) for each in folders}
         best = max(found, key=found.__getitem__)
         if prefix is None and best not in self._by_vendor and not found[best].has_own_table:
-            # The keys of killed servers stay until their leases end. Those of another vendor's
-            # triad on the same ports would pass for peers, and this triad would take its seats.
+            # Servers that were killed a moment ago still seem to run; see `_is_running`.
             await asyncio.sleep(LOOK_S)
             found = {each: await self._weigh(each, own, cluster) for each in folders}
             best = max(found, key=found.__getitem__)
@@ -135,8 +134,13 @@ class PrefixFinder:
         try:
             entries = etcd.entries(await etcd.read(*map(etcd.keys, (SERVERS, LAST_WRITE, META))))
             lineage = lineage_of(entries)
+            has_table = not {*lineage.meta.servers}.isdisjoint(own.servers)
+            has_own_table = has_table and lineage.meta.cluster == cluster
+            is_familiar = has_own_table or folder in self._by_vendor
             present = [
-                Presence.decode(e.value) for k, e in entries.items() if k.startswith(SERVERS)
+                Presence.decode(entry.value)
+                for key, entry in entries.items()
+                if key.startswith(SERVERS) and (is_familiar or await self._is_running(entry.lease))
             ]
         except EtcdError as error:
             if error.code != PERMISSION_DENIED:
@@ -146,11 +150,20 @@ class PrefixFinder:
             return Evidence()
         others = {each.server: each for each in present if each.server != own.server}
         peers = len(Roster(own=own, others=others).peers)
-        has_table = not {*lineage.meta.servers}.isdisjoint(own.servers)
-        has_own_table = has_table and lineage.meta.cluster == cluster
-        if not (has_own_table or folder in self._by_vendor):
+        if not is_familiar:
             # The triad of another vendor may have run on these machines, and without ports on its
             # SERVER lines it may still. Only servers that run on this triad's ports prove more.
             has_ports = not all(each.startswith("0@") for each in own.servers)
             return Evidence(peers=peers * has_ports)
         return Evidence(peers, has_own_table, has_table, lineage.last_write.term * has_table)
+
+    async def _is_running(self, lease: int) -> bool:
+        """Whether a server has renewed this lease within `LOOK_S`; it does so every second.
+
+        The keys of a killed server stay until its lease ends, which can take minutes. Those of
+        another vendor's triad on the same ports would pass for peers, and this triad would take
+        its seats.
+        """
+        answer = await self._etcd.call("lease/timetolive", {"ID": str(lease)})
+        left_s = int(answer.get("TTL", 0))
+        return left_s >= 0 and int(answer.get("grantedTTL", 0)) - left_s < LOOK_S

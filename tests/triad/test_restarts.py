@@ -52,6 +52,8 @@ def test_a_new_server_that_starts_first_joins_the_others_later(triad):
 
 
 def test_the_triad_of_another_vendor_on_the_same_machines_is_not_joined(triad, etcd, tmp_path):
+    """The killed servers stay present in etcd for their whole lease, here of 239 s."""
+    triad.write_license("HEARTBEAT_INTERVAL=60")
     triad.start()
     cluster = triad.take().body["cluster"]
     triad.close()
