@@ -166,10 +166,15 @@ class Administration:
         """Keep the warnings about the files on disk current, until cancelled."""
         while True:
             await asyncio.sleep(WATCH_S)
-            async with self._rereading:
-                self._node.debug_log.reopen()
-                await self.disk.look()
-                self._reread_warnings.refresh(self.disk.served.signers)
+            await self.refresh_warnings()
+
+    async def refresh_warnings(self) -> None:
+        """Look once at the files on disk, and at the holders whom the rules would deny."""
+        async with self._rereading:
+            self._node.debug_log.reopen()
+            await self.disk.look()
+            await self._reread_warnings.resume()
+            self._reread_warnings.refresh(self.disk.served.signers)
 
     async def remove(
         self, *, feature: str, user: str, host: str | None, force: bool

@@ -23,6 +23,7 @@ from palserver.site.loaded_files import Files
 from palserver.state.json_file import read_json, write_json
 
 NAME = "signers.json"
+DENIED_NAME = "denied.json"
 VERSION = 1
 
 Signers = Mapping[str, Sequence[str]]
@@ -34,13 +35,20 @@ _CONFIRM = "If this is meant, `palserver reread --force` ends this warning."
 class RereadWarnings:
     """Keeps a server's warnings about holders who would be denied, and about changed signers.
 
-    The publishers' keys that count as confirmed are in ``signers.json`` in the state folder.
+    The publishers' keys that count as confirmed are in ``signers.json`` in the state folder. The
+    checkouts that are warned of are in ``denied.json``, so that a restart does not end the warning.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._path = node.settings.state_dir / NAME
+        self._denied_path = node.settings.state_dir / DENIED_NAME
         self._denied: dict[str, Denial] = {}
+        self._stored_ids = set[str]()
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            self._stored_ids = set(map(str, read_json(self._denied_path)["checkouts"]))
+        # Checkouts that were warned of, and wait for `resume` until this server knows the seats.
+        self._waiting_ids = set(self._stored_ids)
         self._confirmed = read_confirmed(node.settings.state_dir)
 
     async def find_denied(self, files: Files) -> dict[str, Denial]:
@@ -52,14 +60,15 @@ class RereadWarnings:
         held = list(self._node.held())
         wall_s = clock.wall_s()
         new = replace(old, features=files.features, lines=files.lines, options=files.options)
-        if new == old and not self._denied:
+        warned = {*self._denied, *self._waiting_ids}
+        if new == old and not warned:
             return {}
         denied = await asyncio.to_thread(rehearse, new, held, wall_s)
         anyway = await asyncio.to_thread(rehearse, old, held, wall_s) if denied else {}
         return {
             key: denial
             for key, denial in denied.items()
-            if key in self._denied or key not in anyway or anyway[key].reason != denial.reason
+            if key in warned or key not in anyway or anyway[key].reason != denial.reason
         }
 
     def for_result(self, denied: Mapping[str, Denial], signers: Signers) -> list[Alert]:
@@ -68,23 +77,45 @@ class RereadWarnings:
 
     def adopt(self, files: Files, denied: Mapping[str, Denial], *, is_forced: bool) -> None:
         """Note that a reread has put these files in force. Call `refresh` next."""
-        # Holders who would only find the pool full get no standing warning: no rule is at fault,
-        # and that ends when enough seats are returned.
-        barred = {key: each for key, each in denied.items() if each.reason != "seats-taken"}
-        self._denied = {} if is_forced else barred
+        if is_forced or self._knows_seats():
+            self._warn_of({} if is_forced else denied)
         if is_forced:
             # All lines count, so the keys of a renewal that has not started are confirmed too.
             self._confirm(signers_by_feature(files.sources.joined))
+
+    async def resume(self) -> None:
+        """Warn again of the holders that were warned of before a restart. Call `refresh` next.
+
+        They are tried anew, since the files may have been corrected meanwhile.
+        """
+        if self._waiting_ids and self._knows_seats():
+            self._warn_of(await self.find_denied(self._node.files))
 
     def refresh(self, signers: Signers) -> None:
         """Bring the standing warnings up to date; ``signers`` are those of the served lines."""
         if self._denied:
             held = {grant_of(seat).id for seat in self._node.held()}
+            if not held:
+                self._waiting_ids.update(self._denied)
             self._denied = {key: each for key, each in self._denied.items() if key in held}
         # No application can have relied on a key for a feature that is new, or was unsigned.
         self._confirm({f: k for f, k in signers.items() if not all(self._confirmed.get(f, [""]))})
         alerts = [*_describe(self._denied, names=False), *signer_alerts(self._confirmed, signers)]
         self._node.notices["reread"] = alerts
+
+    def _knows_seats(self) -> bool:
+        """A server that has just started, or loads the table from etcd again, sees no holder."""
+        return any(True for _ in self._node.held())
+
+    def _warn_of(self, denied: Mapping[str, Denial]) -> None:
+        # Holders who would only find the pool full get no standing warning: no rule is at fault,
+        # and that ends when enough seats are returned.
+        self._denied = {key: each for key, each in denied.items() if each.reason != "seats-taken"}
+        self._waiting_ids.clear()
+        if self._stored_ids != self._denied.keys():
+            self._stored_ids = set(self._denied)
+            with suppress(OSError):
+                write_json(self._denied_path, {"version": VERSION, "checkouts": [*self._denied]})
 
     def _confirm(self, signers: Signers) -> None:
         confirmed = self._confirmed | {feature: list(keys) for feature, keys in signers.items()}

@@ -210,7 +210,12 @@ def _list_license_changes(old: Served, new: Served) -> Iterator[str]:
     told: dict[str, Collection[str]] = {}
     if old.servers != new.servers:
         yield f"SERVER lines: from {old.servers} to {new.servers}."
-        told |= {f"SERVER {number}": ("host", "port") for number in (1, 2, 3)}
+        # When a machine is replaced, the others move up, and keep their host IDs and keys.
+        subjects = [f"SERVER {number}" for number in (1, 2, 3)]
+        known = {_machine(old, subject) for subject in subjects}
+        for subject in subjects:
+            is_known = _machine(new, subject) in known
+            told[subject] = ("host", "port", "hostid", "key") if is_known else ("host", "port")
     for feature in {**old.pools, **new.pools}:
         before, after = (_describe(each, feature) for each in (old, new))
         if before != after:
@@ -223,6 +228,12 @@ def _list_license_changes(old: Served, new: Served) -> Iterator[str]:
     if old.terms is not None and new.terms is not None and old.terms != new.terms:
         for subject in {**old.terms, **new.terms}:
             yield from compare_terms(subject, old.terms, new.terms, told.get(subject, ()))
+
+
+def _machine(served: Served, subject: str) -> tuple[str | None, ...]:
+    """Return the host ID and the key of a SERVER line."""
+    lines = (served.terms or {}).get(subject, ())
+    return tuple(line.get(term) for line in lines for term in ("hostid", "key"))
 
 
 def _describe_certificate(use: str, old: Certificate | None, new: Certificate) -> Iterator[str]:

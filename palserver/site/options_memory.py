@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from palclient.licenses.site_files import list_options
 from palserver.model.alerts import Alert
 from palserver.site.loaded_files import Files
 from palserver.state.json_file import read_json, write_json
@@ -38,9 +39,17 @@ class OptionsMemory:
 
     def alerts(self, files: Files) -> Iterator[Alert]:
         """Warn if these files lack the options file."""
-        if self._name and not files.has_options:
-            text = (
-                f"The options file {self._name} has vanished or is empty, which ends its rules."
-                " Restore it, and run `palserver reread`. If no rules are wanted, add --force."
-            )
-            yield Alert(kind="options", text=text)
+        if not self._name or files.has_options:
+            return
+        cause, remedy = "has vanished or is empty", "Restore it"
+        # After a license with another vendor name, the file is still there under its old name.
+        usual = [] if files.options else list(map(Path, list_options(files.sources.licenses)[1]))
+        for path in usual:
+            with suppress(OSError):
+                if path.name != self._name and (path.parent / self._name).is_file():
+                    cause, remedy = "is no longer read", f"Rename it to {path.name}"
+        text = (
+            f"The options file {self._name} {cause}, which ends its rules. {remedy}, and run"
+            " `palserver reread`. If no rules are wanted, add --force."
+        )
+        yield Alert(kind="options", text=text)

@@ -1,12 +1,13 @@
 """A preview names each changed term, and tries the new files on the present holders."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 
-from palclient import ConfigError, FeatureLine, LicenseFile
+from palclient import ConfigError, FeatureLine, LicenseFile, ServerLine
 from palclient.licenses.file.signing import new_key
 from palserver.cli import main
+from palserver.site.changes import compare
 from palserver.site.license_terms import compare_terms, list_terms
 from tests.licenses import signed
 from tests.palserver.virtual_site import Site
@@ -81,6 +82,19 @@ def test_the_terms_of_server_and_package_lines_are_named(site):
     ]
 
 
+def test_machines_that_move_up_in_a_triad_are_not_said_to_change(site):
+    site.start()
+
+    def served(*numbers):
+        lines = [ServerLine(host=f"lic{n}", hostid=f"ID{n}", key=f"{n}") for n in numbers]
+        terms = list_terms(LicenseFile(servers=tuple(lines)))
+        return replace(site.admin.disk.served, servers=str(numbers), terms=terms)
+
+    assert compare(served(1, 2, 3), served(2, 3, 4), [], site.wall_s()).changes[1:] == [
+        "SERVER 3: the new line has hostid ID4, not ID3; has key 4, not 3."
+    ]
+
+
 def test_a_member_that_a_later_version_adds_to_a_line_is_compared():
     @dataclass(frozen=True, kw_only=True)
     class LaterLine(FeatureLine):
@@ -147,6 +161,53 @@ def test_the_warning_about_holders_stands_without_their_names(busy, end):
         busy.give("bob")
     reread(busy, force=end == "force")
     assert busy.warnings("options") == []
+
+
+@pytest.mark.parametrize("end", ["correction", "force", "return"])
+def test_the_warning_about_holders_outlasts_restarts(busy, end):
+    def restart():
+        busy.stop()
+        busy.start().run(busy.admin.refresh_warnings())
+        return busy.warnings("options")
+
+    busy.options.write_text("EXCLUDE F USER bob")
+    reread(busy)
+    (standing,) = busy.warnings("options")
+    assert restart() == restart() == [standing]
+    assert "bob@pc" in warnings(busy, preview=True)
+    if end == "correction":
+        busy.options.write_text("EXCLUDE F USER eve")
+    elif end == "return":
+        busy.give("bob")
+    else:
+        reread(busy, force=True)
+    assert restart() == []
+
+
+def test_the_warning_about_holders_outlasts_a_time_without_the_seat_table(busy, monkeypatch):
+    """A standby has none while it loads the table from etcd."""
+    busy.options.write_text("EXCLUDE F USER bob")
+    reread(busy)
+    (standing,) = busy.warnings("options")
+    with monkeypatch.context() as loading:
+        loading.setattr(busy.node, "held", tuple)
+        busy.run(busy.admin.refresh_warnings())
+        reread(busy)
+    busy.run(busy.admin.refresh_warnings())
+    assert busy.warnings("options") == [standing]
+
+
+def test_a_new_vendor_name_says_what_the_options_file_must_be_called(site):
+    site.options.write_text("EXCLUDE F USER bob")
+    site.start().vendor += "x"
+    site.write_license(LINE)
+    reread(site)
+    (standing,) = site.warnings("options")
+    assert f"{site.options.name} is no longer read" in standing
+    assert f"Rename it to {site.vendor}.opt" in standing
+    site.options.rename(site.options.with_stem(site.vendor))
+    reread(site)
+    assert site.warnings("options") == []
 
 
 def sign(site, key, name="F"):
