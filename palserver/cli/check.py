@@ -12,7 +12,6 @@ from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import reread, run
 from palserver.state.admin_channel import send_command
-from palserver.state.state_folder import used_state_dir
 
 SUMMARY = "say what `palserver run` with these flags would serve, and what is wrong; start nothing"
 
@@ -27,7 +26,7 @@ def execute(arguments: argparse.Namespace) -> None:
     """Print the result. Raises ConfigError if a start would fail, or a reread be refused."""
     from palserver.site.changes import FORCE
 
-    folder = run.named_values(arguments).get("state_dir") or used_state_dir()
+    folder = reread.find_state_dir(arguments)
     result = _ask_server(arguments, folder) or _check_here(arguments, folder)
     if result["problems"]:
         refusal = f"The server that runs with {folder} would refuse these files."

@@ -7,10 +7,11 @@ import json
 import os
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, PalError
 from palserver.cli import run
 from palserver.cli.arguments import add_state_dir, path
 from palserver.state.admin_channel import send_command
@@ -31,7 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Ask the server, and print what has changed and what it serves now."""
-    folder = run.named_values(arguments).get("state_dir") or used_state_dir()
+    folder = find_state_dir(arguments)
     if arguments.config:
         _check_is_read(arguments.config, folder)
     result = send_command(folder, "reread", force=arguments.force)
@@ -39,6 +40,30 @@ def execute(arguments: argparse.Namespace) -> None:
         print(json.dumps(result))
     else:
         show(result, "In force", "Changed")
+
+
+def find_state_dir(arguments: argparse.Namespace) -> Path:
+    """Return the state folder of the server that the flags and their file mean.
+
+    After an edit of ``state-dir`` in the file, that server still runs with its earlier folder.
+    """
+    named: Path | None = run.named_values(arguments).get("state_dir")
+    if named is None:
+        return used_state_dir()
+    if not arguments.state_dir and not _has_server_of(arguments.config, named):
+        # The account may have no home.
+        with suppress(ConfigError, OSError):
+            if _has_server_of(arguments.config, usual := used_state_dir()):
+                return usual
+    return named
+
+
+def _has_server_of(config: Path, folder: Path) -> bool:
+    try:
+        _check_is_read(config, folder)
+    except PalError:
+        return False
+    return True
 
 
 def _check_is_read(config: Path, folder: Path) -> None:

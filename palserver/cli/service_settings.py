@@ -46,7 +46,7 @@ def _hide_key(word: str, *, is_file: bool) -> str:
     # A key that was given for a path has the working folder before it by now.
     with suppress(OSError):  # that folder may have been removed
         typed = word.removeprefix(str(Path.cwd()).rstrip(os.sep) + os.sep)
-        if hide_secrets(typed) == "***":
+        if hide_secrets(typed.replace(os.sep, "/")) == "***":
             return word.removesuffix(typed) + "***"
     # A host, a prefix or a new state folder may have a random part, and the unit must still work.
     return hide_secrets(word, guesses=is_file)

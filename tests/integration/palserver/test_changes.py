@@ -14,6 +14,7 @@ import trustme
 
 import palserver.cli
 from palclient import Client, PalError
+from palclient.licenses.file.signing import read_key
 from palserver.cli import main
 from palserver.install import systemd
 from palserver.install.program import split_windows_command
@@ -128,6 +129,28 @@ def test_reread_takes_the_settings_file_as_check_does(server, command):
     assert (code, "Changed: The setting warn-days" in said) == (0, True)
 
 
+def test_the_server_is_found_though_its_file_now_names_another_state_folder(
+    server, command, monkeypatch
+):
+    monkeypatch.setattr("palserver.cli.reread.used_state_dir", lambda: server.state)
+    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
+    server.start("--config", ini)
+    ini.write_text(f"{ini.read_text()}state-dir = new\nttl = 50\n")
+    for name in "check", "reread":
+        assert "Waits for a restart: ttl" in command(name, "--config", ini)[1]
+    other = write(server, "other.ini", ini.read_text())
+    assert "No palserver is running" in command("reread", "--config", other)[1]
+
+
+def test_check_tries_rules_on_the_holders_and_warns_of_keys_without_tls(server, command):
+    assert server.start().take(user="ann").status == 201
+    server.options.write_text("EXCLUDE F USER ann\n")
+    keys = write(server, "keys.txt", "0123456789abcdef\n")
+    code, said = command("check", "--access-keys", keys, "--state-dir", server.state)
+    assert (code, "1 present holder of F would be denied" in said) == (0, True)
+    assert "Access keys travel without TLS" in said
+
+
 def test_reread_does_not_pretend_to_load_settings_into_a_server_with_flags(server, command):
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
     code, said = command("reread", "--config", ini, "--state-dir", server.start().state)
@@ -223,6 +246,22 @@ def test_a_working_service_is_not_touched_for_one_that_cannot_start(
         code, said = command(*install, *flags)
     assert (code > 0, cause in said, unit()) == (True, True, before)
     assert {each.args[0] for each in systemctl.call_args_list} <= {"daemon-reload"}
+
+
+@needs_root
+@pytest.mark.usefixtures("systemctl")
+def test_a_service_that_signs_is_not_replaced_by_one_that_cannot_read_the_key(server, command):
+    folder = server.license.parent
+    assert command("init", folder, "--name", "localhost")[0] == 0
+    public = read_key(str(key := folder / "server.pem")).public.hex()
+    first, rest = server.license.read_text().split("\n", 1)
+    server.license.write_text(f"{first} KEY={public}\n{rest}")
+    install = ["service", "--install", "--license", server.license]
+    assert command(*install, "--user=root")[0] == 0
+    before = unit()
+    key.chmod(0o640)  # a key that a group may read is not handed over
+    code, said = command(*install, "--user=nobody")
+    assert (code, f"cannot read {key}. No service" in said, unit()) == (1, True, before)
 
 
 @needs_root
