@@ -2,6 +2,7 @@
 
 import logging
 import traceback
+from dataclasses import asdict
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from palclient.client.default_clients import get_default
 from palclient.formats.access_key import parse_access_key
 from palclient.issuing import Feature, PublisherKey, Server
 from palclient.secrecy import hide_secrets
+from palclient.text.diagnostics import DiagnosticLog, Token
 from palserver import cli as server_cli
 from palserver.model.requests import Checkout
 from tests.palserver.virtual_site import Site
@@ -148,6 +150,35 @@ def test_a_key_in_place_of_a_feature_stays_out_of_the_servers_log_and_events(sec
         assert 'DENIED: "***" ann@pc' in site.logged()
     stored = [path.read_bytes() for path in site.settings.state_dir.rglob("*") if path.is_file()]
     assert not any(name.encode() in content for content in stored)
+
+
+def test_the_servers_log_hides_a_key_also_in_a_traceback(secret, tmp_path):
+    with Site(tmp_path, "1.0 permanent 1") as site:
+        site.start()
+        logging.getLogger("palserver").error("It failed.", exc_info=ValueError(secret[0]))
+        logged = site.logged()
+    assert ("ValueError: ***" in logged, secret[1] in logged.lower()) == (True, False)
+
+
+def test_a_preview_hides_a_key_in_a_license_line_or_a_rule(tmp_path):
+    parse_access_key(PHRASE)
+    with Site(tmp_path, "1.0 permanent 1") as site:
+        site.start().write_license(f"1.0 permanent 1 NOTICE={PHRASE}")
+        site.options.write_text(f"EXCLUDE F USER {PHRASE}\n")
+        changes = site.run(site.admin.reread(preview=True))["changes"]
+        assert "F: the new line has NOTICE=***." in changes
+        assert PHRASE not in str(asdict(site.admin.disk.found))
+
+
+def test_the_advice_and_the_path_of_an_error_hide_a_key():
+    error = palclient.ConfigError("It is wrong.", advice=f"Did you mean {HEX}?", path=PEM)
+    assert (error.advice, error.path.strip()) == ("Did you mean ***?", "***")
+
+
+def test_a_finding_in_a_file_hides_a_key():
+    log = DiagnosticLog()
+    log.warning(Token(line=1), f"{HEX} is unknown.", f"Remove {HEX}")
+    assert [(e.message, e.advice) for e in log.warnings] == [("*** is unknown.", "Remove ***")]
 
 
 def test_a_key_in_force_is_hidden_whatever_its_form(monkeypatch):

@@ -3,14 +3,18 @@
 import asyncio
 import sqlite3
 import ssl
+from dataclasses import replace
 
 import pytest
 import trustme
 
+from palserver.licensing import longer_ttl
 from palserver.licensing.longer_ttl import LENGTHENED_AT_ONCE
-from palserver.model.requests import Renew, Usage
+from palserver.model.requests import ClientCall, Renew, Usage
+from palserver.model.seats import SeatRecord
 from palserver.serving.growing_ttl import GrowingTtl
 from palserver.web import crowd
+from tests.palserver.licensing.master import DAY_S, Master
 from tests.palserver.virtual_site import Site
 
 CAMPUS_S = 15_000 * 0.004
@@ -99,11 +103,35 @@ def test_a_ttl_that_a_client_asked_for_is_not_exceeded_also_after_a_restart(site
     assert "_ttl" not in str(site.body)
 
 
+def test_a_short_ttl_without_a_note_of_who_asked_for_it_stays(site):
+    """Such a record is what 0.3.0 stores for a client with its own ttl."""
+    site.stop()
+    site.settings = replace(site.settings, ttl=30.0)
+    site.start().take("a")
+    site.stop()
+    site.settings = replace(site.settings, ttl=None)
+    grow(site.start())
+    assert renewed_for(site, "a") == [30]
+
+
+def test_a_repeated_renewal_does_not_hear_it_before_it_is_stored(site):
+    site.take("a")
+    grow(site)
+
+    async def renew_twice():
+        answers = [site.node.call(ClientCall(request=Renew(ids=("a",)))) for _ in range(2)]
+        assert not any(each.done() for each in answers)
+        return [(await each).body["results"]["a"]["ttl_s"] for each in answers]
+
+    assert site.run(renew_twice()) == [360, 360]
+
+
 def test_a_loan_is_not_kept_for_longer(site):
     grow(site)
     assert site.take("loan", for_s=3600.0) == 201
     assert renewed_for(site, "loan") == [None]
-    site.wait(3600 + 130)
+    site.stop()
+    site.start().wait(3600 + 130)
     assert site.in_use() == 0
 
 
@@ -128,6 +156,34 @@ def test_many_leases_of_one_client_follow_in_several_writes(site):
     grow(site)
     assert renewed_for(site, *ids).count(360) == LENGTHENED_AT_ONCE
     assert set(renewed_for(site, *ids)) == {360}
+
+
+def test_leases_with_many_seats_follow_in_several_writes(site, monkeypatch):
+    monkeypatch.setattr(longer_ttl, "SEATS_LIMIT", 5)
+    for each in "ab":
+        site.take(each, count=5)
+    grow(site)
+    assert renewed_for(site, "a", "b") == [360, 120]
+    assert renewed_for(site, "a", "b") == [360, 360]
+
+
+def test_a_lease_that_has_outlived_its_license_ends_instead():
+    master = Master("FEATURE A acme 1.0 1-jan-2030 1", ttl_s=9 * DAY_S, grace_s=60.0)
+    assert master.take("a") == 201
+    master.wait(5 * DAY_S)
+    assert master.table.holding("a")
+    master.service.state.grown_ttl_s = 10 * DAY_S
+    decision = master.service.serve(Renew(ids=("a",)), waited_s=0.0, now=master.now)
+    assert [each.grant for each in decision.records if isinstance(each, SeatRecord)] == [None]
+
+
+def test_it_waits_while_the_store_is_behind(site, monkeypatch):
+    site.take("a")
+    grow(site)
+    with monkeypatch.context() as patch:
+        patch.setattr("palserver.licensing.renewals.BACKLOG_LIMIT", 0)
+        assert renewed_for(site, "a") == [120]
+    assert renewed_for(site, "a") == [360]
 
 
 def test_handshakes_are_measured_only_for_many_desktops_with_tls(monkeypatch):

@@ -4,6 +4,7 @@ from dataclasses import fields, replace
 from pathlib import Path
 
 import pytest
+import trustme
 
 from palclient import ConfigError
 from palserver import cli
@@ -165,6 +166,16 @@ def test_a_change_without_a_reread_is_warned_of_after_a_moment(site, ini, change
     assert "would be after a restart" in look(site, GRACE_S)
     site.run(site.admin.reread())
     assert look(site, GRACE_S) == ""
+
+
+@pytest.mark.parametrize("preview", [True, False])
+def test_a_reread_says_that_the_restart_with_tls_would_lock_clients_out(site, ini, preview):
+    certificate = trustme.CA().issue_cert("127.0.0.1")
+    certificate.private_key_and_cert_chain_pem.write_to_path(ini.with_name("tls.pem"))
+    for allows, is_warned in ("no", True), ("yes", False):
+        write(ini, "tls-cert = tls.pem", f"allow-plain = {allows}")
+        said = " ".join(site.run(site.admin.reread(preview=preview))["warnings"])
+        assert ("clients without TLS cannot connect" in said) == is_warned
 
 
 def test_warn_days_sets_the_notice(site, ini):

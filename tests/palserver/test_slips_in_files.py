@@ -98,3 +98,9 @@ def test_check_warns_of_allow_plain_without_a_certificate(check):
     assert "TLS is off" not in check()[1]
     code, told = check("--allow-plain")
     assert (code, "Warning: --allow-plain is set, but TLS is off" in told) == (0, True)
+
+
+def test_check_warns_of_access_keys_without_tls_unless_a_proxy_provides_it(check, tmp_path):
+    (keys := tmp_path / "keys").write_text(f"{KEY}\n")
+    assert "travel without TLS" in check("--access-keys", keys)[1]
+    assert "without TLS" not in check("--access-keys", keys, "--trusted-proxy", "192.0.2.7")[1]

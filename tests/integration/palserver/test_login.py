@@ -9,9 +9,10 @@ from urllib.parse import urlencode
 
 import pytest
 import trustme
+from starlette.requests import Request
 
 from palserver import clock
-from palserver.console.login import DIRECT, Throttle
+from palserver.console.login import DIRECT, Throttle, is_direct
 from tests.children import LIMIT_S
 from tests.console import PASSWORD, Visitor, hidden, set_password, words
 from tests.servers import HOST
@@ -96,6 +97,15 @@ def test_without_tls_only_a_direct_visitor_logs_in(server, admin):
     assert Visitor(server, Host=f"[::1]:{server.port}").log_in().status == 303
     proxied = Visitor(server, Host="lic.example", X_Forwarded_Proto="https").log_in()
     assert "Secure" in proxied.headers["set-cookie"]
+
+
+@pytest.mark.parametrize(
+    "address, is_local",
+    [("127.0.0.1", True), ("::1", True), ("192.0.2.7", False), ("::ffff:192.0.2.7", False)],
+)
+def test_another_machine_is_not_direct_though_it_asks_for_localhost(address, is_local):
+    scope = {"type": "http", "client": (address, 50000), "headers": [(b"host", b"localhost")]}
+    assert is_direct(Request(scope)) == is_local
 
 
 @pytest.mark.usefixtures("admin")
