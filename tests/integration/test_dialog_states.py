@@ -2,6 +2,8 @@
 # ruff: noqa: F811 - fixtures
 
 import sys
+import threading
+from functools import wraps
 
 import pytest
 
@@ -17,7 +19,7 @@ from palclient import (
 from palclient.dialog import states
 from palclient.dialog.states import QUIET_S, Acquisition, Action, State
 from palclient.issuing import Feature, PublisherKey
-from tests.children import wait_until
+from tests.children import LIMIT_S, wait_until
 from tests.dialogs import begin, environ, finish, reach, server, set_site, sign  # noqa: F401
 from tests.servers import new_id
 
@@ -188,6 +190,32 @@ def test_giving_up_at_any_moment_leaks_no_seat_and_leaves_other_leases(server):
             assert server.pool()["in_use"] == 1
         wait_until(lambda: server.pool()["in_use"] == server.pool()["queued"] == 0, "the returns")
         assert other.valid
+
+
+def test_a_seat_that_arrives_after_cancel_is_returned(server, monkeypatch):
+    leases, cancelled = [], threading.Event()
+
+    @wraps(checkout)
+    def check_out_slowly(**arguments):
+        # The test keeps the lease, since a dropped one would be returned anyway.
+        leases.append(checkout(**arguments))
+        cancelled.wait(LIMIT_S)
+        return leases[0]
+
+    monkeypatch.setattr("palclient.dialog.work.checkout", check_out_slowly)
+    with Acquisition("F", None, {"servers": server.start().servername}) as dialog:
+        wait_until(lambda: leases, "the grant")
+        dialog.press(Action.CANCEL)
+        assert dialog.take_lease() is None
+    cancelled.set()
+    wait_until(lambda: server.pool()["in_use"] == 0, "the return")
+
+
+def test_after_cancel_the_place_in_the_queue_is_given_up(server):
+    server.start().take()
+    with Acquisition("F", None, {"servers": server.servername}) as dialog:
+        dialog.press(reach(dialog, State.QUEUED, "number 1 of 1").cancel)
+    wait_until(lambda: server.pool()["queued"] == 0, "the queue is empty")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="would borrow into the user's own folder")

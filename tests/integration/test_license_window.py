@@ -18,6 +18,7 @@ from palclient import (
     find_servername,
     seat,
 )
+from palclient.client.first_and_last_use import FirstAndLastUse
 from palclient.dialog import states
 from palclient.dialog.page import choose_problem_color
 from palclient.dialog.standing import format_end, list_loan_ends
@@ -179,6 +180,7 @@ def test_a_shop_that_hangs_is_asked_once_and_given_up(begin, trial, monkeypatch)
     dialog.press(Action.ACTIVATE, "key")
     wait_until(lambda: calls, "the call")
     dialog.press(Action.ACTIVATE, "key")
+    dialog.press(Action.USE_SERVER)
     assert reach(dialog, State.LEASE, "Asking your supplier").is_busy
     now[0] += states.ACTIVATION_S
     assert not reach(dialog, State.LEASE, "could not be reached").is_busy
@@ -279,6 +281,30 @@ def test_a_chosen_file_keeps_the_license_of_the_other_computer(
     assert other in local_license.path.read_text()
 
 
+def test_a_license_for_an_older_version_is_refused(begin, sell, local_license):
+    dialog = begin(version="2.0", **local_license.arguments)
+    dialog.press(Action.PASTE, sell(version="1.0"))
+    assert "older versions" in reach(dialog, State.NO_LICENSE, "older versions").problem
+    assert not local_license.path.exists()
+
+
+def test_after_the_trial_the_user_reads_why_the_bought_license_fails(begin, trial, local_license):
+    checkout("F", **trial).checkin()
+    local_license.move_clock(days=31)
+    local_license.write("F", other_machine=True)
+    page = reach(begin("F", SKETCH, **trial), State.NO_LICENSE, "for another computer")
+    assert "trial" not in page.heading + page.text
+
+
+def test_a_file_that_an_editor_saved_as_rich_text_is_named(begin, sell, local_license, tmp_path):
+    (path := tmp_path / "saved.lic").write_text(
+        "{\\rtf1\\ansi " + sell().replace("\n", "\\par\n") + "}"
+    )
+    dialog = begin(**local_license.arguments)
+    dialog.press(Action.CHOOSE_FILE, str(path))
+    assert "RTF" in reach(dialog, State.NO_LICENSE, "RTF").problem
+
+
 def test_a_weak_id_is_warned_of(begin, local_license, monkeypatch):
     monkeypatch.setattr("palclient.licenses.computer.explain_weak_id", lambda: "")
     assert reach(begin(**local_license.arguments), State.NO_LICENSE, computer_id()).note == ""
@@ -310,6 +336,28 @@ def test_the_reminder_comes_in_the_last_days_once_a_day(begin, trial, local_lice
     assert is_reminded(SKETCH)
 
 
+def test_a_reminder_that_cannot_be_noted_is_left_out(begin, local_license, monkeypatch):
+    def fail(*_):
+        raise ConfigError("The disk is full.")
+
+    monkeypatch.setattr(FirstAndLastUse, "note", fail)
+    local_license.write("F", expires=day(3))
+    finish(begin("F", SKETCH, **local_license.arguments)).checkin()
+
+
+def test_no_reminder_follows_the_entry_of_a_short_license(begin, sell, local_license):
+    dialog = begin("F", SKETCH, **local_license.arguments)
+    reach(dialog, State.NO_LICENSE)
+    dialog.press(Action.PASTE, sell(expires=day(3)))
+    finish(dialog).checkin()
+
+
+def test_a_seat_whose_license_ends_soon_brings_no_reminder(begin, server, local_license):
+    sign(server, local_license, Feature("F", seats=1, expires=day(3)))
+    dialog = begin("F", SKETCH, servers=server.servername, **local_license.arguments)
+    finish(dialog).checkin()
+
+
 @pytest.mark.parametrize("is_shipped", [True, False])
 def test_a_user_whose_site_has_the_feature_is_never_told_to_buy(
     begin, server, local_license, tmp_path, is_shipped
@@ -327,6 +375,29 @@ def test_a_user_whose_site_has_the_feature_is_never_told_to_buy(
     page = reach(begin("F", SKETCH, **local_license.arguments), State.QUEUED, "pc7")
     assert_no_sale(page)
     assert "All licenses for Sketch" in page.text
+
+
+@pytest.mark.parametrize("served", ["2.0", "1.0"])
+def test_during_a_trial_the_site_is_asked_for_the_version(
+    begin, server, local_license, tmp_path, served
+):
+    sign(server, local_license, Feature("F", seats=1, version=served))
+    set_site(tmp_path, server.servername)
+    local_license.write_trial("F", version="2.0")
+    lease = checkout("F", version="2.0", **local_license.arguments)
+    words = "from your license server" if served == "2.0" else "buy Sketch"
+    page = reach(begin(lease, SKETCH), State.LEASE, words)
+    assert (page.purchase is None) == (served == "2.0")
+
+
+def test_a_license_that_ends_while_the_site_is_down_sends_nobody_to_buy(
+    begin, server, local_license, tmp_path
+):
+    set_site(tmp_path, server.servername)
+    local_license.write("F", expires=day(3))
+    dialog = begin(checkout("F", **local_license.arguments), SKETCH)
+    local_license.move_clock(days=31)
+    assert_no_sale(reach(dialog, State.LEASE, "Sketch has no license"))
 
 
 def test_a_site_without_the_feature_does_not_hinder_a_sale(
@@ -401,6 +472,13 @@ def test_only_a_server_that_serves_replaces_the_present_one(begin, server, tmp_p
         wait_until(lambda: server.pool()["in_use"] == 0, "the old seat is returned")
         assert (lease.valid, new.pool()["in_use"]) == (True, 1)
         lease.checkin()
+
+
+def test_a_silent_server_is_not_saved_because_the_trial_serves(begin, server, trial, tmp_path):
+    name_server(dialog := begin(timeout=0, **trial), server.servername)
+    with finish(dialog) as lease:
+        assert lease.is_trial
+    assert not (tmp_path / "user").exists()
 
 
 def test_a_full_pool_is_saved_and_the_trial_goes_on(begin, server, trial, local_license):

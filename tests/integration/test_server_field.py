@@ -77,15 +77,26 @@ def test_an_unknown_certificate_is_named_and_not_the_network(begin, server, cert
     assert not (tmp_path / "user").exists()
 
 
-@pytest.mark.parametrize("by", ["address", "file"])
+@pytest.mark.parametrize("by", ["address", "file", "lines"])
 def test_tls_is_never_turned_off(begin, server, tmp_path, by):
     text = f"https://127.0.0.1:{server.start().port}"
     if by == "file":
         set_site(tmp_path, "1@127.0.0.1", "TLS=yes")
         text = server.servername
+    elif by == "lines":
+        text = f"SERVERNAME={server.servername}\nTLS=yes"
     reach(connect(begin(timeout=0), text), State.REFUSED, NO_TLS)
     assert server.pool()["in_use"] == 0
     assert not (tmp_path / "user").exists()
+
+
+def test_tls_stays_required_while_the_server_is_down(begin, server):
+    dialog = connect(begin(timeout=0), f"https://127.0.0.1:{server.port}")
+    reach(dialog, State.NO_ANSWER)
+    server.start()
+    dialog.press(Action.RETRY)
+    reach(dialog, State.REFUSED, NO_TLS)
+    assert server.pool()["in_use"] == 0
 
 
 def test_a_plain_server_is_refused_with_the_file_that_has_saved_tls(
