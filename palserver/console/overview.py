@@ -26,8 +26,11 @@ from palserver.model.requests import Usage
 from palserver.model.roles import Role
 from palserver.serving.node import Node
 
-TILES_SHOWN = 60
-"""Features in the summary: what fits on the first screen."""
+TILES_SHOWN = 200
+"""Features in the summary: what fits on the first screen of a desktop, in small tiles."""
+
+LARGE_TILES = 60
+"""With more features than this, the tiles are small, and the fullest come first."""
 
 FEATURES_SHOWN = 100
 ROWS_SHOWN = 100
@@ -69,7 +72,7 @@ class Overview:
             features = list(_features(request, await self._holders.read()))
         if request.token or (may_see and is_served):
             licenses = _licenses(node, is_admin=bool(request.token))
-        if len(features) > TILES_SHOWN:
+        if len(features) > LARGE_TILES:
             features.sort(key=_urgency, reverse=True)
         tiles = features if request.field("all") else features[:TILES_SHOWN]
         detailed = [each for each in features if each["found"] or each["reserved"]]
@@ -87,6 +90,7 @@ class Overview:
             features=shown,
             more_features=len(detailed) - len(shown),
             tiles=tiles if len(features) > 1 else [],
+            has_small_tiles=len(features) > LARGE_TILES,
             feature_count=len(features),
             full_count=sum(each["in_use"] >= each["total"] > 0 for each in features),
             rows=max(FEWEST_ROWS, ROWS_SHOWN // max(1, sum(bool(f["found"]) for f in shown))),

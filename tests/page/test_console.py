@@ -180,6 +180,16 @@ def test_a_glance_is_enough_at_a_large_site(page, server):
             page.screenshot(path=ROOT / "build" / "pictures" / f"large-{width}.png")
 
 
+def test_a_suite_of_many_features_is_on_the_first_screen(page, server):
+    server.write_license(**{f"SOLVER_{number}": "permanent 25" for number in range(130)})
+    server.start(is_quiet=True).take(feature="SOLVER_70", count=25)
+    visit(page, server, "/")
+    tiles = page.get_by_role("list", name="Features")
+    assert tiles.get_by_role("link").count() == 130
+    box = tiles.bounding_box()
+    assert box["y"] + box["height"] < page.viewport_size["height"]
+
+
 def test_a_link_from_another_site_keeps_the_login(page, server):
     """The consoles of a triad link to each other, and their hosts may be different sites."""
     set_password(server)

@@ -224,7 +224,7 @@ def test_of_thousands_of_features_the_fullest_come_first(server):
     server.take(feature="F1999", count=2)
     page = Visitor(server).read()
     assert re.search("2,000 features, 1 of them full.* F1999 2 of 2 F7 1 of 2 F0 0 of 2", page)
-    assert "F1998 0 of 2" not in page
+    assert ("F198 0 of 2" in page, "F1998 0 of 2" in page) == (True, False)
     assert "F1998 0 of 2" in Visitor(server).read(all=1)
 
 
