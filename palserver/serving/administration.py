@@ -232,7 +232,10 @@ def _similar(holders: Iterable[Mapping[str, Any]], user: str, host: str | None) 
 
 
 def _list_settings(plan: Plan) -> list[str]:
-    return [f"The setting {key}: {change}." for key, change in plan.changes.items()]
+    changes = [f"The setting {key}: {change}." for key, change in plan.changes.items()]
+    if "access-keys" in plan.changes and not plan.reread.access_keys:
+        changes.append("Access keys: none, so everybody who reaches the server gets seats.")
+    return changes
 
 
 def describe_files(

@@ -16,7 +16,7 @@ from palserver.site.changes import Served, all_held, compare, list_shrunk
 from palserver.site.fingerprint import fingerprint
 from palserver.site.license_memory import note_served
 from palserver.site.loaded_files import Files, public_cause, refusal_alerts
-from palserver.site.machine import find_place, place_of
+from palserver.site.machine import find_addresses, find_place, place_of
 from palserver.site.options_memory import OptionsMemory
 from palserver.site.reread_plan import Plan, Read, make_plan
 from palserver.site.settings import without_folders
@@ -49,6 +49,7 @@ class DiskWatch:
         self._seen: object = None
         self._retry_at = NEVER
         self._etcd_member = node.files.etcd_member
+        self._listen_fault = ""
         self._unread = ""
         self._unread_since = NEVER
         self._alerts: list[Alert] = []
@@ -96,6 +97,7 @@ class DiskWatch:
             self.plan, self.found = await asyncio.to_thread(self._load, self._read)
             files = self.plan.reread
             _check_place(node.files, files)
+            self._listen_fault = await asyncio.to_thread(self._try_next_address, self.plan)
         except PalError as error:
             self._publish([_unfit(public_cause(error, self.plan.restart.settings))])
             raise
@@ -143,6 +145,25 @@ class DiskWatch:
             what = f"The files cannot be read: {type(error).__name__}."
             raise ConfigError(what, advice="See the server's log.") from error
 
+    def _try_next_address(self, plan: Plan) -> str:
+        """Return why the next start could not listen on the host of a changed SERVER line. Blocks.
+
+        Releases accept such a line in a reread. A wrong ``listen`` in the settings file raises
+        ConfigError instead. No port is tried, since a `check` may be trying it at this moment.
+        """
+        settings = plan.restart.settings
+        try:
+            host, _ = find_place(plan.restart.server, settings.listen)
+            if host != self._place[0]:
+                find_addresses(host)
+        except ConfigError as error:
+            if settings.config and settings.listen and "listen" in plan.waiting:
+                raise ConfigError(
+                    error.message, advice=f"Correct the setting listen in {settings.config}."
+                ) from error
+            return f"The next start would fail. {error.message} {error.advice}"
+        return ""
+
     def _list_notes(self, plan: Plan) -> list[Alert]:
         return [*self._check_next_start(plan), *self._memory.alerts(plan.reread)]
 
@@ -151,7 +172,9 @@ class DiskWatch:
         files = plan.restart
         settings = plan.restart.settings
         texts = []
-        if (place := find_place(files.server, self._node.settings.listen)) != self._place:
+        if self._listen_fault and plan is self.plan:
+            texts.append(self._listen_fault)
+        elif (place := find_place(files.server, self._node.settings.listen)) != self._place:
             texts.append(
                 f"The new host or port of the SERVER line, {place[1] or ''}@{place[0]}, applies"
                 " after a restart. Change the clients' SERVERNAME then, or write the old one back."
