@@ -12,21 +12,27 @@ from itertools import chain
 from math import inf
 
 from palclient.licenses.versions import version_key
-from palserver.licensing.borrowing import below_lowwater, may_take_over
+from palserver.licensing.borrowing import below_lowwater, is_same_user_and_host, may_take_over
 from palserver.licensing.eligibility import describe_fitting, eligible_seats, licensed_spans
 from palserver.licensing.free_seats import FreeSeats, Offer
 from palserver.licensing.option_rules import OptionRules
 from palserver.licensing.queue import QUEUED_PREFIX, WaitQueue
 from palserver.licensing.seat_choice import Move, SeatChoice, shortfall_s
 from palserver.licensing.seat_counts import SeatCounts
-from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, group_name
+from palserver.licensing.sharing import (
+    SUITE_PREFIX,
+    Groups,
+    feature_of,
+    group_name,
+    loan_group_name,
+)
 from palserver.model import timing
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import Span, count_seats, has_rivals, lines_at
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import Outcome, problem
 from palserver.model.requests import Checkout
-from palserver.model.seats import SeatRecord, Table, grant_of
+from palserver.model.seats import Grant, SeatRecord, Table, grant_of
 
 
 @fast_dataclass
@@ -38,6 +44,8 @@ class Allocation:
         group: Its group (DUP_GROUP), or empty.
         owner: The first seat that this group holds already.
         moves: The holders who leave some of these seats for others.
+        followers: The checkouts that shared these seats with the one that it replaces. They become
+            its guests.
     """
 
     request: Checkout
@@ -45,6 +53,7 @@ class Allocation:
     group: str = ""
     owner: SeatRecord | None = None
     moves: Sequence[Move] = ()
+    followers: Sequence[SeatRecord] = ()
 
 
 @fast_dataclass
@@ -122,11 +131,10 @@ class Allocator:
     ) -> Allocation | Outcome | None:
         """Keep the held seats that fit the request, and exchange the others for free ones."""
         feature = request.feature
-        if not held or held[0].feature != feature:
+        if not held or feature_of(held[0]) != feature:
             return None
         grant = grant_of(held[0])
-        # The other members of a group go on using a shared seat, so it cannot be taken along.
-        if not may_take_over(request, grant) or self.groups.is_shared(held[0]):
+        if not may_take_over(request, grant):
             return None
         licensed = self._licensed(feature)
         # The license has shrunk below its use. No seat is granted anew until the two fit again.
@@ -140,6 +148,8 @@ class Allocator:
             refused = self._refuse_by_counts(replace(request, count=0), self.counts, licensed)
             if refused := refused or self._below_lowwater(replace(request, count=lent), licensed):
                 return refused
+        if self.groups.is_shared(held[0]):
+            return self._convert_shared(request, spans, grant)
         if request.for_s:
             # An extension needs seats that may be borrowed until the end of the earlier loan.
             request = replace(request, for_s=max(request.for_s, grant.borrowed_until - self.wall_s))
@@ -155,6 +165,28 @@ class Allocator:
         may_share = request.may_share and not request.for_s
         group = self._new_group(request, spans, found[0]) if may_share else ""
         return Allocation(request=request, indexes=found[0], moves=found[1], group=group)
+
+    def _convert_shared(
+        self, request: Checkout, spans: list[Span], replaced: Grant
+    ) -> Allocation | None:
+        """Take over all seats of a group, whose other members go on using them.
+
+        They must be of the same user and host: a borrowed seat is on one computer only.
+        """
+        owner = self.groups.owner(replaced.group)
+        followers = self.groups.others(replaced)
+        if owner is None or grant_of(owner).count != request.count:
+            return None
+        for other in map(grant_of, followers):
+            if other.borrowed_until or not is_same_user_and_host(request, other):
+                return None
+        indexes = sorted(seat.index for seat in self.table.seats_of(grant_of(owner).id))
+        if not all(any(index in span.seats for span in spans) for index in indexes):
+            return None
+        may_share = request.may_share and not request.for_s
+        group = self._new_group(request, spans, indexes) if may_share else ""
+        group = group or loan_group_name(request.id)
+        return Allocation(request=request, indexes=indexes, group=group, followers=followers)
 
     def _list_parts(
         self, request: Checkout, suite: str, spans: list[Span]
@@ -259,6 +291,7 @@ class Allocator:
         return SeatChoice(
             table=self.table,
             groups=self.groups,
+            lines=self.config.lines,
             feature=request.feature,
             holder=request.holder,
             licensed=licensed,

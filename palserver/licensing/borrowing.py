@@ -95,7 +95,12 @@ def may_take_over(request: Checkout, held: Grant) -> bool:
         return bool(request.for_s) and (held.count, held.holder) == (request.count, request.holder)
     # A loan outlasts the process that asked for it, and its lease may need only some of its seats.
     is_enough = held.count == request.count if request.for_s else held.count >= request.count
-    return is_enough and all(held.holder.get(n) == request.holder.get(n) for n in ("user", "host"))
+    return is_enough and is_same_user_and_host(request, held)
+
+
+def is_same_user_and_host(request: Checkout, held: Grant) -> bool:
+    """Whether a request comes from the user and the computer that hold a checkout."""
+    return all(held.holder.get(name) == request.holder.get(name) for name in ("user", "host"))
 
 
 def below_lowwater(

@@ -79,7 +79,7 @@ class Checkouts:
         body = grant_body(state, request, records[0], line, waited_s=waited_s, now=now)
         if replaced:
             reason = NOW_BORROWED if request.for_s else NOW_A_LEASE
-            freed, ended = state.release((replaced,), now, reason=reason)
+            freed, ended = state.release((replaced,), now, reason=reason, is_replaced=True)
             # A seat that passes to the new checkout must not get a second record that frees it.
             kept = {(seat.feature, seat.index) for seat in records}
             seats = [each for each in freed if isinstance(each, SeatRecord)]

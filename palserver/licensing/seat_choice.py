@@ -15,9 +15,16 @@ from dataclasses import replace
 from itertools import chain, islice
 
 from palclient.licenses.versions import version_key
-from palserver.licensing.sharing import SUITE_PREFIX, Groups, group_name
+from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, group_name
 from palserver.model.fast_dataclass import fast_dataclass
-from palserver.model.license_lines import LicensedLine, Span, covers, has_rivals, largest_order
+from palserver.model.license_lines import (
+    LicensedLine,
+    Span,
+    covers,
+    has_rivals,
+    largest_order,
+    lines_at,
+)
 from palserver.model.requests import Checkout
 from palserver.model.seats import Grant, SeatRecord, Table, grant_of
 
@@ -75,6 +82,7 @@ class SeatChoice:
     """Picks the seats of one checkout in one pool.
 
     Attributes:
+        lines: The license lines of all pools.
         holder: Who asks for the checkout.
         licensed: All seats that are valid now.
         fitting: The seats that the checkout may take, in the order of use.
@@ -84,6 +92,7 @@ class SeatChoice:
 
     table: Table
     groups: Groups
+    lines: Mapping[str, Sequence[LicensedLine]]
     feature: str
     holder: Mapping[str, object]
     licensed: Sequence[Span]
@@ -219,7 +228,7 @@ class SeatChoice:
     ) -> Iterator[SeatRecord]:
         """Yield the held seats of ``spans`` whose holders may move to the line ``to``."""
         for line, seats in spans:
-            if to.sort > line.sort or to.vendor_string != line.vendor_string or to.suite:
+            if to.sort > line.sort or to.vendor_string != line.vendor_string:
                 continue
             for index in self.table.taken(self.feature, seats.start):
                 if index >= seats.stop:
@@ -231,41 +240,66 @@ class SeatChoice:
     def _may_move(
         self, seat: SeatRecord, line: LicensedLine, to: LicensedLine, left: Collection[int]
     ) -> bool:
-        """Whether the line ``to`` can serve a holder: its version, its loan and its group.
+        """Whether the line ``to`` can serve a holder: its version, suite, loan and group.
 
-        The line must not end earlier, except for a lease among rival orders. A suite and its
-        components are never moved.
+        The line must not end earlier, except for a lease among rival orders. Only among those do
+        the seats of a suite and of its components move.
         """
         grant = grant_of(seat)
-        if not covers(to, grant.version) or (grant.borrowed_until and not to.borrow_s):
+        if not self._serves(to, grant) or (grant.borrowed_until and not to.borrow_s):
             return False
-        if grant.id.startswith(SUITE_PREFIX) or self.table.holding(SUITE_PREFIX + grant.id):
+        of_suite = self.table.holding(SUITE_PREFIX + grant.id)
+        if to.suite != (feature_of(of_suite) if of_suite else ""):
             return False
         is_among_rivals = bool(line.rivalry or to.rivalry)
-        if grant.group and grant.group != group_name(self.feature, to, grant.holder):
-            return is_among_rivals and self._may_move_group(grant, line, to, left)
-        # The winner is used first and ends last. If its holders could not move to a line that
-        # ends earlier, users of an old version would keep the users of an upgrade out.
-        if is_among_rivals and not grant.borrowed_until:
-            return True
+        if (of_suite or grant.id.startswith(SUITE_PREFIX)) and not is_among_rivals:
+            return False
+        # A checkout that joins a group takes over its seats, so it must not get them a second time.
+        joined = (self.groups.name_for(self.feature, e.line, self.holder) for e in self.fitting)
+        if grant.group and grant.group in joined:
+            return False
+        for guest in self.groups.guests(grant.group):
+            if to.shared_by != line.shared_by or not self._serves(to, grant_of(guest)):
+                return False
+        if not grant.borrowed_until:
+            if grant.group and grant.group != group_name(self.feature, to, grant.holder):
+                return is_among_rivals and self._may_move_group(grant, to, left)
+            # The winner is used first and ends last. If its holders could not move to a line that
+            # ends earlier, users of an old version would keep the users of an upgrade out.
+            if is_among_rivals:
+                return True
         return to.until_s >= min(grant.borrowed_until or grant.license_ends, line.until_s)
 
-    def _may_move_group(
-        self, owner: Grant, line: LicensedLine, to: LicensedLine, left: Collection[int]
-    ) -> bool:
-        """Whether the checkouts that share one seat can become a group of another line.
+    def _serves(self, line: LicensedLine, grant: Grant) -> bool:
+        """Whether a line covers a checkout; for the seat of a suite, the component in use."""
+        if not grant.id.startswith(SUITE_PREFIX):
+            return covers(line, grant.version)
+        component = self.table.holding(grant.id.removeprefix(SUITE_PREFIX))
+        return component is not None and any(
+            each.source == line.source and covers(each, grant_of(component).version)
+            for each in self.lines.get(feature_of(component), ())
+        )
+
+    def _may_move_group(self, owner: Grant, to: LicensedLine, left: Collection[int]) -> bool:
+        """Whether the checkouts that share seats can become a group of another line.
 
         A group has one owner. So its new name must not be that of an existing group, of the new
         checkout, or of another holder who moves.
         """
         held = self.groups.owner(owner.group)
-        if not held or held.grant != owner or owner.count > 1 or to.shared_by != line.shared_by:
+        if not held or held.grant != owner:
             return False
+        if owner.count > 1:
+            # The name admits checkouts up to the version of ``to``, which all seats must cover.
+            indexes = sorted(seat.index for seat in self.table.seats_of(owner.id))
+            lines = lines_at(self.licensed, indexes)
+            if not all(e.shared_by == to.shared_by and covers(e, to.version) for e in lines):
+                return False
         name = self.groups.name_for(self.feature, to, owner.holder)
         moving = (self.table.seat(self.feature, index) for index in left)
-        holders = [self.holder, *(seat.grant.holder for seat in moving if seat and seat.grant)]
-        return (
+        others = (seat.grant for seat in moving if seat and seat.grant and seat.grant != owner)
+        holders = [self.holder, *(grant.holder for grant in others)]
+        return not name or (
             self.groups.owner(name) is None
             and all(group_name(self.feature, to, holder) != name for holder in holders)
-            and all(covers(to, grant_of(seat).version) for seat in self.groups.guests(owner.group))
         )

@@ -4,6 +4,9 @@ The largest checkout, the *owner*, holds the seats. Each other one, a *guest*, h
 pool beside the real one. All carry the name of their group, so the next master finds them in the
 table. When the owner leaves, its seats pass to the largest guest in the same write. So they are
 never free while a guest uses them.
+
+A loan owns a group only if it has taken over the seat that its user's other programs were sharing.
+That group has a name of its own (`loan_group_name`), so no further checkout joins it.
 """
 
 from __future__ import annotations
@@ -30,6 +33,11 @@ def group_name(feature: str, line: LicensedLine, holder: Mapping[str, object]) -
         display = full_display(str(holder.get("display", "")), str(holder.get("host", "")))
         holder = {**holder, "display": display}
     return _digest(feature, line, holder)
+
+
+def loan_group_name(loan_id: str) -> str:
+    """Return the name of the group that stays on the seats of a loan."""
+    return sha256(loan_id.encode()).hexdigest()[:GROUP_DIGITS]
 
 
 def _digest(feature: str, line: LicensedLine, holder: Mapping[str, object]) -> str:
@@ -70,6 +78,11 @@ class Groups:
         """Return the records of the checkouts that use the seats of this group's owner."""
         ids = (each for ids in self._guests.get(group, {}).values() for each in ids)
         return [seat for each in ids if (seat := self._table.holding(each))]
+
+    def others(self, grant: Grant) -> list[SeatRecord]:
+        """Return a record of each other checkout that uses the same seats as this one."""
+        members = [self.owner(grant.group), *self.guests(grant.group)]
+        return [seat for seat in members if seat and grant_of(seat).id != grant.id]
 
     def name_for(self, feature: str, line: LicensedLine, holder: Mapping[str, object]) -> str:
         """Return `group_name`, or the name that release 0.2 gave to the same holder's seats."""

@@ -166,12 +166,12 @@ class TermState:
     # --- freeing seats ----------------------------------------------------------------------------
 
     def release(
-        self, ids: Collection[str], now: float, *, reason: str = ""
+        self, ids: Collection[str], now: float, *, reason: str = "", is_replaced: bool = False
     ) -> tuple[list[Record], list[UsageEvent]]:
         """End these checkouts. Without a ``reason`` they were returned, so seats may linger."""
         if not ids:
             return [], []
-        seats, usage = self.planner(now).released(ids, reason)
+        seats, usage = self.planner(now).released(ids, reason, is_replaced=is_replaced)
         for checkout_id in ids:
             self.ends.drop(checkout_id)
         for seat in seats:

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 from operator import attrgetter
 
+from palclient.licenses.versions import version_key
 from palserver.licensing.allocation import Allocation
 from palserver.licensing.borrowing import borrowed_until
 from palserver.licensing.lingering import LINGER_PREFIX, lingering_grant
@@ -87,10 +89,19 @@ class WritePlanner:
             records += self._taken(allocation, grant)
             if allocation.moves:
                 records += self._moved(allocation, notes_end=notes_end)
+            records += map(partial(self._followed, allocation.group), allocation.followers)
             seq = records[0].seq
-            seats = len(allocation.indexes)
+            # The seats of an owner that becomes a guest were in use already.
+            seats = len(allocation.indexes) if all(map(is_guest, allocation.followers)) else 0
             usage.append(seat_event("OUT", request.feature, grant, seq=seq, seats=seats))
         return records, usage, line
+
+    def _followed(self, group: str, seat: SeatRecord) -> SeatRecord:
+        """Return the record that makes a member of a group a guest of the seats' new owner."""
+        grant = _regroup(grant_of(seat), group, grant_of(seat).license_ends)
+        if is_guest(seat):
+            return replace(seat, version=self.version, grant=grant)
+        return self.groups.guest_record(grant, seat.feature, self.version, seat.seq)
 
     def _moved(self, allocation: Allocation, *, notes_end: bool) -> list[SeatRecord]:
         """Return the records of the holders who make way.
@@ -102,7 +113,10 @@ class WritePlanner:
         moves = allocation.moves
         spans = all_spans(self.config.lines.get(feature, ()))
         grants: dict[str, Grant] = {}
-        for seat, index in moves:
+        # Lower versions come last: a group whose seats go to several lines is named by the lowest.
+        for seat, index in sorted(
+            moves, key=lambda move: version_key(lines_at(spans, move[1:])[0].version), reverse=True
+        ):
             grant = seat.grant
             is_of_order = any(line.rivalry for line in lines_at(spans, sorted([seat.index, index])))
             if not (grant and is_of_order) or grant.borrowed_until:
@@ -112,8 +126,7 @@ class WritePlanner:
             for each in (grant, *map(grant_of, self.groups.guests(grant.group))):
                 known = grants.get(each.id, each)
                 ends = min(known.license_ends, line.until_s) if notes_end else NEVER
-                client = {k: v for k, v in each.client.items() if k not in {"_group", "_ends"}}
-                grants[each.id] = replace(each, holder_json=encode_holder(client, group, ends))
+                grants[each.id] = _regroup(each, group, ends)
         vacated = {(feature, seat.index) for seat, _ in moves}
         seats = (seat for name in grants for seat in self.table.seats_of(name))
         staying = [(e, e.index) for e in seats if (e.feature, e.index) not in vacated]
@@ -150,12 +163,13 @@ class WritePlanner:
         return borrowed_until(request, lines, self.rules, self.wall_s)
 
     def released(
-        self, ids: Iterable[str], reason: str
+        self, ids: Iterable[str], reason: str, *, is_replaced: bool = False
     ) -> tuple[list[SeatRecord], list[UsageEvent]]:
         """Return the records that end these checkouts, and what to log.
 
         Without a ``reason`` they were returned, and their seats may linger. Pass all ids of a write
-        at once: otherwise seats could pass to a guest that leaves in the same write.
+        at once: otherwise seats could pass to a guest that leaves in the same write. The seats of a
+        checkout that ``is_replaced`` pass to no guest, since its successor takes them.
         """
         leaving = {
             each: seat
@@ -167,7 +181,7 @@ class WritePlanner:
         usage = []
         for seat in leaving.values():
             grant = grant_of(seat)
-            handed = self.groups.handed_over(seat, leaving, self.version)
+            handed = () if is_replaced else self.groups.handed_over(seat, leaving, self.version)
             linger_s = self.rules.linger_s(seat.feature) if self.rules and not reason else 0.0
             after = lingering_grant(grant, linger_s) if linger_s else None
             # The seats that a guest inherits are not freed. The last record of ``handed`` is no
@@ -203,6 +217,11 @@ class WritePlanner:
 
     def _indexes(self, first: SeatRecord | None) -> list[int]:
         return [seat.index for seat in self.table.seats_of(grant_of(first).id)] if first else []
+
+
+def _regroup(grant: Grant, group: str, license_ends: float) -> Grant:
+    client = {k: v for k, v in grant.client.items() if k not in {"_group", "_ends"}}
+    return replace(grant, holder_json=encode_holder(client, group, license_ends))
 
 
 def _is_internal(grant: Grant) -> bool:

@@ -547,6 +547,20 @@ def test_windows_that_shared_a_seat_online_need_one_loan(pool):
     assert pool.seats()[1] == 1
 
 
+@pytest.mark.parametrize("borrower", [0, 1])
+def test_the_last_seat_becomes_a_loan_while_another_window_shares_it(pool, borrower):
+    pool = pool("UH")
+    windows = [pool.checkout(pool.program(pid=pid)) for pid in (1, 2)]
+    lease, other = windows[borrower], windows[1 - borrower]
+    for days in (1, 2):
+        lease.borrow(for_s=days * DAY_S, timeout=LIMIT_S)
+        assert (lease.is_borrowed, other.valid, pool.seats()) == (True, True, (1, 1))
+    lease.return_borrowed(timeout=LIMIT_S)
+    assert (lease.valid, pool.checkout(pool.program(pid=3)).valid) == (True, True)
+    assert (pool.seats(), pool.is_free()) == ((1, 0), False)
+    assert not any(isinstance(event, Lost) for event in pool.events)
+
+
 def test_a_loan_of_an_older_server_is_not_shared_and_the_error_says_so(pool):
     pool = pool("UH", V3)
     pool.checkout().borrow(for_s=DAY_S, timeout=LIMIT_S)

@@ -60,12 +60,60 @@ def test_a_seat_of_a_line_without_borrow_is_exchanged():
     assert convert(master, "second", "other", who="bob") == ("seats-taken", None)
 
 
-@pytest.mark.parametrize("held", ["owner", "guest"])
-def test_a_shared_seat_stays_with_its_group(held):
+@pytest.mark.parametrize("held, host", [("owner", "pc"), ("guest", "laptop")])
+def test_a_seat_that_another_computer_shares_stays_with_its_group(held, host):
     master = Master(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert (master.take("owner"), master.take("guest")) == (201, 201)
-    assert convert(master, held=held) == (201, None)
+    assert (master.take("owner"), master.take("guest", "ann@laptop")) == (201, 201)
+    assert convert(master, held=held, who=f"ann@{host}") == (201, None)
     assert (master.renew("owner", "guest"), master.in_use()) == (["owner", "guest"], {"A": 2})
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("end", ["return", "expiry", "lease"])
+@pytest.mark.parametrize("held", ["a", "b", "c"])
+def test_the_other_windows_go_on_with_a_seat_that_becomes_a_loan(held, end, restarts):
+    master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"), "MAX 1 A USER ann", ttl_s=2 * DAY_S)
+    assert [master.take(name) for name in "abc"] == [201] * 3
+    others = [name for name in "abc" if name != held]
+    assert convert(master, "first", held, for_s=60) == (201, held)
+    if restarts:
+        master.restart()
+    assert convert(master, "loan", "first", for_s=120) == (201, "first")
+    assert (master.renew(*"abc"), master.take("desk", "ann@desk")) == (others, "over-max")
+    if end == "return":
+        master.give("loan")
+    elif end == "expiry":
+        master.wait(DAY_S)
+        master.renew(*others)
+        master.wait(1.5 * DAY_S)
+    else:
+        assert (master.take("lease", replaces="loan"), master.body["replaced"]) == (201, "loan")
+        assert master.take("desk", "ann@desk") == 201
+        master.give("lease", "desk")
+    assert master.table.holding("loan") is None
+    for leaving in others:
+        assert (master.renew(leaving), master.take("bob", "bob")) == ([leaving], "seats-taken")
+        master.give(leaving)
+    assert master.in_use() == {"A": 0}
+    seats = [(each.word, each.details.get("seats", 1)) for each in master.usage]
+    assert sum(n * {"OUT": 1, "IN": -1}.get(word, 0) for word, n in seats) == 0
+
+
+def test_a_window_with_fewer_seats_than_its_group_does_not_take_them_along():
+    master = Master(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
+    assert (master.take("large", count=2), master.take("held")) == (201, 201)
+    assert convert(master) == ("seats-taken", None)
+
+
+def test_a_loan_keeps_the_seat_of_a_suite_that_a_second_component_shares():
+    package = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE SIGN=AB\n'
+    master = Master(package + TWO.replace(" A ", " S ").replace("SIGN", "DUP_GROUP=U SIGN"))
+    assert (master.take("b", feature="B"), master.take("held")) == (201, 201)
+    assert (convert(master), master.in_use()) == ((201, "held"), {"A": 1, "B": 1, "S": 1})
+    master.take("bob", "bob")
+    assert convert(master, "second", "b", feature="B") == ("seats-taken", None)
+    master.give("loan", "bob")
+    assert (master.renew("b"), master.in_use()) == (["b"], {"A": 0, "B": 1, "S": 1})
 
 
 def test_nobody_shares_a_seat_that_has_become_a_loan():

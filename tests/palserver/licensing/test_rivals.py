@@ -129,6 +129,43 @@ def test_a_shared_seat_does_not_make_way_for_its_own_user():
     assert master.take("c", "ann", version="2.0", count=2) == "seats-taken"
 
 
+@pytest.mark.parametrize("windows, granted", [("a", 201), ("ab", "seats-taken")])
+def test_a_single_window_makes_way_to_a_line_that_shares_no_seats(windows, granted):
+    master = Orders([DATED_10, SHARED[1]])
+    assert {master.take(name, "ann", version="1.0") for name in windows} == {201}
+    assert master.take("new", "bob", version="2.0") == granted
+    assert master.renew(*windows) == list(windows)
+
+
+def test_a_window_does_not_make_way_for_a_larger_one_of_its_own_group():
+    master = Orders([DATED_10, SHARED[1]])
+    assert [master.take(f"a{n}", version="1.0", count=n) for n in (1, 2)] == [201, 201]
+    assert (len(master.table.seats_of("a2")), master.in_use()) == (2, {"A": 3})
+
+
+@pytest.mark.parametrize("first", [1, 2])
+def test_a_group_of_several_seats_makes_way(first):
+    master = Orders([SHARED[0], SHARED[1].replace("permanent 1", "permanent 2")])
+    assert [master.take(f"a{n}", "ann", version="1.0", count=n) for n in (2, 1)] == [201, 201]
+    assert master.take("new", "bob", version="2.0", count=first) == 201
+    master.restart()
+    assert master.fill(version="2.0") == 2 - first
+    assert master.take("ann's new", "ann", version="2.0") == "seats-taken"
+    assert (master.take("a3", "ann", version="1.0", count=2), master.in_use()) == (201, {"A": 4})
+
+
+@pytest.mark.parametrize(
+    "old, version, granted",
+    [(SHARED[0], "1.0", 201), (SHARED[0], "2.0", "seats-taken"), (DATED_10, "1.0", "seats-taken")],
+)
+def test_a_loan_makes_way_only_if_the_windows_on_its_seat_can(old, version, granted):
+    master = Orders([f"{old} BORROW", f"{SHARED[1]} BORROW"])
+    assert (master.take("a", version="1.0"), master.take("b", version=version)) == (201, 201)
+    master.take("loan", version="1.0", for_s=60, replaces="a")
+    assert master.body["replaced"] == "a"
+    assert master.take("new", "bob", version="2.0") == granted
+
+
 def test_a_loan_does_not_move_to_a_line_that_ends_before_it():
     master = Orders([f"{DATED_10} BORROW", f"{NEW_2} BORROW"])
     assert master.take("loan", count=2, version="1.0", for_s=5 * DAY_S) == 201
@@ -247,6 +284,34 @@ def test_rival_suites_share_the_seats_of_the_suite():
     suite = "OPTIONS=SUITE"
     master = Orders([package("A B", "30-jun-2030", 2, suite), package("A", "permanent", 3, suite)])
     assert (master.fill(feature="B"), master.fill(feature="A")) == (2, 1)
+
+
+def suites(old_components, terms=""):
+    """Return four suites of version 1.0, and an upgrade of two that outlasts them."""
+    old = package(old_components, "30-jun-2030", f"4 {terms}", "OPTIONS=SUITE")
+    new = package("A B", "permanent", f"2 {terms}", "OPTIONS=SUITE")
+    return Orders([old, new.replace("1.0", "2.0")])
+
+
+@pytest.mark.parametrize("feature", "AB")
+@pytest.mark.parametrize("terms", ["", "DUP_GROUP=U", "SUITE_DUP_GROUP=U"])
+def test_users_of_an_old_suite_make_way_on_its_upgrade(terms, feature):
+    master = suites("A B", terms)
+    assert [master.take(name, name, version="1.0") for name in "ab"] == [201, 201]
+    assert master.fill(feature=feature, version="2.0") == 2
+    master.restart()
+    assert (master.renew("a", "b"), master.fill(version="1.0")) == (["a", "b"], 0)
+    master.give("a", "b", "id1", "id2")
+    assert master.in_use() == {"A": 0, "B": 0, "S": 0}
+
+
+@pytest.mark.parametrize("components, version", [("A", "1.0"), ("A B", "2.0")])
+def test_a_suite_stays_if_the_old_order_lacks_one_of_its_components_in_use(components, version):
+    master = suites(components, "SUITE_DUP_GROUP=U")
+    for user in ("ann", "bob"):
+        assert master.take(f"{user} A", user, version="1.0") == 201
+        assert master.take(f"{user} B", user, feature="B", version=version) == 201
+    assert master.fill(version="2.0") == 0
 
 
 def test_the_suite_of_the_winner_is_used_before_the_plain_package_of_a_rival():
