@@ -24,6 +24,10 @@ Outranked = dict[FeatureLine, FeatureLine]
 
 _SHARED = "Keep both files."
 _NOT_ADDED = "If their seats were meant to add up, ask the publisher for INCREMENT lines."
+_USE_FIRST = (
+    "The lines differ in VENDOR_STRING or DUP_GROUP, so users of this version can keep the seats of"
+    " the higher one. Add sort=1 to this line, before SIGN=, to have it used first."
+)
 _OTHER_KEY = "It is signed with another key. Orders are combined only if they have the same key."
 _OTHER_VERSION = (
     "Orders are combined while both are valid and each offers something, unless one is the file of"
@@ -243,6 +247,15 @@ def _list_candidates(
     return candidates
 
 
+def _keeps_upgrade_taken(line: FeatureLine, winner: FeatureLine) -> bool:
+    """Return whether users of a rival's version get the winner's seats, and cannot make way."""
+    is_older = version_key(line.version) < version_key(winner.version)
+    is_used_later = line.attribute("sort") == winner.attribute("sort")
+    has_same_text = line.attribute("VENDOR_STRING") == winner.attribute("VENDOR_STRING")
+    has_same_sharing = winner.attribute("DUP_GROUP") in {None, line.attribute("DUP_GROUP")}
+    return is_older and is_used_later and not (has_same_text and has_same_sharing)
+
+
 def _report_outranked(
     served: LicenseFile, outranked: Outranked, today: date, log: DiagnosticLog
 ) -> None:
@@ -260,7 +273,12 @@ def _report_outranked(
                 f" give {seats} at a time, up to {line.count} of them under this line"
                 f" (version {line.version}, last day {line.expiry or 'none'})."
             )
-            log.warning(at, what, _SHARED + (f" {_NOT_ADDED}" if is_same_version else ""))
+            advice = _SHARED
+            if is_same_version:
+                advice += f" {_NOT_ADDED}"
+            elif _keeps_upgrade_taken(line, winner):
+                advice += f" {_USE_FIRST}"
+            log.warning(at, what, advice)
             continue
         if _start(line) > today:
             advice = _explain_start(line)

@@ -177,6 +177,24 @@ def test_an_administrator_can_have_a_rival_used_first():
     assert (master.take("a", version="1.0"), master.fill(version="2.0")) == (201, 2)
 
 
+@pytest.mark.parametrize(
+    "old, new, is_advised",
+    [
+        ("VENDOR_STRING=Ltd", "VENDOR_STRING=Ltd.", True),
+        ("", "DUP_GROUP=U", True),
+        ("DUP_GROUP=U", "", False),
+        ("sort=1", "VENDOR_STRING=Ltd.", False),
+    ],
+)
+def test_the_administrator_is_told_if_old_users_can_keep_an_upgrade_taken(old, new, is_advised):
+    files = [
+        replace(read_license_file(f"{HEAD}{line}".encode()), path=f"{number}.lic")
+        for number, line in enumerate([f"{DATED_10} {old}", f"{NEW_2} {new}"])
+    ]
+    findings = judge_files(files, today=date(2030, 1, 1)).findings
+    assert ("Add sort=1" in str(findings)) == is_advised
+
+
 def test_one_checkout_takes_no_more_than_the_largest_order():
     master = Orders([OLD_10, NEW_2])
     assert (master.take("a", count=11), master.body["total"]) == ("too-many-asked", 10)
