@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import argparse
-from typing import Any
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from palclient.cli.arguments import add_server_arguments, duration, seconds
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table
+from palclient.errors import CheckoutDenied, ProtocolError
 from palclient.models import BorrowedSeat
 from palclient.text.excerpt import printable
+
+if TYPE_CHECKING:
+    from palclient.client.client import Client
 
 
 def add_to(commands: Any) -> None:
@@ -26,7 +32,9 @@ def add_to(commands: Any) -> None:
         help="how long, such as 12h or 3d; the servers may allow less",
     )
     parser.add_argument(
-        "--version", metavar="V", default="0", help="the version that the application asks for"
+        "--version",
+        metavar="V",
+        help="the version that the application asks for (default: that of the license)",
     )
     parser.add_argument("--count", metavar="N", type=int, default=1, help="seats (default 1)")
     parser.add_argument("--list", action="store_true", help="show the borrowed seats")
@@ -75,14 +83,8 @@ def run(options: argparse.Namespace) -> int:
             seats = client.return_borrowed(feature)
             _report_unusable(client.borrowed())
         else:
-            seats = (
-                client.borrow(
-                    feature,
-                    for_s=options.for_s,
-                    version=options.version,
-                    count=options.count,
-                ),
-            )
+            seats = (_borrow(client, feature, options),)
+            _report_other_loans(seats[0], client.borrowed())
     if options.json:
         print_json({"seats": [_as_json(seat) for seat in seats]})
     elif options.list:
@@ -94,6 +96,51 @@ def run(options: argparse.Namespace) -> int:
         print_result(printable(f"Borrowed: {feature} until {until:%Y-%m-%d %H:%M}"))
     is_usable = is_returning or not any(seat.problem for seat in seats)
     return ExitCode.OK if is_usable else ExitCode.FAILED
+
+
+def _borrow(client: Client, feature: str, options: argparse.Namespace) -> BorrowedSeat:
+    """Borrow for ``--version``, or else for the version of the license.
+
+    A loan for version 0 serves no application that passes a version, which its user would learn
+    only away from the network.
+    """
+    from palclient.client.arguments import check_borrow_time, check_request
+
+    borrow = partial(client.borrow, feature, for_s=options.for_s, count=options.count)
+    if options.version is not None:
+        return borrow(version=options.version)
+    # A mistyped argument is named at once, and not hidden by a server that does not answer.
+    check_request(feature, options.count)
+    check_borrow_time(options.for_s)
+    pool = None
+    with suppress(CheckoutDenied, ProtocolError):
+        pool = next((each for each in client.usage() if each.feature == feature), None)
+    if pool is None or not pool.version:
+        return borrow()
+    # Among rival orders, the few seats of an upgrade go only to those who ask for them.
+    if not pool.orders:
+        with suppress(CheckoutDenied):
+            return borrow(version=pool.version)
+    seat = borrow()
+    print_message(
+        printable(
+            f"Warning: This seat of {feature} serves only an application that asks for no version."
+            " If yours does, return the seat, and borrow it with --version."
+        )
+    )
+    return seat
+
+
+def _report_other_loans(new: BorrowedSeat, seats: tuple[BorrowedSeat, ...]) -> None:
+    """Tell a user who meant to extend a loan that the command has taken further seats."""
+    usable = [seat for seat in seats if seat.feature == new.feature and not seat.problem]
+    if len(usable) > 1:
+        print_message(
+            printable(
+                f"You now have {len(usable)} loans of {new.feature}. To keep only one, run"
+                f" palclient borrow --return {new.feature}, and borrow again."
+            )
+        )
 
 
 def _report_unusable(seats: tuple[BorrowedSeat, ...]) -> None:

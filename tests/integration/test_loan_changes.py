@@ -25,6 +25,7 @@ from palclient import (
     SeatsTaken,
     TriadUnavailable,
     checkout,
+    cli,
 )
 from palclient.client import borrowed_files
 from palclient.values import replace
@@ -692,3 +693,31 @@ def test_the_user_is_told_why_a_loan_cannot_be_returned(pool, get_server):
         assert "another license server" in explain(lease.return_borrowed)
     with patch.object(borrowed_files, "read_user_id", return_value="other"):
         assert "another computer or user" in explain(client.return_borrowed, pool.feature)
+
+
+# --- the command ----------------------------------------------------------------------------------
+
+
+def test_the_command_borrows_for_the_version_of_the_license_and_names_a_second_loan(pool, capsys):
+    pool = pool("THREE")
+    command = ["borrow", pool.feature, "--for", "1d", "--servers", pool.server.servername]
+    assert (cli.main(command), capsys.readouterr().err) == (0, "")
+    assert pool.checkout(pool.program(servers=DEAD), version="1.0").is_borrowed
+    assert cli.main(command) == 0
+    assert f"You now have 2 loans of {pool.feature}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("kind, terms", [("FEATURE", "BORROW"), ("INCREMENT", "")])
+def test_the_command_warns_if_it_cannot_choose_the_version(tmp_path, kind, terms, capsys):
+    """The upgrade is a rival order, or has no seat to lend."""
+    with PalServer(tmp_path / "server") as server:
+        server.write_license(F="permanent 2 BORROW")
+        head = server.license.read_text().partition("FEATURE")[0]
+        upgrade = f"{head}{kind} F {server.vendor} 2.0 permanent 1 {terms} SIGN=0123ABCD\n"
+        server.license.with_name("upgrade.lic").write_text(upgrade)
+        server.license = server.license.parent
+        server.start()
+        assert cli.main(["borrow", "F", "--for=1d", "--json", "--servers", server.servername]) == 0
+    printed = capsys.readouterr()
+    assert '"version": "0"' in printed.out
+    assert "borrow it with --version" in printed.err
