@@ -207,7 +207,7 @@ class Acquisition:
             case Action.CHANGE_SERVER | Action.USE_SERVER | Action.ENTER_LICENSE:
                 self._stop()
                 self._enter(State.OWN_LICENSE if action is Action.ENTER_LICENSE else State.SERVER)
-                self._can_go_back = True
+                self._can_go_back, self._offered = True, self._typed
             case Action.CONNECT:
                 self._connect(text)
             case Action.USE_ACCESS_KEY:

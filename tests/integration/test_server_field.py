@@ -99,6 +99,15 @@ def test_tls_stays_required_while_the_server_is_down(begin, server):
     assert server.pool()["in_use"] == 0
 
 
+def test_tls_stays_required_for_the_name_that_change_server_shows(begin, server):
+    dialog = connect(begin(timeout=0), f"https://127.0.0.1:{server.start().port}")
+    reach(dialog, State.REFUSED, NO_TLS)
+    dialog.press(Action.CHANGE_SERVER)
+    dialog.press(Action.CONNECT, reach(dialog, State.SERVER).server)
+    reach(dialog, State.REFUSED, NO_TLS)
+    assert server.pool()["in_use"] == 0
+
+
 def test_a_plain_server_is_refused_with_the_file_that_has_saved_tls(
     begin, server, trusted, tmp_path
 ):
