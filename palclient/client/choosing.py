@@ -346,11 +346,13 @@ class _Move(_Choice):
 
     def use_loan(self) -> bool:
         record, now = self.record, monotonic()
-        if self.terms.held is not Source.LOAN:
-            # If the process is out of file descriptors, behave as if no seat were borrowed.
-            with suppress(ImportError, OSError):
-                from palclient.client.borrowing import go_on_borrowed
+        # If the process is out of file descriptors, behave as if the loans had not changed.
+        with suppress(ImportError, OSError):
+            from palclient.client.borrowing import follow_extension, go_on_borrowed
 
+            if self.terms.held is Source.LOAN:
+                follow_extension(self.origin.session, record)
+            else:
                 go_on_borrowed(self.origin.session, [record])
         return record.is_valid(now) and bool(record.grant.borrowed_until)
 

@@ -580,6 +580,16 @@ def test_a_window_goes_on_with_the_extension_that_another_has_made(pool):
     assert (second.borrowed_until, losses(pool)) == (longer.until.replace(microsecond=0), [])
 
 
+def test_a_refresh_shows_the_extension_that_another_window_has_made(pool):
+    pool = pool("UH")
+    first = pool.checkout()
+    first.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    second = pool.checkout(pool.program(pid=2))
+    first.borrow(for_s=3 * DAY_S, timeout=LIMIT_S)
+    second.refresh()
+    assert (second.borrowed_until, pool.seats()) == (first.borrowed_until, (1, 1))
+
+
 def test_a_shared_loan_that_runs_out_is_returned_by_its_last_user(pool):
     pool = pool("UH")
     first = pool.checkout()
