@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from palclient.cli.arguments import add_server_arguments, duration, seconds
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table
-from palclient.errors import CheckoutDenied, ProtocolError
+from palclient.errors import CheckoutDenied, CheckoutTimeout, ProtocolError
 from palclient.models import BorrowedSeat
 from palclient.text.excerpt import printable
 
@@ -113,7 +113,8 @@ def _borrow(client: Client, feature: str, options: argparse.Namespace) -> Borrow
     check_request(feature, options.count)
     check_borrow_time(options.for_s)
     pool = None
-    with suppress(CheckoutDenied, ProtocolError):
+    # A busy master puts reports last, and may still lend the seat.
+    with suppress(CheckoutDenied, CheckoutTimeout, ProtocolError):
         pool = next((each for each in client.usage() if each.feature == feature), None)
     if pool is None or not pool.version:
         return borrow()
