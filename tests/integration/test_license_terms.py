@@ -5,7 +5,7 @@ from datetime import date
 import pytest
 
 from fakeserver import FakeTriad
-from palclient import Client, SeatsTaken, cli, read_license_file
+from palclient import Client, Holder, SeatsTaken, cli, read_license_file
 
 NEW = ["--servers", "1@a,1@b,1@c", "--hostids", "ANY,ANY,ANY", "--feature", "X=1"]
 TEXT = "Größe=XL; FEATURE #2 \\"
@@ -21,7 +21,7 @@ def path(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("signed", [False, True])
 def test_leases_and_borrowed_seats_have_the_terms_of_the_license(path, signed):
-    """Two windows share the only seat."""
+    """Two windows share the only seat, which then becomes their loan."""
     terms = ["--vendor-string", TEXT, "--dup-group", "uh", "--expires", "2999-01-31"]
     assert cli.main(["license", "new", str(path), *NEW, *terms, "--borrow", "1"]) == 0
     expected = date(2999, 1, 31), TEXT
@@ -30,9 +30,11 @@ def test_leases_and_borrowed_seats_have_the_terms_of_the_license(path, signed):
         with Client(triad.servername, **trust) as client:
             with client.checkout("X"), client.checkout("X") as second:
                 assert (second.license_expires, second.vendor_string) == expected
-                with pytest.raises(SeatsTaken):
-                    client.borrow("X", for_s=600)
-            client.borrow("X", for_s=600)
+                client.borrow("X", for_s=600)
+                assert (second.valid, client.usage()[0].in_use) == (True, 1)
+            other = Client(triad.servername, holder=Holder(user="bob", host="pc"), **trust)
+            with other, pytest.raises(SeatsTaken):
+                other.checkout("X", offline="never")
         servername = triad.servername
     with Client(servername, **trust) as away, away.checkout("X", timeout=0) as lease:
         assert lease.is_borrowed
