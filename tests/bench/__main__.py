@@ -53,6 +53,7 @@ PARTS: dict[str, Callable[[int], Sequence[Row | Figure]]] = {
     "server-seats": server.held_seats,
     "server-signed": campus.signed_answers,
     "campus": campus.desktops,
+    "reconnect": outage.reconnections,
     "outage": outage.outages,
     "runaways": runaways.beside_one_server,
     "runaways-triad": runaways.beside_a_triad,

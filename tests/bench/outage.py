@@ -20,6 +20,7 @@ import time
 from contextlib import ExitStack, suppress
 from math import inf
 from pathlib import Path
+from statistics import median
 from unittest.mock import patch
 
 import trustme
@@ -30,7 +31,7 @@ from palclient.core.retry import RetryPolicy
 from palserver.web.listener import raise_descriptor_limit
 from tests.bench import load
 from tests.bench.pairs import ROOT, Figure
-from tests.bench.sites import OWN_SESSION, Site
+from tests.bench.sites import OWN_SESSION, Running, Site
 from tests.compat.releases import TODAY, released
 from tests.servers import HOST, PalServer
 from tests.triad import members
@@ -53,10 +54,31 @@ DOWN_S = 5.0
 
 RETURN_LIMIT_S = 900.0
 
+RECONNECTING = 100
+"""The desktops whose new connections are timed in each round of `reconnections`."""
+
 
 def outages(_rounds):
     """Run each episode once."""
     return [figure for name in EPISODES for figure in episode(name, SHARE)]
+
+
+def reconnections(rounds):
+    """Return the server's CPU time for a desktop that connects again and renews its lease."""
+    with tempfile.TemporaryDirectory() as folder, PalServer(Path(folder)) as server:
+        site = Site(Path(folder), has_tls=True, key_type=trustme.KeyType.RSA)
+        site.write_license([server], server.vendor)
+        running = Running(site, server.servername, server.start(*site.flags, is_quiet=True))
+        ids = running.fill(RECONNECTING)
+        costs_s = []
+        for _ in range(rounds):
+            before_s = running.cpu_s()
+            renewals = [iter([load.renewal_request([each], site.fields)]) for each in ids]
+            for _ in load.answers(server.port, renewals, site.trust):
+                pass
+            costs_s.append((running.cpu_s() - before_s) / RECONNECTING)
+    what = "CPU for a new TLS connection (RSA) and its renewal"
+    return [Figure(what=what, ours=round(median(costs_s) * 1000, 1), unit="ms")]
 
 
 def episode(name, share):
