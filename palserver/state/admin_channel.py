@@ -75,7 +75,7 @@ async def outcome_of(execute: Execute, request: bytes) -> Mapping[str, object]:
 def send_command(folder: Path, command: str, **arguments: object) -> dict[str, Any]:
     """Return the result of a command. Blocks. Raises NotRunning, or the server's PalError."""
     try:
-        access = read_json(folder / NAME)
+        access = {**read_json(folder / NAME)}  # TypeError unless it is a JSON object
         if access.get("takes_by"):  # a running server of 0.2.0 would refuse it
             arguments["by"] = _administrator()
         with socket.create_connection((HOST, access["port"]), ANSWER_S) as connection:
