@@ -8,12 +8,13 @@ its number, so that messages point into the file as the user has it.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, combinations, islice
 
 from palclient.errors import ConfigError
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.hostid import find_id_error
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.signing import Signature, check_signature
@@ -21,10 +22,12 @@ from palclient.text.decoding import BLANK_LOOKALIKES, QUOTE_LOOKALIKES, list_rea
 from palclient.text.diagnostics import DiagnosticLog, Token, suggest
 
 Parse = Callable[[str], LicenseFile]
+_Step = Callable[[LicenseFile, Parse, DiagnosticLog], str | None]
 
 # Wrong guesses for one file, in characters: about a second. A damaged file must not take longer.
 _GUESSING_LIMIT = 2_000_000
 _JOINS_LIMIT = 256  # ways to join one line: all, for up to eight breaks
+_LEAD_INS_LIMIT = 100  # lines of one file that are tried without the text at their start
 
 _KEYWORDS = "SERVER VENDOR DAEMON USE_SERVER FEATURE INCREMENT UPGRADE PACKAGE".split()
 _RESAVE = "Older versions and other license servers need the file as the publisher sent it."
@@ -46,6 +49,12 @@ _SIGNED_START = re.compile(r"(?im)^[^\S\n]*+(?:FEATURE|INCREMENT|UPGRADE|PACKAGE
 # A line break that no backslash announces, with the empty lines and the blanks around it.
 _WRAP = re.compile(r"(?<![\s\\])([ \t]*+\n\s*+)")
 _CONTINUATION = re.compile(r"\\[ \t]*+\n\s*+")
+# The text before the keyword in "Your license: FEATURE ...". It is no part of a license, and no
+# mark with which somebody has quoted the line or switched it off.
+_match_lead_in = re.compile(
+    rf"\s*+(?![#;/>]|(?:(?i:REM)|{'|'.join(_KEYWORDS)})\s)[^=]+"
+    r"\b(?=(SERVER|FEATURE|INCREMENT|UPGRADE|PACKAGE)\s)"
+).match
 
 
 def repair(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str:
@@ -53,12 +62,18 @@ def repair(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str:
 
     A file without errors, whose signatures fit, is returned unchanged. Each repair is logged.
     """
-    for step in (_replace_blanks, _mask_letter, _restore_signed):
+    return _apply((_drop_lead_ins, *_OTHER_STEPS), read, parse, log).text
+
+
+def _apply(
+    steps: Iterable[_Step], read: LicenseFile, parse: Parse, log: DiagnosticLog
+) -> LicenseFile:
+    for step in steps:
         # ConfigError: without the package cryptography, no guess can be confirmed.
         with suppress(ConfigError):
             if (text := step(read, parse, log)) is not None:
                 read = parse(text)
-    return read.text
+    return read
 
 
 def list_altered(read: LicenseFile) -> list[FeatureLine | PackageLine]:
@@ -75,6 +90,38 @@ def _list_lines(read: LicenseFile) -> list[FeatureLine | PackageLine]:
 def _has_fitting_line(head: LicenseFile, read: LicenseFile) -> bool:
     """Return whether a signature in ``read`` fits under the SERVER lines of ``head``."""
     return any(check_signature(head, line) is Signature.FITS for line in _list_lines(read))
+
+
+def _drop_lead_ins(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str | None:
+    """Remove the text behind which a line was pasted, where a signature confirms that line."""
+    # Releases pass over such a line with a warning, and a file that they accept must not change.
+    if not read.errors:
+        return None
+    lines, rests = split_lines(read.text), {}
+    matches = ((n, found) for n, line in enumerate(lines, 1) if (found := _match_lead_in(line)))
+    for number, found in islice(matches, _LEAD_INS_LIMIT):
+        rest = found.string[found.end() :]
+        # "Copy it to your SERVER as before" would add a server, and then no signature would fit.
+        if found[1] != "SERVER" or _has_hostid(rest):
+            rests[number] = rest
+
+    def join(numbers: Container[int]) -> str:
+        return "\n".join(rests[n] if n in numbers else line for n, line in enumerate(lines, 1))
+
+    if not rests:
+        return None
+    tried = _apply(_OTHER_STEPS, parse(join(rests)), parse, DiagnosticLog())
+    fitting = {e.line for e in _list_lines(tried) if check_signature(tried, e) is Signature.FITS}
+    # Each signature covers the SERVER lines, too.
+    confirmed = rests.keys() & (fitting | {each.line for each in tried.servers if fitting})
+    for number in sorted(confirmed):
+        log.warning(Token(line=number), "The text before the license is ignored.", _RESAVE)
+    return join(confirmed) if confirmed else None
+
+
+def _has_hostid(server_line: str) -> bool:
+    words = server_line.replace('"', "").split()
+    return len(words) > 2 and not find_id_error(words[2])
 
 
 def _replace_blanks(read: LicenseFile, _parse: Parse, log: DiagnosticLog) -> str | None:
@@ -156,6 +203,9 @@ def _restore_signed(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str 
     if restored == text and (head.servers == read.servers or not _needs_servers(read, head)):
         return None
     return restored
+
+
+_OTHER_STEPS = (_replace_blanks, _mask_letter, _restore_signed)
 
 
 def _needs_servers(read: LicenseFile, joined: LicenseFile) -> bool:

@@ -43,7 +43,14 @@ def cut(text, width):
 
 
 LETTER = 'Hello,\n\nServer details follow.\nHere\u2019s the file for your 27" iMac:\n\n'
+LEAD_IN = "Here is your license: "
 MISHAPS = {
+    "lead-in": lambda text: (LEAD_IN + text).encode(),
+    "lead-in with keywords": lambda text: f"Server and FEATURE data:{text}".encode(),
+    "lead-in on each line": lambda text: text.replace("FEATURE", f"{LEAD_IN}FEATURE").encode(),
+    "lead-in in a wrapped letter": lambda text: wrap(
+        f"Copy it to your SERVER as before.\nThe FEATURE is new.\n{LEAD_IN}{text}", 72
+    ).encode(),
     "UTF-16": lambda text: text.encode("utf-16"),
     "UTF-16 without a BOM": lambda text: text.encode("utf-16-be"),
     "indent": lambda text: text.replace("    ", "\xa0\xa0\xa0 ").encode(),
@@ -115,6 +122,29 @@ def test_lines_keep_their_numbers():
 def test_nothing_is_guessed_unless_a_signature_fits():
     changed = wrap(issue("C\u0153ur").replace(" 5 ", " 6 "), 60).encode("cp1252")
     assert read_license_file(changed).text == changed.decode("latin-1")
+
+
+@pytest.mark.parametrize("served", [True, False])
+def test_a_lead_in_is_reported_and_stays_unless_a_signature_fits(served):
+    text = issue(served=served)
+    read = read_license_file(f"\n{LEAD_IN}{text}".encode())
+    assert read.text == f"\n{text}"
+    assert [(e.line, e.message) for e in read.problems] == [
+        (2, "The text before the license is ignored.")
+    ]
+    assert LEAD_IN in read_license_file((LEAD_IN + text.replace("1.0", "2.0")).encode()).text
+
+
+def test_a_lead_in_stays_in_a_file_without_errors():
+    """Release 0.3.0 reads only the second line of this file."""
+    read = read_license_file(f"Cancelled: {issue(served=False)}".encode())
+    assert ([line.name for line in read.features], read.errors) == (["FEA"], ())
+
+
+@pytest.mark.parametrize("start", ["# ", " ; ", "// old ", "rem ", "> ", "VENDOR acme ", "SN=1 "])
+def test_a_comment_or_another_line_is_no_lead_in(start):
+    line = FOR_ALL.replace("\\\n", "")
+    assert read_license_file(f"{start}{line}\nFEATURE broken".encode()).features == ()
 
 
 def test_what_was_signed_with_odd_characters_stays():
