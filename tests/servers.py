@@ -151,10 +151,11 @@ class PalServer(Wire):
             lines.append(f"FEATURE {name} {self.vendor} 1.0 {rest} SIGN=0123ABCD")
         self.license.write_text("\n".join([*lines, ""]))
 
-    def start(self, *flags, ahead_s=None, through=(), is_quiet=False):
+    def start(self, *flags, ahead_s=None, through=(), is_quiet=False, has_own_flags=True):
         """Start it, and wait until it serves. ``ahead_s`` sets its clock, and allows `execute`."""
         program = ["-m", "palserver"] if ahead_s is None else ["-c", CONTROLLED, ahead_s]
-        run = ["run", "--license", self.license, "--state-dir", self.state, *flags]
+        own = ["--license", self.license, "--state-dir", self.state] if has_own_flags else []
+        run = ["run", *own, *flags]
         self.log = ""
         self.process = subprocess.Popen(
             [*through, sys.executable, *map(str, program + run)],

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import argparse
 import json
+from contextlib import closing
+from copy import copy
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import reread, run
 from palserver.state.admin_channel import send_command
+from palserver.state.state_folder import is_unused
+
+if TYPE_CHECKING:
+    from palserver.site.loaded_files import Files
 
 SUMMARY = "say what `palserver run` with these flags would serve, and what is wrong; start nothing"
 
@@ -40,11 +46,15 @@ def execute(arguments: argparse.Namespace) -> None:
 def _ask_server(arguments: argparse.Namespace, folder: Path) -> dict[str, Any] | None:
     """Return what the running server finds with its settings and rights; None without one."""
     try:
-        licenses = send_command(folder, "served")["served"]["licenses"]
+        running = send_command(folder, "served")
     except PalError:
         return None
+    licenses, given = running["served"]["licenses"], copy(arguments)
+    if not arguments.config or str(arguments.config) == running.get("config"):
+        # The flag has only named the server. Passed on, it would hide an edit of state-dir.
+        given.state_dir = None
     try:
-        return send_command(folder, "check", flags=run.given_flags(arguments))
+        return send_command(folder, "check", flags=run.given_flags(given))
     except ConfigError as error:
         own = {each for name in licenses for each in (Path(name), Path(name).parent)}
         if arguments.config or not arguments.license or not own.isdisjoint(arguments.license):
@@ -61,6 +71,7 @@ def _ask_server(arguments: argparse.Namespace, folder: Path) -> dict[str, Any] |
 
 
 def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
+    from palserver.model.alerts import Alert
     from palserver.process import read_site
     from palserver.serving.administration import describe_files
     from palserver.serving.reread_warnings import read_confirmed, signer_alerts
@@ -95,4 +106,22 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
         held = list(map(Held._make, running["held"]))
         old = Served.from_json(running["served"])
         changes, harms = compare(old, Served.of(files), held, clock.wall_s())
+    if reread.is_named_by_file(arguments) and is_unused(folder) and _is_served(files):
+        text = (
+            f"A server on this machine serves this license, but not with the state folder {folder}."
+            f" A start with that folder would begin without its seats and history. {reread.MOVED}"
+        )
+        alerts.append(Alert(kind="files", text=text))
     return describe_files(files, changes, harms, alerts)
+
+
+def _is_served(files: Files) -> bool:
+    """Return whether a server on this machine has the lock of this license."""
+    from palserver.site.license_lock import AlreadyServed, LicenseLock
+
+    try:
+        with closing(LicenseLock()) as lock:
+            lock.hold(files.license, files.server)
+    except ConfigError as error:
+        return isinstance(error, AlreadyServed)
+    return False

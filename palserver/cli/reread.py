@@ -14,10 +14,14 @@ from typing import Any
 from palclient.errors import ConfigError, PalError
 from palserver.cli import run
 from palserver.cli.arguments import add_state_dir, path
-from palserver.state.admin_channel import send_command
-from palserver.state.state_folder import used_state_dir
+from palserver.state.admin_channel import NotRunning, send_command
+from palserver.state.state_folder import is_unused, used_state_dir
 
 SUMMARY = "make the running server read its settings, license, options and certificate again"
+MOVED = (
+    "If state-dir was changed, name the earlier folder with --state-dir to reach the server. To"
+    " keep the seats and the history, stop the server and move the folder before the next start."
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -33,6 +37,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def execute(arguments: argparse.Namespace) -> None:
     """Ask the server, and print what has changed and what it serves now."""
     folder = find_state_dir(arguments)
+    if is_named_by_file(arguments) and is_unused(folder):
+        what = f"No palserver is running with the state folder {folder}, which is new."
+        raise NotRunning(what, advice=f"{MOVED} If no server runs yet, start it.")
     if arguments.config:
         _check_is_read(arguments.config, folder)
     result = send_command(folder, "reread", force=arguments.force)
@@ -56,6 +63,11 @@ def find_state_dir(arguments: argparse.Namespace) -> Path:
             if _has_server_of(arguments.config, usual := used_state_dir()):
                 return usual
     return named
+
+
+def is_named_by_file(arguments: argparse.Namespace) -> bool:
+    """Return whether the state folder comes from the settings file, where it may be edited."""
+    return not arguments.state_dir and "state_dir" in run.named_values(arguments)
 
 
 def _has_server_of(config: Path, folder: Path) -> bool:

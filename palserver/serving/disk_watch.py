@@ -186,6 +186,11 @@ class DiskWatch:
                 f"These settings wait for a restart: {', '.join(plan.waiting)}. Restart the server,"
                 " or change them back."
             )
+        if "state-dir" in plan.waiting:
+            texts.append(
+                "The seats and the history do not follow to the new state-dir. To keep them, stop"
+                " the server and move the folder before the next start."
+            )
         if plan.reread.etcd_member != self._etcd_member:
             texts.append(
                 "This server's member of etcd gets the new hosts or HEARTBEAT_INTERVAL of the"

@@ -26,6 +26,10 @@ from palclient.platforms.files import try_lock
 from palserver.site.machine import place_of
 
 
+class AlreadyServed(ConfigError):
+    """Another server on this machine has a lock."""
+
+
 class LicenseLock:
     """The locks on the features that this process serves. The system releases them when it ends."""
 
@@ -96,7 +100,7 @@ def _take(name: str, feature: str) -> Callable[[], None]:
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise ConfigError(f"Cannot lock the license of {feature}: {error}.") from error
-    raise ConfigError(
+    raise AlreadyServed(
         f"Another palserver on this machine already serves this license ({feature}).",
         advice="Stop it first. To give it a new license, run `palserver reread`.",
     )

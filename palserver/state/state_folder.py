@@ -42,6 +42,15 @@ def used_state_dir() -> Path:
     return max(readable, key=use, default=own)
 
 
+def is_unused(folder: Path) -> bool:
+    """Return whether it is certain that no server has ever started with this folder."""
+    try:
+        (folder / "lock").stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
+
+
 def make_own_folder(folder: Path) -> None:
     """Create a missing folder as private. Raises OSError, or ConfigError for a foreign one."""
     if sys.platform == "win32":

@@ -142,6 +142,26 @@ def test_the_server_is_found_though_its_file_now_names_another_state_folder(
     assert "No palserver is running" in command("reread", "--config", other)[1]
 
 
+def test_an_edit_from_one_own_state_folder_to_another_is_warned_of(server, command):
+    settings = "[palserver]\nlicense = .\nstate-dir = {}\n"
+    ini = write(server, "palserver.ini", settings.format(server.state))
+    assert "Warning" not in command("check", "--config", ini)[1]
+    server.start("--config", ini, has_own_flags=False)
+    ini.write_text(settings.format("new"))
+    code, said = command("check", "--config", ini)
+    assert (code, "would begin without its seats and history" in said) == (0, True)
+    code, said = command("reread", "--config", ini)
+    assert (code, "name the earlier folder with --state-dir" in said) == (5, True)
+    for words in ["check"], ["check", "--config", ini], ["reread", "--config", ini]:
+        code, said = command(*words, "--state-dir", server.state)
+        assert (code, "do not follow to the new state-dir" in said) == (0, True)
+        assert "has no effect" not in said
+    # This is what a server leaves in the moment between its lock and its first answer.
+    (new := ini.with_name("new")).mkdir()
+    (new / "lock").touch()
+    assert "Warning" not in command("check", "--config", ini)[1]
+
+
 def test_check_tries_rules_on_the_holders_and_warns_of_keys_without_tls(server, command):
     assert server.start().take(user="ann").status == 201
     server.options.write_text("EXCLUDE F USER ann\n")
