@@ -1,14 +1,17 @@
 """What a server remembers of its triad's folder in etcd, and when it leaves that folder."""
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from palserver.triad import prefix
-from palserver.triad.lineage import Lineage, TableMeta
+from palserver.triad.etcd import PERMISSION_DENIED, Entry, EtcdError
+from palserver.triad.lineage import META, Lineage, TableMeta, WriteId
 from palserver.triad.prefix import MEMORY, Evidence, PrefixFinder
 from palserver.triad.roster import Presence, Roster
+from palserver.triad.session import SERVERS as PRESENT
 
 SERVERS = ["27000@a", "27000@b", "27000@c"]
 OLD, NEW = "/palserver/old/", "/palserver/new/"
@@ -67,3 +70,87 @@ def test_a_lone_server_moves_only_to_both_others(tmp_path, monkeypatch, peers, c
     monkeypatch.setattr(finder, "_list_folders", list_folders)
     monkeypatch.setattr(finder, "_weigh", weigh)
     assert asyncio.run(finder.find(OWN, "")) == chosen
+
+
+OTHERS = ["27000@x", "27000@y", "27000@z"]
+NO_PORTS = ["0@a", "0@b", "0@c"]
+RUNNING, KILLED = 1, 2  # leases
+
+
+def table(cluster="ours", term=1, servers=SERVERS):
+    meta = TableMeta(cluster=cluster, servers=servers)
+    rows = Lineage(WriteId(term, 0, "election"), meta).rows()
+    return {key: Entry(key, value, 1, 1, 0) for key, value in rows.items()}
+
+
+def peer(lease=RUNNING, servers=SERVERS):
+    value = replace(PEER, server=servers[1], servers=servers).encode()
+    return {PRESENT + "b": Entry(PRESENT + "b", value, 1, 1, lease)}
+
+
+class _StoredFolders:
+    """A stand-in for an etcd with these entries in each folder; None if it may not be read."""
+
+    def __init__(self, folders, prefix=None):
+        self.folders, self.prefix = folders, prefix
+        self.keys = self.entries = lambda given: given
+
+    def below(self, prefix):
+        return _StoredFolders(self.folders, prefix)
+
+    async def read(self, *_):
+        if self.folders[self.prefix] is None:
+            raise EtcdError("permission denied", code=PERMISSION_DENIED)
+        return self.folders[self.prefix]
+
+    async def call(self, _, request):
+        return {"grantedTTL": 240, "TTL": 240 if request["ID"] == str(RUNNING) else 200}
+
+
+def choose(folder, monkeypatch, new, old, servers=SERVERS):
+    """Return the folder that a server without a memory takes. NEW is called after its vendor."""
+
+    async def list_folders():
+        return [OLD]
+
+    monkeypatch.setattr(prefix, "LOOK_S", 0.001)
+    finder = PrefixFinder(_StoredFolders({NEW: new, OLD: old}), folder, ["new"], servers)
+    monkeypatch.setattr(finder, "_list_folders", list_folders)
+    return asyncio.run(finder.find(replace(OWN, server=servers[0], servers=servers), "ours"))
+
+
+CHOICES = {
+    "no signs": ({}, {}, NEW),
+    "a running peer": ({}, peer(), OLD),
+    "a killed peer in a strange folder": ({}, peer(KILLED), NEW),
+    "a killed peer beside the own table": (table(term=2), table() | peer(KILLED), OLD),
+    "a killed peer in the vendor's folder": (peer(KILLED), table(), NEW),
+    "a server of another triad": ({}, peer(servers=OTHERS), NEW),
+    "a peer before the own table": (table(), peer(), OLD),
+    "the own table before a later one": (table("theirs", term=9), table(), OLD),
+    "the later of two own tables": (table(), table(term=2), OLD),
+    "another vendor's table on these machines": ({}, table("theirs"), NEW),
+    "a copy of the own table on other machines": ({}, table(servers=OTHERS), NEW),
+    "a folder that may not be read": (None, {}, OLD),
+    "the keys of another program": ({}, {META: Entry(META, b"?", 1, 1, 0)} | peer(), NEW),
+}
+
+
+@pytest.mark.parametrize("case", CHOICES)
+def test_the_folder_with_the_strongest_signs_is_taken(tmp_path, monkeypatch, case):
+    new, old, chosen = CHOICES[case]
+    assert choose(tmp_path, monkeypatch, new, old) == chosen
+
+
+def test_servers_without_ports_may_be_those_of_another_vendor(tmp_path, monkeypatch):
+    assert choose(tmp_path, monkeypatch, {}, peer(servers=NO_PORTS), NO_PORTS) == NEW
+
+
+def test_servers_that_were_killed_a_moment_ago_are_not_joined(tmp_path, monkeypatch):
+    old = peer()
+
+    async def let_time_pass(_):
+        old.update(peer(KILLED))
+
+    monkeypatch.setattr(prefix, "asyncio", SimpleNamespace(sleep=let_time_pass))
+    assert choose(tmp_path, monkeypatch, {}, old) == NEW
