@@ -98,7 +98,7 @@ def _print_config(found: Config) -> None:
         print_result(hide_secrets(f"CAFILE={found.tls.ca_file}"))
         print_result(f"from {found.tls.ca_source}")
     if found.proxy.source:
-        print_result(f"PROXY={found.proxy.choice}")
+        print_result(hide_secrets(f"PROXY={found.proxy.choice}"))
         print_result(f"from {found.proxy.source}")
     if found.access_key:
         print_result("LICENSE_ACCESS_KEY=***")
@@ -125,7 +125,10 @@ def _as_json(
 
 def encode_outranking(outranking: tuple[Outranking, ...]) -> list[dict[str, str]]:
     """Return the settings as members of a JSON document."""
-    return [{"name": one.name, "value": one.value, "place": one.place} for one in outranking]
+    return [
+        {"name": one.name, "value": hide_secrets(one.value), "place": one.place}
+        for one in outranking
+    ]
 
 
 def report_outranking(outranking: tuple[Outranking, ...]) -> None:

@@ -21,6 +21,7 @@ from palclient.models import (
     SeatHolder,
     TriadStatus,
 )
+from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import as_word
 from palclient.text.lexical import comparable_host
 
@@ -58,7 +59,7 @@ def format_report(
 def _format_servers(
     triad: TriadStatus, usage: tuple[FeatureUsage, ...], source: str
 ) -> Iterator[str]:
-    names = _name_servers(triad.nodes)
+    names = list(map(hide_secrets, _name_servers(triad.nodes)))
     listed = (
         f"{node.endpoint.port or ''}@{name}" for name, node in zip(names, triad.nodes, strict=True)
     )
@@ -66,7 +67,7 @@ def _format_servers(
     yield f"    License file(s) on {names[0]}: {' '.join(source.split()) or 'none'}:"
     yield ""
     for name, node in zip(names, triad.nodes, strict=True):
-        yield f"{name}: {_format_state(node, triad)}"
+        yield f"{name}: {hide_secrets(_format_state(node, triad))}"
     yield ""
     if triad.master is None:
         # Not "license server": a monitoring plugin would count it as a further server.

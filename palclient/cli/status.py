@@ -284,8 +284,8 @@ def _as_json(report: Report) -> dict[str, object]:
         "findings": [
             {
                 "code": finding.mismatch.value,
-                "endpoint": str(report.triad.nodes[finding.position].endpoint),
-                "message": finding.message,
+                "endpoint": hide_secrets(str(report.triad.nodes[finding.position].endpoint)),
+                "message": hide_secrets(finding.message),
             }
             for finding in report.findings
         ],

@@ -1,7 +1,9 @@
 """No message shows a private key or an access key, wherever it was put."""
 
 import logging
+import socket
 import traceback
+import zipfile
 from dataclasses import asdict
 from pathlib import Path
 
@@ -9,6 +11,7 @@ import pytest
 
 import palclient
 from palclient import cli, logs, read_license_file, secrecy
+from palclient.cli.output import print_error_json
 from palclient.client.default_clients import get_default
 from palclient.formats.access_key import parse_access_key
 from palclient.issuing import Feature, PublisherKey, Server
@@ -84,6 +87,72 @@ def test_no_command_prints_a_key(main, command, secret, capsys):
     printed = "".join(capsys.readouterr())
     assert printed
     assert part not in printed.lower()
+
+
+@pytest.fixture
+def _no_names(monkeypatch):
+    """A key that is taken for a host must not reach a name server, nor anything else."""
+
+    def refuse(host, *_, **__):
+        raise socket.gaierror(socket.EAI_NONAME, f"{host!r} is unknown")
+
+    monkeypatch.setattr(socket, "getaddrinfo", refuse)
+
+
+@pytest.mark.usefixtures("_no_names")
+@pytest.mark.parametrize("key", [HEX, BODY], ids=["access key", "private key"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SERVERNAME=27000@{}",
+        "SERVERNAME=27000@lic1.invalid {}",
+        "SERVERNAME=27000@lic1.invalid\nCAFILE={}",
+        "SERVERNAME=27000@lic1.invalid\nPROXY=http://{}:3128",
+        "SERVERNAME=27000@lic1.invalid\nTLS={}",
+    ],
+)
+@pytest.mark.parametrize(
+    "command",
+    [
+        "config",
+        "config --json",
+        "status",
+        "status --json",
+        "status --lmstat",
+        "doctor --bundle b.zip",
+        "doctor --json",
+    ],
+)
+def test_no_report_shows_a_key_from_a_wrong_line_of_the_ini_file(command, line, key, capsys):
+    Path("in.ini").write_text(f"[License]\n{line.format(key)}\n")
+    cli.main([*command.split(), "--ini", "in.ini"])
+    shown = "".join(capsys.readouterr())
+    if "--bundle" in command:
+        with zipfile.ZipFile("b.zip") as bundle:
+            shown += "".join(bundle.read(name).decode() for name in bundle.namelist())
+    assert shown
+    assert key[-28:-8].lower() not in shown.lower()
+
+
+@pytest.mark.usefixtures("_no_names")
+@pytest.mark.parametrize("command", ["config", "config --json", "status", "status --json"])
+def test_no_report_shows_a_key_from_a_variable_of_flexnet(command, capsys, monkeypatch):
+    monkeypatch.setenv("LM_LICENSE_FILE", HEX)
+    cli.main([*command.split(), "--servers", "27000@lic1.invalid"])
+    shown = "".join(capsys.readouterr())
+    assert ("LM_LICENSE_FILE" in shown, HEX in shown) == (True, False)
+
+
+def test_no_report_shows_a_key_among_the_places_that_were_searched(capsys):
+    Path("in.ini").write_text("[License]\nSERVERNAME=27000@lic1.invalid\n")
+    assert cli.main(["config", "--program-dir=.", f"--ini-name={BODY}", "--ini-name=in.ini"]) == 0
+    shown = capsys.readouterr().out
+    assert ("***: no such file" in shown, BODY in shown) == (True, False)
+
+
+def test_no_report_shows_a_key_from_an_error_of_the_system(capsys):
+    print_error_json(OSError(f"cannot use {HEX}"))
+    assert '"cannot use ***"' in capsys.readouterr().out
 
 
 def print_service(capsys, *flags):
