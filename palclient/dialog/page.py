@@ -143,6 +143,15 @@ class Page(Value):
         """Whether the user is expected to type."""
         return self.field is not None and not self.field.choices
 
+    def keeps_focus(self, old: Page | None, focused: Action) -> bool:
+        """Return whether the focus stays on a button to which the user has moved it on ``old``.
+
+        A button can come late, as with the answer of a slow server. If the focus then jumped, the
+        user's next key would press another button.
+        """
+        has_moved = old is not None and old.turn == self.turn and focused is not old.default
+        return has_moved and focused in self.buttons
+
 
 def choose_problem_color(background: tuple[int, ...]) -> str:
     """Return a red that can be read on this color, of three values up to 255; else nothing."""

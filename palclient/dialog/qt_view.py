@@ -236,9 +236,14 @@ class _Window:
         if old is None or (old.turn, old.field) != (page.turn, page.field):
             self._fill_field(page, is_new=old is None or old.turn != page.turn)
         if old is None or (old.turn, old.buttons) != (page.turn, page.buttons):
+            last = self.dialog.focusWidget()
+            focused = next((key for key, each in self._buttons.items() if each is last), None)
             self._make_buttons(page)
             self._show_buttons(page)
-            self._set_focus(page)
+            if focused is not None and page.keeps_focus(old, focused):
+                self._buttons[focused].setFocus()
+            else:
+                self._set_focus(page)
         if not self.dialog.isVisible():
             self.dialog.show()
             self.dialog.activateWindow()

@@ -231,10 +231,15 @@ class _Window:
         if old is None or (old.turn, old.field) != (page.turn, page.field):
             self._fill_field(page, is_new=old is None or old.turn != page.turn)
         if old is None or (old.turn, old.buttons) != (page.turn, page.buttons):
+            last = str(self.top.tk.call("focus", "-lastfor", self.top))
+            focused = next((key for key, each in self._buttons.items() if str(each) == last), None)
             self._make_buttons(page)
             # Until a widget is laid out it cannot have the focus, and keys would be lost.
             self.top.update_idletasks()
-            self._find_focus().focus_set()
+            if focused is not None and page.keeps_focus(old, focused):
+                self._buttons[focused].focus_set()
+            else:
+                self._find_focus().focus_set()
         if old is None:
             self._appear()
 

@@ -225,9 +225,13 @@ class User:
 
     def chooses(self, label):
         """Go to a button with Tab, and press the space bar."""
+        self.moves_to(label)
+        self.presses("space")
+
+    def moves_to(self, label):
+        """Go to a button with Tab."""
         for _ in range(15):
             if (before := self.shown["focus"]) == label:
-                self.presses("space")
                 return
             self.presses("Tab")
             while self.shown["focus"] == before:

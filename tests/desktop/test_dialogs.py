@@ -191,11 +191,28 @@ def test_the_details_outlast_the_program(start):
     assert Path(path).read_text().strip() == copied
 
 
+LATE_ID = """
+import threading
+from palclient.dialog.work import Work
+may_look, look_around = threading.Event(), Work.look_around
+Work.look_around = lambda *given: may_look.wait() and look_around(*given)
+"""
+
+
+def test_a_button_that_comes_late_leaves_the_focus_where_the_user_put_it(start, local_license):
+    user = start(**local_license.arguments, before=LATE_ID)
+    user.sees("You need a license")
+    user.moves_to("Paste license")
+    user.child.send_line("may_look.set()")
+    user.sees("Copy ID")
+    assert user.shown["focus"] == "Paste license"
+
+
 def test_a_license_is_pasted_from_the_clipboard(start, local_license, toolkit):
     text = local_license.write("F").read_text()
     local_license.path.unlink()
     user = start(**local_license.arguments)
-    user.sees("You need a license")
+    user.sees("You need a license", "Copy ID")
     user.chooses("Paste license")
     user.sees("clipboard has no license")
     copy = "root.clipboard_append" if toolkit == "Tk" else "application.clipboard().setText"
