@@ -28,6 +28,8 @@ def virtual_screen(scale=1):
     reader, writer = os.pipe()
     command = ["Xvfb", "-displayfd", str(writer), "-nolisten", "tcp", "-noreset"]
     command += ["-dpi", str(96 * scale), "-screen", "0", f"{1280 * scale}x{1024 * scale}x24"]
+    # A machine that stalls while a key is down would otherwise repeat that key.
+    command.append("-r")
     server = subprocess.Popen(command, pass_fds=[writer], stderr=subprocess.DEVNULL)
     os.close(writer)
     try:
