@@ -13,6 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from palserver.history.denials import UNLICENSED
 from tests.compat.releases import DESKTOP_RELEASES, SERVER_RELEASES, TODAY, released
 from tests.compat.servers import (
+    FEATURES,
     Single,
     administer,
     assert_filled,
@@ -161,7 +162,7 @@ def of_keys(triad):
     """The form of each key that etcd has ever had, whether it has a lease, and its members."""
     for revision in range(1, read_keys(triad)[1] + 1):
         for key, (value, has_lease) in read_keys(triad, revision)[0].items():
-            form = re.sub(r"[0-9a-f-]{12,}|\d+@.*", "*", key)
+            form = re.sub(r"[0-9a-f-]{12,}|\d{4}-\d\d-\d\d|\d+@.*", "*", key)
             yield f"{form} {'with' if has_lease else 'without'} a lease"
             if value.startswith((b"{", b"[")) and not key.startswith("answers/"):
                 yield from (f"{form} {each}" for each in members(json.loads(value)))
@@ -173,6 +174,8 @@ def observe_triad(source, successor, folder, expected):
     Another version must then continue its table.
     """
     with new_triad(folder, source) as triad:
+        # With a short lease, a stall gives one version keys and warnings that the other lacks.
+        triad.write_license("HEARTBEAT_INTERVAL=10", **FEATURES)
         master, standby = triad.start(), triad.nodes[2]
         assert triad.take(user="gus").status == 201
         seen = {line: of_command(standby, line) for line in ("remove F gus", "reread", "report")}

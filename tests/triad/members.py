@@ -21,7 +21,11 @@ HOST = "127.0.0.1"
 PATH = os.pathsep.join([os.environ.get("PATH", ""), str(ROOT / "build" / "etcd" / "bin")])
 ETCD = shutil.which(os.environ.get("ETCD", "etcd"), path=PATH)
 WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
-_ports = count(random.SystemRandom().randrange(10_000, 25_000))
+
+# Each worker of pytest has ports of its own, or it could take that of another's stopped server.
+_SHARE = 15_000 // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+_FIRST = 10_000 + _SHARE * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+_ports = count(_FIRST + random.SystemRandom().randrange(_SHARE // 2))
 
 
 def free_port():

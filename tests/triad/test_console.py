@@ -98,6 +98,7 @@ def test_each_console_shows_that_the_certificate_of_the_secondary_expires(triad,
         issued = authority.issue_cert(node.host, not_after=end if node is secondary else None)
         issued.private_key_and_cert_chain_pem.write_to_path(pem)
         node.command += ["--tls-cert", pem, "--allow-plain"]
+    triad.write_license("HEARTBEAT_INTERVAL=10")  # so that a stall changes no server's state
     triad.start()
 
     def wait_for(node, text):
@@ -119,6 +120,7 @@ def test_each_console_shows_that_the_certificate_of_the_secondary_expires(triad,
 
 def test_a_failover_is_an_event_and_the_events_of_a_replaced_master_are_missed(triad):
     primary, secondary, tertiary = triad.nodes
+    triad.write_license("HEARTBEAT_INTERVAL=2")  # so that a stall adds no change of master
     triad.start()
     assert triad.take(user="ann", count=6).status == 409
     primary.kill()

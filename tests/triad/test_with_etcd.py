@@ -37,6 +37,11 @@ class OwnTriad(Triad):
         free_port()  # the member's second port
         super().__init__(folder, None, "--with-etcd", "--etcd-port", self.etcd_port)
 
+    def close(self):
+        """Also wait for the members, which write to the state folders for a moment longer."""
+        super().close()
+        wait_until(lambda: not any(map(processes_of, self._made)), "the members end", LIMIT_S)
+
     def new_server(self, role):
         """See `Triad`."""
         number = len(self._made)
