@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from palclient.cli.arguments import add_server_arguments, duration, seconds
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table
-from palclient.errors import CheckoutDenied, CheckoutTimeout, ProtocolError
+from palclient.errors import CheckoutDenied, CheckoutTimeout, NoQuorum, ProtocolError
 from palclient.models import BorrowedSeat
 from palclient.text.excerpt import printable
 
@@ -113,13 +113,18 @@ def _borrow(client: Client, feature: str, options: argparse.Namespace) -> Borrow
     check_request(feature, options.count)
     check_borrow_time(options.for_s)
     pool = None
-    # A busy master puts reports last, and may still lend the seat.
-    with suppress(CheckoutDenied, CheckoutTimeout, ProtocolError):
-        pool = next((each for each in client.usage() if each.feature == feature), None)
-    if pool is None or not pool.version:
+    try:
+        # A busy master puts reports last, and may still lend the seat.
+        with suppress(CheckoutDenied, CheckoutTimeout, ProtocolError):
+            pool = next((each for each in client.usage() if each.feature == feature), None)
+    except NoQuorum as error:
+        # A busy server does not say that it is master, and a single one has no peer that names it.
+        if not any(probe.outcome == "overloaded" for probe in error.probes):
+            raise
+    if pool is not None and not pool.version:
         return borrow()
     # Among rival orders, the few seats of an upgrade go only to those who ask for them.
-    if not pool.orders:
+    if pool is not None and not pool.orders:
         with suppress(CheckoutDenied):
             return borrow(version=pool.version)
     seat = borrow()

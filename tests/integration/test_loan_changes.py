@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import httpx
@@ -18,10 +19,13 @@ import pytest
 from palclient import (
     AsyncClient,
     CheckoutDenied,
+    CheckoutTimeout,
     Client,
     ConfigError,
     Holder,
     Lost,
+    NoQuorum,
+    ProtocolError,
     SeatsTaken,
     TriadUnavailable,
     checkout,
@@ -715,6 +719,31 @@ def test_the_command_borrows_for_the_version_of_the_license_and_names_a_second_l
     assert pool.checkout(pool.program(servers=DEAD), version="1.0").is_borrowed
     assert cli.main(command) == 0
     assert f"You now have 2 loans of {pool.feature}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        CheckoutTimeout("A triad is busy."),
+        NoQuorum("A single server is busy.", probes=(SimpleNamespace(outcome="overloaded"),)),
+        ProtocolError("The report cannot be read."),
+        CheckoutDenied("The report is refused.", feature="", reason=""),
+    ],
+)
+def test_the_command_borrows_without_a_usage_report_and_warns_of_the_version(pool, error, capsys):
+    pool = pool()
+    command = ["borrow", pool.feature, "--for", "1d", "--servers", pool.server.servername]
+    with patch.object(Client, "usage", side_effect=error):
+        assert cli.main([*command, "--timeout", str(LIMIT_S)]) == 0
+    assert pool.seats() == (1, 1)
+    assert "borrow it with --version" in capsys.readouterr().err
+
+
+def test_the_command_does_not_wait_twice_for_a_triad_without_quorum(pool):
+    pool = pool()
+    with patch.object(Client, "usage", side_effect=NoQuorum("One of three is up.")):
+        assert cli.main(["borrow", pool.feature, "--for=1d", "--servers", pool.server.servername])
+    assert pool.seats() == (0, 0)
 
 
 @pytest.mark.parametrize("kind, terms", [("FEATURE", "BORROW"), ("INCREMENT", "")])
