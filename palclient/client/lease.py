@@ -47,8 +47,8 @@ class Lease(BaseLease):
     def borrow(self, *, for_s: float, timeout: float = DEFAULT_TIMEOUT_S) -> BorrowedSeat:
         """Make the seats borrowed ones for ``for_s`` seconds; if they are, extend the loan.
 
-        The lease stays valid, and ``checkin`` leaves the seats borrowed. If another user or
-        computer shares them, or the server is older than 0.3.0, further seats are borrowed
+        The lease stays valid, and ``checkin`` leaves the seats borrowed. If others share them and
+        cannot stay on the loan, or the server is older than 0.3.0, further seats are borrowed
         instead. Blocks for at most ``timeout`` seconds. Raises what ``Client.borrow`` raises, and
         LeaseLost.
         """

@@ -12,7 +12,12 @@ from itertools import chain
 from math import inf
 
 from palclient.licenses.versions import version_key
-from palserver.licensing.borrowing import below_lowwater, is_same_user_and_host, may_take_over
+from palserver.licensing.borrowing import (
+    below_lowwater,
+    borrowed_until,
+    is_same_user_and_host,
+    may_take_over,
+)
 from palserver.licensing.eligibility import describe_fitting, eligible_seats, licensed_spans
 from palserver.licensing.free_seats import FreeSeats, Offer
 from palserver.licensing.option_rules import OptionRules
@@ -33,6 +38,9 @@ from palserver.model.node_config import NodeConfig
 from palserver.model.problems import Outcome, problem
 from palserver.model.requests import Checkout
 from palserver.model.seats import Grant, SeatRecord, Table, grant_of
+
+FOLLOWERS_LIMIT = 100
+"""How many checkouts can stay on a seat that is lent. All their records must fit into one write."""
 
 
 @fast_dataclass
@@ -104,8 +112,9 @@ class Allocator:
         """Return the allocations of a checkout that takes over from ``request.replaces`` (B7).
 
         So a lease becomes a loan, or a loan a lease, also in a full pool, and nobody can take the
-        seats in between. None if the checkout cannot take that place, or is a lease whose group has
-        enough seats already: `plan` then treats it like any other.
+        seats in between. None if the checkout cannot take that place, is a lease whose group has
+        enough seats already, or is a loan that lasts longer on seats of its own than on shared
+        ones: `plan` then treats it like any other.
         """
         if not request.for_s:
             usual = self.plan(request, eligible)
@@ -124,7 +133,19 @@ class Allocator:
             if not isinstance(allocation, Allocation):
                 return allocation
             allocations.append(allocation)
+        if request.for_s and any(allocation.followers for allocation in allocations):
+            usual = self.plan(request, eligible)
+            if isinstance(usual, list) and self._loan_end(usual) > self._loan_end(allocations):
+                return None
         return allocations
+
+    def _loan_end(self, allocations: list[Allocation]) -> float:
+        """Return when a loan of these seats would end."""
+        ends = []
+        for each in allocations:
+            lines = lines_at(self._licensed(each.request.feature), each.indexes)
+            ends.append(borrowed_until(each.request, lines, self.rules, self.wall_s))
+        return min(ends)
 
     def _convert(
         self, request: Checkout, spans: list[Span], held: list[SeatRecord]
@@ -177,11 +198,17 @@ class Allocator:
         followers = self.groups.others(replaced)
         if owner is None or grant_of(owner).count != request.count:
             return None
+        if len(followers) > FOLLOWERS_LIMIT:
+            return None
         for other in map(grant_of, followers):
             if other.borrowed_until or not is_same_user_and_host(request, other):
                 return None
         indexes = sorted(seat.index for seat in self.table.seats_of(grant_of(owner).id))
         if not all(any(index in span.seats for span in spans) for index in indexes):
+            return None
+        # A loan serves any display of its user's computer. A program on a second display could use
+        # it while the followers use the same seat, for which this line demands two seats.
+        if any("display" in (line.shared_by or ()) for line in lines_at(spans, indexes)):
             return None
         may_share = request.may_share and not request.for_s
         group = self._new_group(request, spans, indexes) if may_share else ""

@@ -258,9 +258,12 @@ class SeatChoice:
         joined = (self.groups.name_for(self.feature, e.line, self.holder) for e in self.fitting)
         if grant.group and grant.group in joined:
             return False
-        for guest in self.groups.guests(grant.group):
-            if to.shared_by != line.shared_by or not self._serves(to, grant_of(guest)):
+        ends = grant.borrowed_until or grant.license_ends
+        for guest in map(grant_of, self.groups.guests(grant.group)):
+            if to.shared_by != line.shared_by or not self._serves(to, guest):
                 return False
+            # The guests of a loan keep its seats when it ends.
+            ends = ends if is_among_rivals else max(ends, guest.license_ends)
         if not grant.borrowed_until:
             if grant.group and grant.group != group_name(self.feature, to, grant.holder):
                 return is_among_rivals and self._may_move_group(grant, to, left)
@@ -268,7 +271,7 @@ class SeatChoice:
             # ends earlier, users of an old version would keep the users of an upgrade out.
             if is_among_rivals:
                 return True
-        return to.until_s >= min(grant.borrowed_until or grant.license_ends, line.until_s)
+        return to.until_s >= min(ends, line.until_s)
 
     def _serves(self, line: LicensedLine, grant: Grant) -> bool:
         """Whether a line covers a checkout; for the seat of a suite, the component in use."""

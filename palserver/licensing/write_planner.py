@@ -108,6 +108,7 @@ class WritePlanner:
 
         Among rival orders, a lease takes the end and the group of its new line, in all its
         records. With the later end of its old line it would outlast the seats that it now has.
+        The guests of a loan take only the end, since no checkout may join their group.
         """
         feature = allocation.request.feature
         moves = allocation.moves
@@ -119,11 +120,16 @@ class WritePlanner:
         ):
             grant = seat.grant
             is_of_order = any(line.rivalry for line in lines_at(spans, sorted([seat.index, index])))
-            if not (grant and is_of_order) or grant.borrowed_until:
+            if not (grant and is_of_order):
                 continue
             (line,) = lines_at(spans, [index])
             group = grant.group and group_name(feature, line, grant.holder)
-            for each in (grant, *map(grant_of, self.groups.guests(grant.group))):
+            leases = [grant_of(guest) for guest in self.groups.guests(grant.group)]
+            if grant.borrowed_until:
+                group = grant.group
+            else:
+                leases.insert(0, grant)
+            for each in leases:
                 known = grants.get(each.id, each)
                 ends = min(known.license_ends, line.until_s) if notes_end else NEVER
                 grants[each.id] = _regroup(each, group, ends)

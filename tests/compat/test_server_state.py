@@ -14,8 +14,17 @@ import pytest
 
 from tests.children import wait_until
 from tests.compat.releases import DESKTOP_RELEASES, SERVER_RELEASES, STORED, TODAY, released
-from tests.compat.servers import Single, administer, assert_filled, attempt, new_triad, write_keys
+from tests.compat.servers import (
+    Single,
+    administer,
+    assert_filled,
+    attempt,
+    install,
+    new_triad,
+    write_keys,
+)
 from tests.console import Visitor
+from tests.servers import DAY_S
 from tests.systems import needs_linux
 from tests.triad.servers import LIMIT_S, assert_kept
 from tests.triad.test_with_etcd import OwnTriad, wait_until_whole
@@ -108,6 +117,35 @@ def test_an_order_with_an_add_on_is_served_to_those_with_an_access_key(stored, t
             assert (
                 server.take(count=count, headers={"Authorization": f"Bearer {key}"}).status == 201
             )
+
+
+def test_a_server_of_0_3_0_counts_a_shared_seat_that_has_become_a_loan(tmp_path):
+    """As after a downgrade. The seat is free only when the loan and the other window have left."""
+    with Single(tmp_path, TODAY, "--ttl=600") as server:
+        head = server.license.read_text().partition("FEATURE")[0]
+        terms = f"{server.vendor} 1.0 permanent 1 BORROW DUP_GROUP=U SIGN=0123ABCD"
+        server.license.write_text(f"{head}FEATURE F {terms}\nFEATURE G {terms}\n")
+        server.start()
+        leaving = {}
+        # In F the first window borrows, and the loan ends first. In G both are the other way round.
+        for feature, order in (("F", 1), ("G", -1)):
+            held, stays = [server.take(feature=feature).body["id"] for _ in range(2)][::order]
+            loan = server.take(feature=feature, for_s=DAY_S, replaces=held).body
+            assert loan["replaced"] == held
+            leaving[feature] = [loan["id"], stays][::order], stays
+        install(released("3c9e8fe3"), server)
+        assert "0.3.0" in server.start().status()["software"]
+        for feature, (ids, stays) in leaving.items():
+            for each in ids:
+                assert server.renews(stays) == (feature == "F" or each == stays)
+                assert server.pool(feature)["in_use"] == 1
+                for asked in ({"user": "bob"}, {"host": "desk"}):
+                    assert server.take(feature=feature, **asked).problem == "seats-taken"
+                if each == ids[0]:
+                    again = server.take(feature=feature, for_s=DAY_S, replaces=stays)
+                    assert again.problem == "seats-taken"
+                server.give_back(each)
+            assert server.take(user="bob", feature=feature).status == 201
 
 
 def read_keys_for(triad, path):

@@ -6,14 +6,14 @@ and in the end no seat is missing.
 
 import os
 from collections import Counter
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from math import inf
 from random import Random
 
 import pytest
 
-from palclient import Client, Holder, PalError, computer_id, install_license
+from palclient import Client, Holder, PalError, SeatsTaken, computer_id, install_license
 from palclient.client import borrowing
 from palclient.client.borrowed_files import get_owner, read_seats
 from palclient.core.lease_table import TRIAL_PAUSE_S
@@ -28,17 +28,24 @@ STEPS = Counter(start=18, exit=6, kill=4, borrow=16, return_loan=10, refresh=5, 
 STEPS.update(come_back=5, leave_network=5, install=6, reach_midnight=6, wait=10, calm_down=4)
 """How often each happens. Any call may also lose its answer, be cancelled, or be killed."""
 
+WINDOW_STEPS = Counter(start=8, open_window=8, exit=10, kill=3, borrow=8, return_loan=12)
+WINDOW_STEPS.update(refresh=2, leave_network=3, restart_server=2, wait=6, end_trips=8)
+"""The same for users who keep several windows open, which share a seat (DUP_GROUP)."""
+
 
 class Days:
-    """Each method whose name is in ``STEPS`` does one thing."""
+    """Each method whose name is in ``STEPS`` or ``WINDOW_STEPS`` does one thing."""
 
-    def __init__(self, office, rng, folder, *, is_shared):
-        self.office, self.rng, self.is_shared = office, rng, is_shared
+    def __init__(self, office, rng, folder, dup_group=""):
+        self.office, self.rng, self.dup_group = office, rng, dup_group
         self.computers = [Computer(name, folder / name) for name in ("ann", "bob", "cy")]
+        self.users = {computer: computer.name for computer in self.computers}
+        if dup_group == "U":
+            self.users[self.computers[1]] = "ann"
         self.programs, self.work, self.seen, self.story = [], {}, Counter(), []
         # For each computer, from when until when the licenses last that it has bought.
         self.bought = {computer: [] for computer in self.computers}
-        self.was_local = set()
+        self.was_local, self.is_lucky = set(), False
         self.trial, self.trial_ends_s = folder / "trial.lic", self.midnight_s(1)
         self.trial.write_text(
             self.issue(None, trial_days=30, expires=day_of(self.trial_ends_s - 1))
@@ -55,9 +62,9 @@ class Days:
         features = [Feature("F", **terms)]
         return issue_on(None, self.office.key, vendor="acme", features=features, hostid=hostid)
 
-    def step(self):
+    def step(self, steps):
         """Do one thing."""
-        [name] = self.rng.choices(list(STEPS), list(STEPS.values()))
+        [name] = self.rng.choices(list(steps), list(steps.values()))
         self.story.append(name)
         getattr(self, name)()
         self.office.wait(self.rng.choice([0.0, 0.1, 3.0]))
@@ -72,7 +79,7 @@ class Days:
             return  # the client's two clocks round differently, so this may be on either day
         if office.site.true_s < office.wall_s:
             office.tick()
-        relied_on = sum(map(self.count_seats, self.computers))
+        relied_on = len(set().union(*map(self.name_seats, self.computers)))
         assert relied_on <= office.site.in_use() <= SEATS, "a seat is held by two"
         for program in self.programs:
             office.running, lease = program, program.lease
@@ -87,8 +94,8 @@ class Days:
             assert not lease.is_borrowed or lease.expires_in() <= BORROW_HOURS * 3600
         office.running = caller
 
-    def count_seats(self, computer):
-        """Return on how many seats of the pool the programs and the loans of a computer count."""
+    def name_seats(self, computer):
+        """Return a name for each seat on which the programs and the loans of a computer count."""
         office, leases = self.office, []
         for program in self.programs:
             office.running = program
@@ -97,10 +104,13 @@ class Days:
         office.running = Program(computer)
         files = [each.content for each in read_seats()]
         loans = sum(not seat.objection(get_owner(seat), borrowing.read_clock()) for seat in files)
-        if self.is_shared:
-            return bool(leases or loans)
         borrowed = sum(lease.is_borrowed for lease in leases)
-        return len(leases) - borrowed + max(borrowed, loans)
+        count = len(leases) - borrowed + max(borrowed, loans)
+        if self.dup_group:
+            count = max(len({lease._record.holder.display for lease in leases}), loans)
+        # A user's computers may share a seat, but not one that is borrowed.
+        owner = self.users[computer] if not (borrowed or loans) else computer
+        return {(owner, number) for number in range(count)}
 
     def has_license(self, computer):
         """Return whether a license that the computer has bought covers this moment."""
@@ -117,10 +127,11 @@ class Days:
     def attempt(self, program, name, call):
         """Make a call whose answer may be lost or late, and which may be cancelled or killed."""
         office, rng, computer = self.office, self.rng, program.computer
-        luck = rng.choices(["", "deaf", "slow"], [5, 2, 2])[0]
+        luck = rng.choices(["", "deaf", "slow"], [1, 0, 0] if self.is_lucky else [5, 2, 2])[0]
         if luck:
             computer.trouble, computer.trouble_until = luck, office.now + rng.choice([1.5, 4, 20])
         error = rng.choices([None, KeyboardInterrupt, Killed], [7, 1, 1])[0]
+        error = None if self.is_lucky else error
         office.interruption = error and (office.now + rng.choice([0.003, 0.007, 0.5]), error)
         office.running, outcome = program, "done"
         try:
@@ -140,12 +151,13 @@ class Days:
             self.programs.remove(program)
         self.work.pop(program, None)
 
-    def new_program(self, computer):
+    def new_program(self, computer, display=":0"):
         """Return a program that has no lease yet."""
+        user, pid = self.users[computer], len(self.story)
         client = Client(
             SERVERNAME,
             timeout=2,
-            holder=Holder(user=computer.name, host=computer.name, pid=len(self.story)),
+            holder=Holder(user=user, host=computer.name, display=display, pid=pid),
             publisher_keys=[self.office.key.public],
             license_file=computer.folder / "license.lic",
             trial_file=self.trial,
@@ -154,11 +166,12 @@ class Days:
 
     # --- the steps ---
 
-    def start(self):
+    def start(self, computer=None):
         """Start a program."""
         if len(self.programs) >= MOST_PROGRAMS:
             return
-        program = self.new_program(self.rng.choice(self.computers))
+        display = self.rng.choice([":0", ":0", ":1"]) if "D" in self.dup_group else ":0"
+        program = self.new_program(computer or self.rng.choice(self.computers), display)
         offline = self.rng.choice(["auto", "prefer"])
 
         def check_out():
@@ -169,6 +182,10 @@ class Days:
         self.attempt(program, "start", check_out)
         if program.lease is None and not program.is_killed:
             program.client.close()
+
+    def open_window(self):
+        """Start a program on a computer on which another one runs."""
+        self.start(self.programs and self.rng.choice(self.programs).computer)
 
     def exit(self):
         """End a program."""
@@ -187,7 +204,12 @@ class Days:
         if program := self.choose(lambda lease: not lease.is_local):
             for_s = self.rng.choice([40, 300, DAY_S, 5 * DAY_S])
             name = "extend" if program.lease.is_borrowed else "borrow"
+            in_use = self.office.site.in_use()
             self.attempt(program, name, lambda: program.lease.borrow(for_s=for_s, timeout=2))
+            here = [each.lease for each in self.programs if each.computer is program.computer]
+            is_online = any(e.valid and not (e.is_borrowed or e.is_local) for e in here)
+            if is_online and program.lease.is_borrowed and self.office.site.in_use() <= in_use:
+                self.seen[f"{name} beside a window"] += 1
 
     def return_loan(self):
         """Return a loan, from the program that uses it or from the command line."""
@@ -232,6 +254,11 @@ class Days:
             "away",
             self.office.now + self.rng.choice([20, 90]),
         )
+
+    def restart_server(self):
+        """Let the server go on with nothing but what it has stored."""
+        self.office.site.stop()
+        self.office.site.start()
 
     def install(self):
         """Install a license for today, a renewal for tomorrow, or both."""
@@ -299,17 +326,21 @@ class Days:
         self.office.tick()
         return self.has_license(program.computer) or self.office.site.in_use() < SEATS
 
+    def end_trips(self, is_leaving=lambda lease: lease.is_borrowed):
+        """End the programs that use loans, and return all loans."""
+        while program := self.choose(is_leaving):
+            self.forget(program)
+            program.client.close()
+        for computer in self.computers:
+            self.office.running = self.new_program(computer)
+            with self.office.running.client as client, suppress(PalError):
+                client.return_borrowed("F")
+
     def end(self):
         """End all programs, and return all loans."""
         office = self.office
         self.calm_down()
-        while program := self.choose():
-            self.forget(program)
-            program.client.close()
-        for computer in self.computers:
-            office.running = self.new_program(computer)
-            with office.running.client as client, suppress(PalError):
-                client.return_borrowed("F")
+        self.end_trips(lambda _: True)
         office.wait(3 * TTL_S)
         office.tick()
         assert office.site.in_use() == 0, "a seat is missing"
@@ -319,34 +350,52 @@ def day_of(at_s):
     return datetime.fromtimestamp(at_s, UTC).date()
 
 
-def play(seed, folder, patch, steps=70):
-    """Play one story; return how often each call succeeded."""
-    rng, is_shared = Random(seed), seed % 3 == 2
-    sold = {"seats": SEATS, "borrow_hours": BORROW_HOURS, "dup_group": "UH" if is_shared else None}
+@contextmanager
+def story(seed, folder, patch, dup_group):
+    """Yield the days of a new office. A failure tells what happened last."""
+    sold = {"seats": SEATS, "borrow_hours": BORROW_HOURS, "dup_group": dup_group or None}
     office = Office(folder, patch, Random(seed), sold)
-    days = Days(office, rng, folder, is_shared=is_shared)
+    days = Days(office, Random(seed), folder, dup_group)
     with office:
         try:
-            for _ in range(steps):
-                days.step()
-            days.end()
+            yield days
         except AssertionError as error:
             error.add_note("\n".join(days.story[-25:]))
             raise
-    return days.seen
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_passage_doubles_a_seat_or_strands_a_program(seed, tmp_path, monkeypatch):
     """``PALCLIENT_SEEDS=100`` plays more stories."""
-    assert play(seed, tmp_path, monkeypatch.setattr)["start"]
+    with story(seed, tmp_path, monkeypatch.setattr, "UH" if seed % 3 == 2 else "") as days:
+        for _ in range(70):
+            days.step(STEPS)
+        days.end()
+    assert days.seen["start"]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_loan_doubles_a_seat_that_windows_share(seed, tmp_path, monkeypatch):
+    """Each round begins with a loan that one of several windows asks for."""
+    with story(seed, tmp_path, monkeypatch.setattr, ("U", "UH", "UHD")[seed % 3]) as days:
+        for number in range(6):
+            days.is_lucky = True
+            for name in ["start", "open_window", "start"][: 2 + number % 2]:
+                days.step({name: 1})
+            days.is_lucky = number < 4
+            days.step({"borrow": 1})
+            days.is_lucky = False
+            for _ in range(8):
+                days.step(WINDOW_STEPS)
+            days.end()
+    assert days.seen["borrow" if "D" in days.dup_group else "borrow beside a window"]
 
 
 @pytest.fixture
 def days(tmp_path, monkeypatch):
     """An office for a story that is not left to chance."""
     office = Office(tmp_path, monkeypatch.setattr, Random(0), {"seats": SEATS})
-    days = Days(office, Random(0), tmp_path, is_shared=False)
+    days = Days(office, Random(0), tmp_path)
     with office:
         office.running = days.new_program(days.computers[0])
         yield days
@@ -409,7 +458,7 @@ def test_a_lease_that_is_returned_in_the_queue_leaves_it(days):
 
 def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
     office = Office(tmp_path, monkeypatch.setattr, Random(0), {"seats": 1, "borrow_hours": 1})
-    days = Days(office, Random(0), tmp_path, is_shared=False)
+    days = Days(office, Random(0), tmp_path)
     with office:
         office.running = program = days.new_program(days.computers[0])
         lease = office.keep(program.client.checkout("F"))
@@ -422,6 +471,26 @@ def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
         assert (lease.valid, lease.is_local, office.site.in_use()) == (True, False, 1)
 
 
+def test_a_loan_does_not_let_two_displays_use_one_seat(tmp_path, monkeypatch):
+    sold = {"seats": 1, "borrow_hours": 1, "dup_group": "UHD"}
+    with Office(tmp_path, monkeypatch.setattr, Random(0), sold) as office:
+        days = Days(office, Random(0), tmp_path, "UHD")
+
+        def open_window(display):
+            office.running = Program(days.computers[0])
+            office.running = program = days.new_program(days.computers[0], display)
+            program.lease = office.keep(program.client.checkout("F"))
+            return program
+
+        stays, leaves = open_window(":0"), open_window(":0")
+        with suppress(SeatsTaken):
+            leaves.lease.borrow(for_s=600)
+        leaves.client.close()
+        with pytest.raises(SeatsTaken):
+            open_window(":1")
+        assert stays.lease.valid
+
+
 @pytest.fixture
 def borrow(tmp_path, monkeypatch):
     """Open windows on one computer that share a loan of 300 s; return the office and the leases."""
@@ -429,7 +498,7 @@ def borrow(tmp_path, monkeypatch):
     def open_windows(count, *, seats, reacquire="auto"):
         sold = {"seats": seats, "borrow_hours": 1, "dup_group": "UH"}
         office = stack.enter_context(Office(tmp_path, monkeypatch.setattr, Random(0), sold))
-        days = Days(office, Random(0), tmp_path, is_shared=True)
+        days = Days(office, Random(0), tmp_path, "UH")
         for _ in range(count):
             office.running = Program(days.computers[0])
             office.running = program = days.new_program(days.computers[0])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.palserver.licensing.master import DAY_S, Master
+from tests.palserver.licensing.master import DAY_S, START, Master
 
 ONE = "FEATURE A acme 1.0 permanent 1 BORROW=720 SIGN=AB\n"
 TWO = "FEATURE A acme 1.0 permanent 2 BORROW=720 SIGN=AB\n"
@@ -103,6 +103,78 @@ def test_a_window_with_fewer_seats_than_its_group_does_not_take_them_along():
     master = Master(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
     assert (master.take("large", count=2), master.take("held")) == (201, 201)
     assert convert(master) == ("seats-taken", None)
+
+
+@pytest.mark.parametrize("other", ["bob@pc", "ann@desk"])
+def test_the_last_seat_is_not_lent_while_another_user_or_computer_shares_it(other):
+    master = Master(ONE.replace("SIGN", "DUP_GROUP=SITE SIGN"))
+    assert (master.take("held"), master.take("mine"), master.take("other", other)) == (201,) * 3
+    assert convert(master) == ("seats-taken", None)
+
+
+@pytest.mark.parametrize("letters", ["UHD", "D"])
+def test_a_seat_that_only_one_display_may_share_is_lent_to_its_last_window(letters):
+    master = Master(ONE.replace("SIGN", f"DUP_GROUP={letters} SIGN"))
+    assert (master.take("held", "ann@pc@:0"), master.take("guest", "ann@pc@:0")) == (201, 201)
+    assert convert(master, who="ann@pc@:0") == ("seats-taken", None)
+    master.give("guest")
+    assert convert(master, who="ann@pc@:0") == (201, "held")
+
+
+def test_a_window_on_the_seat_of_a_loan_does_not_lend_it_again():
+    master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
+    assert (master.take("held"), master.take("guest")) == (201, 201)
+    assert convert(master) == (201, "held")
+    assert convert(master, "second", "guest", for_s=60) == ("seats-taken", None)
+
+
+def test_no_window_joins_the_loan_of_a_shared_seat():
+    master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
+    assert (master.take("held"), master.take("guest")) == (201, 201)
+    assert convert(master) == (201, "held")
+    assert master.take("desk", "ann@desk") == "seats-taken"
+
+
+@pytest.mark.parametrize("terms, version", [("", "0"), ("BORROW=720", "2.0")])
+def test_a_shared_seat_is_not_lent_if_its_line_does_not_fit_the_loan(terms, version):
+    lines = f"INCREMENT A acme 1.0 permanent 1 {terms} DUP_GROUP=U SIGN=AB\n"
+    master = Master(lines + "INCREMENT A acme 2.0 permanent 1 BORROW=720 SIGN=CD\n")
+    assert [master.take(name) for name in ("held", "guest")] == [201, 201]
+    assert master.take("bob", "bob") == 201
+    assert convert(master, version=version) == ("seats-taken", None)
+
+
+@pytest.mark.parametrize("is_full, replaced, days", [(False, None, 9), (True, "held", 1)])
+@pytest.mark.parametrize("short", ["permanent 1 BORROW=24", "1-jan-2030 1 BORROW=720"])
+def test_a_shared_seat_is_lent_unless_a_free_one_lasts_longer(short, is_full, replaced, days):
+    lines = [f"INCREMENT A acme 1.0 {short}", "INCREMENT A acme 1.0 permanent 1 BORROW=720"]
+    master = Master("".join(f"{line} DUP_GROUP=U SIGN=AB\n" for line in lines))
+    assert (master.take("held"), master.take("guest")) == (201, 201)
+    if is_full:
+        master.take("bob", "bob")
+    assert convert(master, for_s=9 * DAY_S) == (201, replaced)
+    assert master.table.holding("loan").grant.borrowed_until == START + days * DAY_S
+
+
+def test_a_loan_does_not_move_its_windows_to_a_line_that_ends_before_theirs():
+    old = "INCREMENT A acme 1.0 5-jan-2030 1 BORROW DUP_GROUP=U SIGN=AB\n"
+    new = "INCREMENT A acme 2.0 permanent 1 BORROW DUP_GROUP=U SIGN=CD\n"
+    master = Master(old + new)
+    assert [master.take("bob", "bob"), master.take("held"), master.take("guest")] == [201] * 3
+    assert convert(master) == (201, "held")
+    master.give("bob")
+    assert master.take("upgrade", "cy", version="2.0") == "seats-taken"
+    master.give("guest")
+    assert master.take("upgrade", "cy", version="2.0") == 201
+
+
+def test_a_seat_with_more_windows_than_fit_into_one_write_is_not_lent():
+    master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
+    for name in ("held", *map(str, range(101))):
+        assert master.take(name) == 201
+    assert convert(master) == ("seats-taken", None)
+    master.give("0")
+    assert convert(master) == (201, "held")
 
 
 def test_a_loan_keeps_the_seat_of_a_suite_that_a_second_component_shares():

@@ -166,6 +166,19 @@ def test_a_loan_makes_way_only_if_the_windows_on_its_seat_can(old, version, gran
     assert master.take("new", "bob", version="2.0") == granted
 
 
+def test_the_windows_on_a_loan_that_made_way_end_with_the_line_to_which_it_moved():
+    master = Orders([f"{line} BORROW" for line in SHARED], ttl_s=9 * DAY_S, grace_s=1)
+    assert [master.take(name, version="1.0") for name in "ab"] == [201, 201]
+    assert master.take("loan", version="1.0", for_s=60, replaces="a") == 201
+    assert master.take("new", "bob", version="2.0") == 201
+    assert (master.take("desk", "ann@desk", version="1.0"), master.in_use()) == (201, {"A": 3})
+    for leaving in ("desk", "loan"):
+        master.give(leaving)
+        assert master.in_use() == {"A": 2}
+    master.wait(3 * DAY_S)
+    assert master.renew("new", "b") == ["new"]
+
+
 def test_a_loan_does_not_move_to_a_line_that_ends_before_it():
     master = Orders([f"{DATED_10} BORROW", f"{NEW_2} BORROW"])
     assert master.take("loan", count=2, version="1.0", for_s=5 * DAY_S) == 201
