@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import argparse
 import json
-from contextlib import closing
 from copy import copy
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import reread, run
 from palserver.state.admin_channel import send_command
 from palserver.state.state_folder import is_unused
-
-if TYPE_CHECKING:
-    from palserver.site.loaded_files import Files
 
 SUMMARY = "say what `palserver run` with these flags would serve, and what is wrong; start nothing"
 
@@ -78,6 +74,7 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     from palserver.site import machine
     from palserver.site.access_keys import key_alerts
     from palserver.site.changes import Comparison, Held, Served, compare
+    from palserver.site.license_lock import is_served
     from palserver.site.loaded_files import refusal_alerts, with_defaults
     from palserver.site.options_memory import OptionsMemory
 
@@ -106,22 +103,11 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
         held = list(map(Held._make, running["held"]))
         old = Served.from_json(running["served"])
         changes, harms = compare(old, Served.of(files), held, clock.wall_s())
-    if reread.is_named_by_file(arguments) and is_unused(folder) and _is_served(files):
+    is_new = reread.is_named_by_file(arguments) and is_unused(folder)
+    if is_new and is_served(files.license, files.server):
         text = (
             f"A server on this machine serves this license, but not with the state folder {folder}."
             f" A start with that folder would begin without its seats and history. {reread.MOVED}"
         )
         alerts.append(Alert(kind="files", text=text))
     return describe_files(files, changes, harms, alerts)
-
-
-def _is_served(files: Files) -> bool:
-    """Return whether a server on this machine has the lock of this license."""
-    from palserver.site.license_lock import AlreadyServed, LicenseLock
-
-    try:
-        with closing(LicenseLock()) as lock:
-            lock.hold(files.license, files.server)
-    except ConfigError as error:
-        return isinstance(error, AlreadyServed)
-    return False

@@ -13,7 +13,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from hashlib import sha256
 from pathlib import Path
 
@@ -33,7 +33,8 @@ class AlreadyServed(ConfigError):
 class LicenseLock:
     """The locks on the features that this process serves. The system releases them when it ends."""
 
-    def __init__(self) -> None:
+    def __init__(self, take: Callable[[str, str], Callable[[], None]] | None = None) -> None:
+        self._take = take or _take
         self._held: dict[str, Callable[[], None]] = {}
 
     def hold(self, license_file: LicenseFile, server: ServerLine) -> None:
@@ -59,7 +60,7 @@ class LicenseLock:
         with ExitStack() as undo:
             for name, feature in wanted.items():
                 if name not in self._held:
-                    self._held[name] = _take(name, feature)
+                    self._held[name] = self._take(name, feature)
                     undo.callback(self._release, name)
             undo.pop_all()
         for name in self._held.keys() - wanted.keys():
@@ -72,6 +73,28 @@ class LicenseLock:
 
     def _release(self, name: str) -> None:
         self._held.pop(name)()
+
+
+def is_served(license_file: LicenseFile, server: ServerLine) -> bool:
+    """Return whether a server on this machine has the locks of this license. Blocks.
+
+    Linux lists its locks. Other systems tell only those who try to take one, so there a server that
+    starts in the same moment may be refused.
+    """
+
+    def look(name: str, feature: str) -> Callable[[], None]:
+        if f"@{name}".encode() in listed:
+            raise AlreadyServed(feature)
+        return lambda: None
+
+    is_linux = sys.platform == "linux"
+    try:
+        listed = set(Path("/proc/net/unix").read_bytes().split() if is_linux else ())
+        with closing(LicenseLock(look if is_linux else None)) as lock:
+            lock.hold(license_file, server)
+    except (ConfigError, OSError) as error:
+        return isinstance(error, AlreadyServed)
+    return False
 
 
 def _lock_names(license_file: LicenseFile, server: ServerLine, slot: object) -> dict[str, str]:

@@ -162,6 +162,13 @@ def test_an_edit_from_one_own_state_folder_to_another_is_warned_of(server, comma
     assert "Warning" not in command("check", "--config", ini)[1]
 
 
+def test_check_takes_no_lock_that_a_starting_server_needs(server, command, monkeypatch):
+    monkeypatch.setattr("palserver.site.license_lock._lock", lock := Mock())
+    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\nstate-dir = new\n")
+    assert command("check", "--config", ini)[0] == 0
+    lock.assert_not_called()
+
+
 def test_check_tries_rules_on_the_holders_and_warns_of_keys_without_tls(server, command):
     assert server.start().take(user="ann").status == 201
     server.options.write_text("EXCLUDE F USER ann\n")
