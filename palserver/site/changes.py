@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from palclient.licenses.enforcement import not_served
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.rivals import find_signers
@@ -60,6 +61,7 @@ class Served:
         licenses: The paths of the files; ``left_out`` has those of flags that are not served.
         shared: By how many seats a pool is smaller than the sum of its lines, through rival orders.
         terms: All that the lines say. None from a server before 0.4.0.
+        unserved: Why a feature has no pool, although the files have a line for it.
     """
 
     pools: Mapping[str, Sequence[Seats]]
@@ -73,6 +75,7 @@ class Served:
     left_out: Mapping[str, str]
     shared: Mapping[str, int] = field(default_factory=dict)
     terms: Terms | None = None
+    unserved: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
     def of(cls, files: Files) -> Served:
@@ -80,6 +83,7 @@ class Served:
         lines = (
             split_lines(hide_secrets(files.options.text, guesses=False)) if files.options else ()
         )
+        reasons = dict(not_served(files.license))
         return cls(
             pools={
                 name: [Seats(e.seats, e.version, e.from_s, e.until_s) for e in pool]
@@ -100,6 +104,11 @@ class Served:
                 for name, pool in files.lines.items()
             },
             terms=list_terms(files.sources.joined),
+            unserved={
+                line.name: reasons[line.line]
+                for line in reversed(files.license.features)
+                if line.line in reasons and line.name not in files.lines and not line.superseded_by
+            },
         )
 
     @classmethod
@@ -117,6 +126,7 @@ class Served:
             left_out=members["left_out"],
             shared=members.get("shared", {}),
             terms=members.get("terms"),
+            unserved=members.get("unserved", {}),
         )
 
     def valid(self, feature: str, wall_s: float) -> list[Seats]:
@@ -177,6 +187,12 @@ def all_held(served: Served) -> list[Held]:
 def compare(old: Served, new: Served, held: Collection[Held], wall_s: float) -> Comparison:
     """Say what changes if ``new`` takes the place of ``old`` while these seats are ``held``."""
     harms = [*_harm_to_holders(old, new, held, wall_s), *_harm_to_all(old, new, wall_s)]
+    if harms:  # a refusal is shown without the remarks on the files, which have this cause
+        harms += [
+            f"The new line of {feature} is not served: {reason}."
+            for feature, reason in new.unserved.items()
+            if feature in old.pools
+        ]
     harms += [
         f"The seats of {path} would be lost. {cause}"
         for path, cause in new.left_out.items()

@@ -48,6 +48,12 @@ def test_each_changed_term_of_a_renewal_is_named(site, terms, words):
     assert ("until 2031-12-31" in dates, others) == (True, f"F: the new line {words}")
 
 
+def test_a_refusal_names_the_keyword_for_which_a_renewal_is_not_served(site):
+    site.start().write_license(f"{LINE} BORROW=48 DUP_GROUP=U HOST_BASED")
+    with pytest.raises(ConfigError, match="F is not served: F is restricted by HOST_BASED"):
+        reread(site)
+
+
 def test_the_same_terms_in_another_order_and_place_are_no_change(site):
     site.start().write_license(f"{LINE} DUP_GROUP=U BORROW=48")
     site.license.write_text("# sent again\n" + site.license.read_text().replace("=0000", "=1111"))
