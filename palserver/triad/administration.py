@@ -165,6 +165,10 @@ class TriadAdministration(Administration):
                     await asyncio.sleep(POLL_S)
         warnings = [text for text in own["warnings"] if text not in stale]
         warnings += [alert.text for alert in node.alerts()]
+        for name, outcome in outcomes.items():
+            if waiting := outcome.get("result", {}).get("after_restart"):
+                keys = ", ".join(waiting)
+                warnings.append(f"On {name}, these settings wait for a restart: {keys}.")
         # One that has never run, such as the successor of a dead machine, has no old files.
         store = node.store
         new = node.names.keys() - store.roster.joined if store.view().quorum else ()

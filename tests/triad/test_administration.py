@@ -32,6 +32,17 @@ def test_reread_at_one_server_reaches_all(triad):
     assert triad.renews(held["id"])
 
 
+def test_a_reread_names_the_settings_that_wait_on_another_server(triad):
+    primary, secondary, _ = triad.nodes
+    (ini := secondary.folder / "palserver.ini").write_text("[palserver]\n")
+    secondary.command += ["--config", ini]
+    triad.start()
+    assert "restart" not in primary.administer("reread").stderr
+    ini.write_text("[palserver]\nmax-connections = 99\n")
+    said = primary.administer("reread").stderr
+    assert f"On {secondary.servername}, these settings wait for a restart: max-connections." in said
+
+
 def test_a_reread_fails_unless_it_reaches_all(triad):
     """A server that has never run is no reason: it cannot have old files."""
     primary, secondary, tertiary = triad.nodes
