@@ -13,7 +13,7 @@ from palclient.text.excerpt import as_word
 from palserver import clock
 from palserver.events.event import Query
 from palserver.model.alerts import Alert
-from palserver.model.license_lines import count_seats, describe_seats, last_day, valid_spans
+from palserver.model.license_lines import count_seats, describe_seats, valid_spans
 from palserver.serving.disk_watch import DiskWatch
 from palserver.serving.master import UNSTORED, Pending
 from palserver.serving.node import Node
@@ -139,14 +139,6 @@ class Administration:
         changes += _list_settings(plan)
         files = plan.restart
         settings = plan.restart.settings
-        # A reread does not judge the certificate with which TLS is turned on at the next start.
-        # Releases had no settings file, and their check only warned of this.
-        first = None if node.settings.tls_cert else files.certificates.get("TLS")
-        if first and settings.config and wall_s >= first.until_s:
-            raise ConfigError(
-                f"{settings.tls_cert}: the TLS certificate expired on {last_day(first.until_s)}.",
-                advice="Get a new one before you restart the server.",
-            )
         notes += self._foresee_tls(plan)
         notes += await asyncio.to_thread(
             check_next_place, files.server, settings.listen, self._port

@@ -6,8 +6,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from palclient.errors import ConfigError
 from palclient.licenses.file.server_lines import ServerLine
+from palserver import clock
+from palserver.model.license_lines import last_day
 from palserver.site.loaded_files import Files, with_defaults
+from palserver.site.machine import own_hostids, own_line
 from palserver.site.settings import Settings, differences, with_reread
 
 Read = Callable[[Settings, ServerLine], Files]
@@ -35,10 +39,19 @@ def make_plan(running: Files, read: Read, flags: Sequence[str] = ()) -> Plan:
     wanted = now.origin.reload(flags) if now.origin else now
     live = with_reread(now, wanted)
     restart = read(wanted, running.server)
+    # Releases had no settings file, and what they accept as flags must stay accepted.
+    if wanted.config:
+        _check_edit(now, wanted, restart)
     next_settings = with_defaults(wanted, restart)
     # The license of a triad cannot be read with the settings of a single server, nor the reverse.
     if live.uses_etcd != wanted.uses_etcd or not differences(live, next_settings):
         reread = restart
+    elif now.tls_cert and not wanted.tls_cert:
+        # TLS goes on until the restart, but the settings no longer name its files, which may be
+        # deleted by now.
+        plain = read(replace(live, tls_cert=None, tls_key=None, allow_plain=False), running.server)
+        certificates = {**plain.certificates, "TLS": running.certificates["TLS"]}
+        reread = replace(plain, tls=running.tls, certificates=certificates)
     else:
         reread = read(live, running.server)
     live = replace(live, server_key=reread.key_path)
@@ -48,3 +61,17 @@ def make_plan(running: Files, read: Read, flags: Sequence[str] = ()) -> Plan:
         changes=differences(now, live),
         waiting=differences(live, next_settings),
     )
+
+
+def _check_edit(now: Settings, wanted: Settings, restart: Files) -> None:
+    """Raise ConfigError for a changed setting after which the next start would serve nobody."""
+    if wanted.node != now.node:
+        # A running server keeps its SERVER line, but a start chooses one by this setting.
+        own_line(restart.license, own_hostids(restart.license), wanted.node)
+    # `compare` judges only a certificate that replaces another one.
+    first = None if now.tls_cert else restart.certificates.get("TLS")
+    if first and clock.wall_s() >= first.until_s:
+        raise ConfigError(
+            f"{wanted.tls_cert}: the TLS certificate expired on {last_day(first.until_s)}.",
+            advice="Get a new one before you restart the server.",
+        )

@@ -1,9 +1,13 @@
 """A reread says at once what a slip in the settings or on the SERVER line will do."""
 
+from datetime import UTC, datetime
+
 import pytest
+import trustme
 
 from palclient import ConfigError
-from tests.palserver.test_settings_file import ini, look, site, write  # noqa: F401
+from palserver.process import read_site
+from tests.palserver.test_settings_file import ini, look, settings_of, site, write  # noqa: F401
 
 
 @pytest.fixture(autouse=True)
@@ -43,3 +47,40 @@ def test_the_end_of_access_keys_is_said_to_open_the_server(site, ini):  # noqa: 
     assert "everybody" not in changes()
     write(ini)
     assert "everybody who reaches the server gets seats" in changes(preview=True)
+
+
+def write_certificate(path, **terms):
+    issued = trustme.CA().issue_cert("127.0.0.1", **terms)
+    issued.private_key_and_cert_chain_pem.write_to_path(path)
+
+
+@pytest.mark.parametrize(
+    "line, cause",
+    [("node = secondary", "no SERVER line for a secondary"), ("tls-cert = tls.pem", "expired on")],
+)
+def test_check_and_reread_both_refuse_an_edit_after_which_nobody_is_served(site, ini, line, cause):  # noqa: F811
+    write_certificate(ini.with_name("tls.pem"), not_after=datetime(2020, 1, 2, tzinfo=UTC))
+    write(ini, line)
+    with pytest.raises(ConfigError, match=cause):
+        site.run(site.admin.check([], read_site))
+    with pytest.raises(ConfigError, match=cause):
+        site.run(site.admin.reread())
+    assert cause in look(site)
+    write(ini, "node = primary")
+    assert list(site.run(site.admin.reread())["after_restart"]) == ["node"]
+
+
+def test_the_certificate_may_be_deleted_while_the_end_of_tls_waits_for_a_restart(site, ini):  # noqa: F811
+    write_certificate(pem := ini.with_name("tls.pem"))
+    write(ini, "tls-cert = tls.pem", "allow-plain = yes")
+    site.stop()
+    site.settings = settings_of("--config", ini, "--state-dir", site.settings.state_dir)
+    before = site.start().node.files
+    write(ini)
+    pem.unlink()
+    assert look(site).startswith("These settings wait for a restart: tls-cert, allow-plain.")
+    for command in site.admin.check([], read_site), site.admin.reread():
+        result = site.run(command)
+        assert (result["changes"], [*result["after_restart"]]) == ([], ["tls-cert", "allow-plain"])
+    assert (site.node.files.tls, site.node.files.certificates) == (before.tls, before.certificates)
+    assert "TLS is off" not in " ".join(site.warnings("plain"))
