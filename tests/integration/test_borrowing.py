@@ -96,7 +96,8 @@ def test_a_program_is_told_when_its_borrowed_seat_ends() -> None:
     ):
         triad.wait_until_serving(LIMIT_S)
         client.borrow("X", for_s=4.0)
-        lease = client.checkout("X", offline="prefer")
+        # With "auto" it would be valid again at once, with a seat of the servers.
+        lease = client.checkout("X", offline="prefer", reacquire="never")
         wait_until(lambda: any(isinstance(event, Lost) for event in events), "its end is reported")
         assert not lease.valid
         with pytest.raises(LeaseLost, match="the time for which it was borrowed is over"):

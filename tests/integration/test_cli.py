@@ -482,12 +482,13 @@ def test_characters_that_a_terminal_lacks_are_replaced() -> None:
 def test_a_closed_pipe_exits_with_1_and_no_message(triad: FakeTriad) -> None:
     """As in ``palclient status | head -0``."""
     command = [sys.executable, "-c", MAIN, "status", "--servers", triad.servername, "--json"]
+    reader, writer = os.pipe()
+    os.close(reader)
     with subprocess.Popen(
-        command, env=clean_environment(), cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+        command, env=clean_environment(), cwd=ROOT, stdout=writer, stderr=subprocess.PIPE
     ) as process:
-        assert process.stdout is not None
+        os.close(writer)
         assert process.stderr is not None
-        process.stdout.close()
         assert process.stderr.read() == b""
         assert process.wait(LIMIT_S) == 1
 

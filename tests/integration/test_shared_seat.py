@@ -107,8 +107,9 @@ def test_a_failed_use_leaves_nothing_behind(master: CannedMaster) -> None:
 def test_a_lost_seat_that_was_replaced_is_returned_by_its_own_users(master: CannedMaster) -> None:
     """A lost lease may be reacquired; the fixture sees both seats returned."""
     first = palclient.seat("X")
-    first._session.leases.replace_cluster("another", monotonic())
-    second = palclient.seat("X")
+    with first._session.leases.lock:  # else the first could be reacquired, and then be shared
+        first._session.leases.replace_cluster("another", monotonic())
+        second = palclient.seat("X")
     assert second.id != first.id
     first.checkin()
     assert second.valid

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 from fakeserver import FakeTriad
@@ -14,8 +16,10 @@ def test_a_reply_arrives_one_byte_at_a_time(triad: FakeTriad) -> None:
     """This defeats timeouts that restart with each byte."""
     triad.primary.slicer(0.05, clients_only=True)
     with connected(triad.primary) as client:
+        began = time.monotonic()
         client.sendall(STATUS)
-        assert [len(client.recv(100)) for _ in range(3)] == [1, 1, 1]
+        assert [client.recv(1) for _ in range(3)] == [b"H", b"T", b"T"]
+        assert time.monotonic() - began > 0.075  # two pauses; a late reader gets bytes together
         triad.heal()
         text = b""
         while b'"software"' not in text:

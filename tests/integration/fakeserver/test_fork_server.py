@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -287,10 +288,15 @@ def test_an_interrupted_request_does_not_affect_the_next_one() -> None:
     def interrupt(*_: object) -> None:
         raise Interrupted
 
+    def signal_the_request(thread_id: int) -> None:
+        wait_until(own._lock.locked, "the request has begun")
+        time.sleep(0.1)
+        signal.pthread_kill(thread_id, signal.SIGUSR1)
+
     with forked_node() as (own, node):
         before = signal.signal(signal.SIGUSR1, interrupt)
         os.kill(own.pid, signal.SIGSTOP)  # it must not reply before the interrupt
-        timer = threading.Timer(0.1, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1))
+        timer = threading.Thread(target=signal_the_request, args=(threading.get_ident(),))
         try:
             timer.start()
             with pytest.raises(Interrupted):

@@ -226,11 +226,15 @@ def test_a_command_runs_without_delay(triad: FakeTriad, monkeypatch: pytest.Monk
     due_s: list[float] = []
     woken: list[int] = []
     wake = process._scheduler.wake
+    is_woken = threading.Event()
 
     def note_and_wake() -> None:
         woken.append(len(due_s))
+        is_woken.set()
         wake()
 
+    # Else a node's timer could wake the thread between the command and the look at ``due_s``.
+    process._scheduler.put(lambda: is_woken.wait(LIMIT_S))
     monkeypatch.setattr(process._scheduler, "wake", note_and_wake)
     number = process.send("look", path="/v1/status")
     process._scheduler.put(lambda: due_s.append(process._run.scheduled.due_s))

@@ -18,7 +18,7 @@ from palclient.licenses.file.signing import read_key
 from palserver.cli import main
 from palserver.install import systemd
 from palserver.install.program import split_windows_command
-from tests.children import LIMIT_S
+from tests.children import LIMIT_S, wait_until
 from tests.privileges import NOBODY, open_folder
 from tests.servers import HOST, PalServer
 from tests.systems import needs_linux
@@ -352,6 +352,9 @@ def test_the_guide_turns_on_tls_and_loses_no_setting(server):
 def test_the_backup_of_the_guide_has_the_seats(server):
     """Its folder does not exist yet, and the account has no shell."""
     assert server.start().take(for_s=3600).status == 201
+    # These come a moment later, and would then belong to root.
+    later = [server.state / name for name in ("history.db-wal", "events.db-wal")]
+    wait_until(lambda: all(path.exists() for path in later), "the history and the events")
     for path in (server.state, *server.state.iterdir()):
         os.chown(path, NOBODY, -1)
     type_upkeep("sqlite3", server)
