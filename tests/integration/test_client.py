@@ -185,6 +185,7 @@ def test_a_seat_is_counted_once_through_each_failover(
                 "the client has found the primary",
             )
             assert (lease.valid, pool(triad).in_use, pool(triad).ids) == (True, 1, (lease.id,))
+        wait_until(lambda: client.counters.failovers >= 4, "the last change is reported")
         assert lease.grant.seq == first.seq
         lease.ensure_held()
         lease.checkin()

@@ -71,7 +71,7 @@ def test_events_are_delivered_in_order_on_their_own_thread_to_their_callback() -
     with master() as (_, servername), Client(servername, on_event=hear) as client:
         with client.checkout("X", on_event=of_one.append) as one, client.checkout("X") as two:
             pass
-        wait_until(lambda: len(of_all) == 4, "all events are delivered")
+        wait_until(lambda: len(of_all) + len(of_one) == 6, "all events are delivered")
     assert [
         (type(event), event.lease_id) for event in of_all if isinstance(event, Acquired | Returned)
     ] == [
@@ -119,7 +119,7 @@ def test_an_event_without_a_lease_is_delivered_once_per_callback() -> None:
         wait_until(lambda: Resumed(gap_s=3) in other.heard, "it is delivered")
         leases.close()
         wait_until(
-            lambda: [type(event) for event in other.heard].count(Returned) == 6,
+            lambda: sum(len(each.heard) for each in (method, thing, other)) >= 23,
             "the ends of all leases are delivered",
         )
     assert [each.heard.count(Resumed(gap_s=3)) for each in (method, thing, other)] == [1, 1, 1]
@@ -297,6 +297,7 @@ def test_beyond_1000_events_the_oldest_are_dropped_and_counted() -> None:
 
 def test_without_a_callback_no_event_thread_starts() -> None:
     """The event thread starts with the first event, if ``on_event`` was given."""
+    wait_until(lambda: event_thread() is None, "the thread of an earlier test has ended")
     with master() as (_, servername), Client(servername) as client, client.checkout("X"):
         assert event_thread() is None
 
