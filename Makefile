@@ -399,6 +399,7 @@ test-windows:
 
 # The tests that touch the operating system. None may depend on a heartbeat of 0.1 s.
 SYSTEM_TESTS := tests/palclient/platforms tests/palclient/redirect tests/palclient/test_config.py \
+    tests/palclient/test_atomic_write.py \
     tests/integration/platforms tests/integration/test_transport.py \
     tests/integration/palserver/test_start.py tests/integration/palserver/test_storage.py \
     tests/examples/test_services.py
