@@ -60,6 +60,7 @@ Look for rare faults
   prove                 simulate thousands of failure histories, and test the checkers (25 min)
   prove-triad           only those of palserver on etcd (15 min)
   mutants               plant bugs in the rules for seats and logins, list those that tests miss
+  races                 run the fast tests with late threads, to find tests that fail rarely (20 min)
   soak                  run two hundred clients with failing servers, look for leaks (30 min)
 
 Measure
@@ -212,7 +213,12 @@ prove: $(READY)
 prove-triad: $(READY)
 	@$(BIN)/python -m tests.proof.real_triad.prove $(HISTORIES:%=--histories %) $(SEED:%=--seed %)
 
-.PHONY: mutants
+.PHONY: mutants races
+
+# Option: TESTS=tests/integration/test_events.py
+races: $(READY)
+	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.late --late=tests -m 'not slow' $(TESTS)
+	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.late --late=threads -m 'not slow' $(TESTS)
 
 # Options: MUTANTS=300 SEED=1 AREAS='seats lines login'
 mutants: $(READY) $(VENV)-mutants/.ready
