@@ -151,19 +151,21 @@ def run(options: argparse.Namespace) -> int:
 
 def make_loss_listener(feature: str, stop: Callable[[], None] | None) -> Callable[[Event], None]:
     """Return a listener that reports the loss of the seat, and then calls ``stop``."""
-    is_ending = False
+    is_ending = is_lost = False
 
     def on_event(event: Event) -> None:
-        nonlocal is_ending
+        nonlocal is_ending, is_lost
         if is_ending:
             return
         if isinstance(event, Lost):
+            is_lost = True
             suffix = "; ending the command" if stop else ""
             print_message(f"palclient: lost the seat of {feature}: {event.reason}{suffix}")
             if stop is not None:
                 is_ending = True
                 stop()
-        elif isinstance(event, Reacquired) and not event.same_seat:
+        elif isinstance(event, Reacquired) and is_lost:
+            is_lost = False
             print_message(f"palclient: holding a seat of {feature} again")
 
     return on_event

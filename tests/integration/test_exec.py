@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from palclient import cli
-from palclient.cli.exec import ChildProcess
+from palclient import Lost, Reacquired, cli
+from palclient.cli.exec import ChildProcess, make_loss_listener
 from palclient.cli.exit_codes import ExitCode
 from tests import hostile
 from tests.canned import CannedMaster
@@ -259,6 +259,19 @@ def test_a_loss_is_reported_and_may_end_the_command(on_loss: str, code: int) -> 
         assert child.end() == code
     assert "palclient: lost the seat of X: no master confirmed it in time" in child.complained
     assert ("ending the command" in child.complained) is (on_loss == "stop")
+
+
+@pytest.mark.parametrize("same_seat", [False, True])
+def test_a_seat_is_held_again_only_after_a_loss(same_seat, capsys) -> None:
+    """A move to a renewal, or from a loan to the pool, is a ``Reacquired`` without a ``Lost``."""
+    listen = make_loss_listener("X", None)
+    moved = Reacquired(lease_id="1", grant=None, same_seat=same_seat)
+    for event in (moved, Lost(lease_id="1", reason="it ran out"), moved, moved):
+        listen(event)
+    assert capsys.readouterr().err.splitlines() == [
+        "palclient: lost the seat of X: it ran out",
+        "palclient: holding a seat of X again",
+    ]
 
 
 @POSIX
