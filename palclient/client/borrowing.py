@@ -5,7 +5,7 @@ Loaded only by programs that borrow, or whose user has borrowed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -180,7 +180,7 @@ def go_on_borrowed(session: BorrowingSession, records: Iterable[LeaseRecord]) ->
             )
             use = session.leases.borrowed.get(record.id)
             # A clock that was set back must not let a lease join the loan that has just run out.
-            ended = use.stored.path if isinstance(use, BorrowedUse) else None
+            ended = [use.stored.path] if isinstance(use, BorrowedUse) else []
             stored = take_seat(session, record.request(), [], besides=ended) if is_due else None
             if stored is None:
                 continue
@@ -238,10 +238,10 @@ def take_seat(
     request: CheckoutRequest,
     reasons: list[str],
     *,
-    besides: Path | None = None,
+    besides: Collection[Path] = (),
 ) -> StoredSeat | None:
-    """Lock a borrowed seat that fits, ``besides`` one file. See `use_seat` for ``reasons``."""
-    for stored in (each for each in read_seats() if each.path != besides):
+    """Lock a borrowed seat that fits, ``besides`` these files. See `use_seat` for ``reasons``."""
+    for stored in (each for each in read_seats() if each.path not in besides):
         if isinstance(stored.content, SeatFile) and stored.content.feature != request.feature:
             continue
         why = (

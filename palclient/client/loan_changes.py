@@ -129,8 +129,13 @@ def _extend_own_loan(
     session = servers.session
     if isinstance(use := session.leases.borrowed.get(record.id), BorrowedUse):
         return (yield from extend(servers, use.stored.path, request))
-    # The program has started in the office, and got a second seat beside its user's loan.
-    stored = borrowing.take_seat(session, request.checkout, []) if record.may_borrow else None
+    if not record.may_borrow:
+        return None
+    # The program has started in the office, and got a second seat beside its user's loan. These
+    # servers cannot extend a loan of others: they would need a further seat for it.
+    loans = _read_seats_of(request.checkout.feature)
+    of_others = [each.path for each in loans if not each.seat.is_from(record.grant)]
+    stored = borrowing.take_seat(session, request.checkout, [], besides=of_others)
     if stored is None:
         return None
     is_moved = False

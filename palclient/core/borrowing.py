@@ -221,8 +221,8 @@ class SeatFile(Value):
         """Return the request to return the seat before its end."""
         return ReturnRequest(ids=(self.id,), features={self.id: self.feature})
 
-    def is_from(self, sender: NodeInfo) -> bool:
-        """Return whether the triad of this node may have lent the seat."""
+    def is_from(self, sender: NodeInfo | Grant) -> bool:
+        """Return whether the triad of this node or grant may have lent the seat."""
         return not self.answer or json.loads(self.answer)["cluster"] == sender.cluster
 
     def after_return(self, ended: Served | Unanswered) -> SeatFile | None:

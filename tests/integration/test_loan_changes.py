@@ -302,6 +302,20 @@ def test_each_start_of_the_program_extends_the_same_loan(pool, version, offline)
     assert pool.program().borrowed() == (seats[-1],)
 
 
+@pytest.mark.parametrize("kind, starts", [("ONE", 1), ("THREE", 2)])
+def test_after_a_redirect_the_loan_of_the_old_server_stays_as_it_is(pool, get_server, kind, starts):
+    pool = pool(kind)
+    with Client(get_server(V3).servername, timeout=LIMIT_S) as old:
+        former = old.borrow(pool.feature, for_s=DAY_S)
+        for start in range(starts):
+            with pool.program(pid=start + 1) as client:
+                lease = pool.checkout(client)
+                lease.borrow(for_s=(start + 2) * DAY_S, timeout=LIMIT_S)
+                assert lease.is_borrowed
+            wait_until(lambda: pool.seats() == (1, 1), "the new server has lent one seat")
+            assert former in old.borrowed()
+
+
 def test_a_loan_of_an_earlier_release_is_extended(pool):
     pool = pool()
     Path(pool.program().borrow(pool.feature, for_s=DAY_S).path).with_suffix(".notes").unlink()
