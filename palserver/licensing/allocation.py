@@ -86,14 +86,14 @@ class Allocator:
 
         Each entry of ``eligible`` is one *way* to get the feature: through a suite, or without one.
         The first way that adds the fewest seats is taken. A way that only the rivals of a FEATURE
-        line offer comes after all others.
+        line offer, or that fills one of their seats, comes after all others.
         """
         ways = [self._plan_way(request, suite, spans) for suite, spans in eligible.items()]
         if len(ways) == 1:
             return ways[0]
         possible = [
             (
-                all(span.line.rival for span in spans),
+                all(span.line.rival for span in spans) or self._fills_rival(way[0]),
                 sum(len(allocation.indexes) for allocation in way),
                 way,
             )
@@ -105,6 +105,11 @@ class Allocator:
         # Prefer a refusal that waiting can cure (503, 409) to a final one (403).
         refusals = [way for way in ways if isinstance(way, Outcome)]
         return max(refusals, key=lambda refusal: refusal.status)
+
+    def _fills_rival(self, allocation: Allocation) -> bool:
+        """Whether the checkout, or a holder who makes way for it, gets the seat of a rival."""
+        filled = [*allocation.indexes, *(index for seat, index in allocation.moves if seat.grant)]
+        return has_rivals(lines_at(self._licensed(allocation.request.feature), sorted(filled)))
 
     def plan_conversion(
         self, request: Checkout, eligible: Mapping[str, list[Span]]

@@ -40,17 +40,25 @@ def in_order_of_use(spans: list[Span], request: Checkout, wall_s: float) -> list
     """Sort by ``sort=``, and then put first what the fewest others could use. Overdraft is last.
 
     The rivals of a FEATURE line follow the other lines, unless they can lend a seat for longer.
+    A rival also follows their overdraft if that is shared in another way (DUP_GROUP): on the rival,
+    a user's second window would need a seat of its own, and might be denied.
     """
     if len(spans) < 2:
         return spans
     is_loan_among_rivals = request.for_s and has_rivals(span.line for span in spans)
+    shared_overdraft = {
+        line.shared_by
+        for line, seats in spans
+        if seats and line.is_overdraft and not line.rival and line.shared_by is not None
+    }
 
     def rank(span: Span) -> tuple[object, ...]:
         line = span.line
         lending = shortfall_s(line, request, wall_s) if request.for_s else line.borrow_s
         among_rivals = lending if is_loan_among_rivals else 0, bool(line.rival)
         version = version_key(line.version)
-        return line.is_overdraft, line.sort, among_rivals, version, lending, line.until_s
+        is_last = line.is_overdraft or bool(line.rival and shared_overdraft - {line.shared_by})
+        return is_last, line.sort, among_rivals, line.is_overdraft, version, lending, line.until_s
 
     return sorted(spans, key=rank)
 

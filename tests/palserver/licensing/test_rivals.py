@@ -301,6 +301,14 @@ def test_overdraft_belongs_to_its_line(winner, rival, options, total, overdraft)
     assert (master.fill(for_s=DAY_S), master.fill()) == (total - overdraft, overdraft)
 
 
+@pytest.mark.parametrize("terms, ends", [("", "permanent"), ("DUP_GROUP=U", "2030-12-31")])
+def test_a_rival_that_shares_no_seats_is_used_after_overdraft_that_does(terms, ends):
+    winner = "FEATURE A acme 1.0 permanent 1 OVERDRAFT=1 DUP_GROUP=U"
+    master = Orders([winner, f"FEATURE A acme 2.0 31-dec-2030 2 {terms}"])
+    assert [master.take(name, name[:3]) for name in ("ann", "bob", "bob 2")] == [201] * 3
+    assert (master.body["license_expires"], master.fill()) == (ends, 0)
+
+
 def package(components, end, count, more=""):
     return f'PACKAGE S acme 1.0 COMPONENTS="{components}" {more}\nFEATURE S acme 1.0 {end} {count}'
 
@@ -349,6 +357,19 @@ def test_the_suite_of_the_winner_is_used_before_the_plain_package_of_a_rival():
     master = Orders([package("A", "30-jun-2030", 2), package("A", "permanent", 2, "OPTIONS=SUITE")])
     assert (master.take("a"), master.body["license_expires"]) == (201, "permanent")
     assert master.fill() == 1
+
+
+def test_the_suite_of_the_winner_is_used_before_a_rival_when_the_features_own_line_is_full():
+    suite = package("A:2.0", "permanent", 1, "OPTIONS=SUITE") + " DUP_GROUP=U"
+    master = Orders([package("A B", "30-jun-2030", 1), suite, "FEATURE A acme 1.0 permanent 1"])
+    assert [master.take(name, name[:3]) for name in ("ann", "bob", "bob 2")] == [201] * 3
+
+
+def test_no_holder_is_moved_to_a_rival_while_a_suite_has_a_seat():
+    winner, rival = "FEATURE A acme 2.0 permanent 1", "FEATURE A acme 1.0 1-feb-2030 2"
+    master = Orders([winner, rival, package("A:2.0", "permanent", 1, "OPTIONS=SUITE")])
+    assert (master.take("a", version="1.0"), master.take("b", "bob", version="2.0")) == (201, 201)
+    assert master.in_use() == {"A": 2, "S": 1}
 
 
 def test_after_the_end_of_an_add_on_as_many_leases_stay_as_the_largest_order_has():
