@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import re
 import uuid
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
@@ -281,14 +282,17 @@ def _check_kind(feature: Feature, *, has_servers: bool) -> None:
 
 def _find_doubts(license_file: LicenseFile, today: date) -> Iterator[str]:
     unserved = dict(not_served(license_file))
+    lines_of = Counter(line.name for line in license_file.features)
     for line in license_file.features:
+        name = line.name if lines_of[line.name] == 1 else f"one line of {line.name}"
+        subject = line.name if lines_of[line.name] == 1 else f"One line of {line.name}"
         why = explain_not_local(line) if line.count is None else unserved.get(line.line)
         if why:
-            yield f"{line.name} licenses nothing: {why}."
+            yield f"{subject} licenses nothing: {why}."
         elif line.is_expired(today):
-            yield f"{line.expiry} is in the past, so {line.name} has no seats."
+            yield f"{line.expiry} is in the past, so {name} has no seats."
         elif line.expiry and line.expiry < (parse_date(line.attribute("START") or "") or date.min):
-            yield f"{line.name} licenses nothing: it expires on {line.expiry}, before it starts."
+            yield f"{subject} licenses nothing: it expires on {line.expiry}, before it starts."
         for key, _ in line.attributes:
             if key.islower() and key.upper() in TERMS:
                 yield f"{key} of {line.name} is not signed, and has no effect. Write {key.upper()}."

@@ -135,3 +135,15 @@ def test_lint_names_a_file_with_a_hidden_txt(sign, run, named, hidden):
     sign(YEAR)
     Path(hidden).write_text(LOCAL)
     assert f"{hidden}, line 1, column 1: warning: This file is not read" in run(f"lint {named}").out
+
+
+@pytest.mark.parametrize(
+    "second, warning",
+    [
+        ("UPGRADE DRAW acme 1.0 2.0 permanent 2", "One line of DRAW licenses nothing"),
+        ("INCREMENT DRAW acme 1.0 1-jan-2020 2", "so one line of DRAW has no seats"),
+    ],
+)
+def test_a_useless_line_does_not_deny_the_seats_of_another(sign, second, warning):
+    told = sign(f"SERVER lic1 ANY\nVENDOR acme\nFEATURE DRAW acme 1.0 permanent 5\n{second}\n")
+    assert warning in " ".join(told)
