@@ -43,7 +43,7 @@ class PalError(Exception):
 
     def __init__(self, message: str, *, advice: str = "", code: int | None = None) -> None:
         super().__init__(hide_secrets(str(message)))
-        self.advice = hide_secrets(advice or "")
+        self.advice = advice or ""
         if "***" in self.message:
             # The error that is being handled becomes the cause, and may quote the same value.
             hide_in_exception(sys.exception())
@@ -54,6 +54,16 @@ class PalError(Exception):
     def message(self) -> str:
         """What failed, without the advice."""
         return str(self.args[0])
+
+    @property
+    def advice(self) -> str:
+        """What to do next; may be empty."""
+        return str(vars(self)["advice"])
+
+    @advice.setter
+    def advice(self, text: str) -> None:
+        # Callers add to the advice later, such as the places that were searched.
+        vars(self)["advice"] = hide_secrets(text)
 
     @property
     def user_message(self) -> str:

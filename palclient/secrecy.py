@@ -88,13 +88,13 @@ def _is_random(word: str) -> bool:
     return len(changes) >= 0.28 * len(word)
 
 
-def hide_in_values(value: Any) -> Any:
+def hide_in_values(value: Any, *, guesses: bool = True) -> Any:
     """Return a document of dicts and lists with `hide_secrets` applied to each text."""
     if isinstance(value, dict):
-        return {name: hide_in_values(member) for name, member in value.items()}
+        return {name: hide_in_values(member, guesses=guesses) for name, member in value.items()}
     if isinstance(value, list):
-        return [hide_in_values(member) for member in value]
-    return hide_secrets(value) if isinstance(value, str) else value
+        return [hide_in_values(member, guesses=guesses) for member in value]
+    return hide_secrets(value, guesses=guesses) if isinstance(value, str) else value
 
 
 def hide_in_exception(error: BaseException | None) -> None:

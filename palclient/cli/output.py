@@ -119,7 +119,8 @@ def print_table(
 ) -> None:
     """Print ``rows`` as a table on a terminal, elsewhere each as a plain line.
 
-    Control characters in cells are escaped. Only the last cell of a row may have several lines.
+    Control characters in cells are escaped, and private keys and access keys in force are hidden.
+    Only the last cell of a row may have several lines.
 
     Args:
         rows: the cells of each row, one for each column.
@@ -129,12 +130,9 @@ def print_table(
         styles: the styles of `rich` for cells with these texts.
     """
     stream = sys.stderr if to_stderr else sys.stdout
+    texts = ([hide_secrets(str(cell), guesses=False) for cell in row] for row in rows)
     cells = [
-        [
-            *(printable(str(cell)) for cell in row[:-1]),
-            _with_options(printable(str(row[-1]), keep="\n")),
-        ]
-        for row in rows
+        [*map(printable, row[:-1]), _with_options(printable(row[-1], keep="\n"))] for row in texts
     ]
     console = _open_console(stream)
     if console is None or stream is None:

@@ -29,6 +29,7 @@ from palclient.redirect.results import (
     sha256,
     spliced,
 )
+from palclient.secrecy import hide_secrets
 from palclient.text.lexical import BLANKS, QUOTES
 
 _HEADER = re.compile(
@@ -134,7 +135,8 @@ def _plan(
         path=path, status=Status.RIGHT, line=first.line, old=first.value, new=first.value
     )
     if not request.matches(first.value):
-        reason = f"SERVERNAME is {first.value!a}, which --from and --from-host do not name"
+        shown = hide_secrets(first.value)
+        reason = f"SERVERNAME is {shown!a}, which --from and --from-host do not name"
         return replace(
             outcome, status=Status.SKIPPED, why=Why.OTHER_SERVERNAME, reason=reason, new=""
         )
@@ -271,8 +273,8 @@ def _has_comment(value: str) -> bool:
 
 def _warn_comment(entry: IniEntry) -> IniWarning:
     message = (
-        f"The whole old value {entry.value!a} is replaced, including the text after the semicolon:"
-        " INI files have no inline comments."
+        f"The whole old value {hide_secrets(entry.value)!a} is replaced, including the text after"
+        " the semicolon: INI files have no inline comments."
     )
     column = entry.column + entry.value.index(";")
     return IniWarning(line=entry.line, column=column, message=message)

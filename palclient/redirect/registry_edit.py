@@ -8,6 +8,7 @@ from palclient.formats.search_path import find_servers, is_file, replace_entries
 from palclient.redirect.edit import EditRequest, simplify
 from palclient.redirect.hosts import names_host
 from palclient.redirect.results import FileOutcome, Status, ValueChange, Why, sha256
+from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import printable
 
 _SHOWN_LIMIT = 32_767  # the longest variable
@@ -30,10 +31,11 @@ def plan_value(
             if new == value:
                 return FileOutcome(path=path, status=Status.RIGHT, old=value, new=value)
             return make_change(path, target, value, new, with_diff=request.with_diff)
-        status, why, reason = Status.SKIPPED, Why.NO_SERVERNAME, f"{value!a} names no server"
+        shown = hide_secrets(value)
+        status, why, reason = Status.SKIPPED, Why.NO_SERVERNAME, f"{shown!a} names no server"
         if servers:
             why = Why.OTHER_SERVERNAME
-            reason = f"it is {value!a}, which --from and --from-host do not name"
+            reason = f"it is {shown!a}, which --from and --from-host do not name"
     return FileOutcome(path=path, status=status, why=why, reason=reason, old=value)
 
 

@@ -15,6 +15,7 @@ from palclient.folders import is_frozen
 from palclient.licenses.file.signing import new_key, read_key, write_key
 from palclient.licenses.machine import machine_ids
 from palclient.licenses.request import Server, check_one_machine
+from palclient.secrecy import hide_secrets
 from palserver.cli import run, settings_file
 from palserver.cli.arguments import path
 from palserver.model.addresses import DEFAULT_PORTS, is_loopback
@@ -53,13 +54,14 @@ def execute(arguments: argparse.Namespace) -> None:
             f"Cannot write {error.filename or folder}: {explain(error)}.",
             advice="Name a folder that you may write, or run this as an administrator.",
         ) from error
-    print(f"Wrote {folder / REQUEST_FILE} for {server.port}@{name} with the host ID {hostid}.")
+    address = f"{server.port}@{hide_secrets(name)}"
+    print(f"Wrote {folder / REQUEST_FILE} for {address} with the host ID {hostid}.")
     print(f"Send it to the publisher, and save the license that you get in {folder}.")
     print(f"Then start the server, as an administrator:\n\n    {_next_command(flags)}")
 
 
 def _warn(text: str) -> None:
-    print(f"Warning: {text}", file=sys.stderr)
+    print(f"Warning: {hide_secrets(text)}", file=sys.stderr)
 
 
 def _find_hostid() -> str:

@@ -15,6 +15,8 @@ from palclient.cli.output import print_error_json
 from palclient.client.default_clients import get_default
 from palclient.formats.access_key import parse_access_key
 from palclient.issuing import Feature, PublisherKey, Server
+from palclient.redirect.edit import EditRequest
+from palclient.redirect.registry_edit import plan_value
 from palclient.secrecy import hide_secrets
 from palclient.text.diagnostics import DiagnosticLog, Token
 from palserver import cli as server_cli
@@ -155,6 +157,44 @@ def test_no_report_shows_a_key_from_an_error_of_the_system(capsys):
     assert '"cannot use ***"' in capsys.readouterr().out
 
 
+def test_no_traceback_has_a_key_among_the_places_that_were_searched(secret, monkeypatch):
+    monkeypatch.setenv("PALCLIENT_INI", secret[0])
+    with pytest.raises(palclient.ConfigError, match="Searched, in this order") as raised:
+        palclient.find_servername()
+    assert secret[1] not in "".join(traceback.format_exception(raised.value)).lower()
+
+
+@pytest.mark.parametrize("key", [HEX, BODY], ids=["access key", "private key"])
+@pytest.mark.parametrize("flags", ["", "--json", "--from-host other", "--from-host other --json"])
+def test_a_dry_run_shows_no_key_from_behind_the_old_servers(flags, key, capsys):
+    Path("in.ini").write_text(f"[License]\nSERVERNAME=27000@old ; {key}\n")
+    cli.main(["redirect", "in.ini", "--to", "27000@new", "--dry-run", *flags.split()])
+    shown = "".join(capsys.readouterr())
+    assert ("'27000@old ; ***'" in shown, key in shown) == (True, False)
+
+
+@pytest.mark.parametrize("value", ["{}", "27000@old;{}"])
+def test_the_reason_for_skipping_a_registry_value_has_no_key(value):
+    request = EditRequest(to=palclient.parse_servername("27000@new"), from_hosts=("other",))
+    assert "***" in plan_value("value", "value", value.format(HEX), request).reason
+
+
+@pytest.mark.parametrize("flags", [[], ["--json"]])
+def test_a_dry_run_shows_no_key_that_was_given_for_a_file(flags, secret, capsys):
+    cli.main(["redirect", "--to", "27000@new", "--dry-run", *flags, "--", secret[0]])
+    shown = "".join(capsys.readouterr())
+    assert ("no such file" in shown, secret[1] in shown.lower()) == (True, False)
+
+
+@pytest.mark.parametrize("flags", [[], ["--json"]])
+def test_show_hides_a_private_key_in_a_line_and_keeps_a_long_host_id(flags, capsys):
+    text = LICENSE.replace("SIGN=1", f"HOSTID=ID_STRING={HEX} SIGN={BODY}")
+    Path("in.lic").write_text(text.replace("VENDOR acme", f"VENDOR acme OPTIONS={BODY}"))
+    assert cli.main(["license", "show", "in.lic", *flags]) == 0
+    shown = capsys.readouterr().out
+    assert (HEX in shown, BODY in shown) == (True, False)
+
+
 def print_service(capsys, *flags):
     assert server_cli.main(["service", "--license", "a.lic", *flags]) == 0
     return "".join(capsys.readouterr())
@@ -276,3 +316,10 @@ def test_a_private_key_in_a_license_is_not_passed_on():
 )
 def test_names_paths_and_public_keys_stay(text):
     assert hide_secrets(text) == text
+
+
+@pytest.mark.usefixtures("_no_names")
+def test_init_does_not_show_a_key_that_was_given_for_the_name(capsys):
+    assert server_cli.main(["init", "site", "--name", HEX]) == 0
+    shown = "".join(capsys.readouterr())
+    assert ("27000@***" in shown, HEX in shown) == (True, False)

@@ -15,6 +15,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.server_lines import DEFAULT_SILENCE_S, compute_silence_s
 from palclient.models import ROLES
+from palclient.secrecy import hide_in_values
 
 
 def add_to(parts: Any) -> None:
@@ -29,7 +30,8 @@ def run(options: argparse.Namespace) -> int:
     """Return 0 if the file can be read, even if it has errors: ``lint`` explains them."""
     license_file = read_license_file(options.file)
     if options.json:
-        print_json(_as_json(license_file))
+        # A host ID or a vendor's signature may look like an access key.
+        print_json(hide_in_values(_as_json(license_file), guesses=False))
         return ExitCode.OK
     _print_servers(license_file)
     _print_vendors(license_file)

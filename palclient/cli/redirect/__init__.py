@@ -46,9 +46,10 @@ from palclient.redirect.file_batches import Limits
 from palclient.redirect.plan import RedirectPlan, make_ini, make_request, name_run, read_undo_plan
 from palclient.redirect.planning import plan_files
 from palclient.redirect.registry_values import plan_values
-from palclient.redirect.results import RedirectInterrupted, RedirectReport, Status
+from palclient.redirect.results import FileOutcome, RedirectInterrupted, RedirectReport, Status
 from palclient.redirect.run_history import PastRun, clean_up_killed_runs, list_runs, remember_run
 from palclient.redirect.undo_journal import choose_path
+from palclient.secrecy import hide_secrets
 
 
 def add_to(commands: Any) -> None:
@@ -138,6 +139,7 @@ def _run(options: argparse.Namespace) -> int:
             is_undo=options.undo is not None, is_trial=options.dry_run or options.check
         )
         report, is_interrupted = _apply(plan, options)
+        report = replace(report, outcomes=tuple(map(_hide_key_in_path, report.outcomes)))
         failure = write_table(table, report, words) if table is not None else ""
         if failure:
             note = f"{options.report}: the table is incomplete: {failure}."
@@ -148,6 +150,13 @@ def _run(options: argparse.Namespace) -> int:
         print_message("Interrupted.")
         return ExitCode.INTERRUPTED
     return _choose_exit_code(report, options, has_failed=bool(failure))
+
+
+def _hide_key_in_path(outcome: FileOutcome) -> FileOutcome:
+    """Hide a key that was given for a file. A random part of a path stays, for --only-failed."""
+    if outcome.status is Status.FAILED and hide_secrets(outcome.path).strip() == "***":
+        return replace(outcome, path="(a key)")  # --only-failed would take *** for a pattern
+    return outcome
 
 
 def _list_past_runs() -> tuple[PastRun, ...]:
