@@ -43,7 +43,7 @@ class PalError(Exception):
 
     def __init__(self, message: str, *, advice: str = "", code: int | None = None) -> None:
         super().__init__(hide_secrets(str(message)))
-        self.advice = advice or ""
+        self.advice = advice
         if "***" in self.message:
             # The error that is being handled becomes the cause, and may quote the same value.
             hide_in_exception(sys.exception())
@@ -58,12 +58,12 @@ class PalError(Exception):
     @property
     def advice(self) -> str:
         """What to do next; may be empty."""
-        return str(vars(self)["advice"])
+        return str(vars(self).get("advice", ""))
 
     @advice.setter
     def advice(self, text: str) -> None:
         # Callers add to the advice later, such as the places that were searched.
-        vars(self)["advice"] = hide_secrets(text)
+        vars(self)["advice"] = hide_secrets(text or "")
 
     @property
     def user_message(self) -> str:

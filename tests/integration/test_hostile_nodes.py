@@ -215,8 +215,11 @@ def test_three_faulty_servers_are_each_listed_at_the_deadline(
     with triad_of(failure.behave, failure.behave, failure.behave) as (servers, servername):
 
         def is_each_listed(timeout_s):
+            client = new_client(servername)
+            # It would soon return what may have been granted, and those visits would be counted.
+            client._shared.open().renewal_thread.stop()
             with pytest.raises(NoServerReachable) as caught:
-                new_client(servername).checkout("X", timeout=timeout_s)
+                client.checkout("X", timeout=timeout_s)
             listed = probes_by_server(caught.value, servername).values()
             for probes in listed:
                 # The deadline may end the last attempt early.

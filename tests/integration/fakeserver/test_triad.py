@@ -216,11 +216,10 @@ def test_the_new_master_continues_both_logs(tmp_path: Path) -> None:
         assert (triad.tertiary.report(), triad.tertiary.log_lines()) == ((), ())
         words = [line.split(" ", 2)[2] for line in triad.secondary.log_lines()]
         assert words[0].startswith("TIMESTAMP ")
-        assert words[1:4] == [
-            "Lost connection to 127.0.0.1",
-            "Connected to 127.0.0.1",
-            "CONNECTED, master is 127.0.0.1",
-        ]
+        assert words[2:4] == ["Connected to 127.0.0.1", "CONNECTED, master is 127.0.0.1"]
+        # The new master may still count the primary as alive, and then logs its loss later.
+        lost = " Lost connection to 127.0.0.1"
+        wait_until(lambda: any(e.endswith(lost) for e in triad.secondary.log_lines()), lost)
     assert (
         len((tmp_path / "secondary" / "report.jsonl").read_text(encoding="utf-8").splitlines()) == 2
     )
