@@ -25,6 +25,7 @@ import pytest
 import fakeserver
 import palclient
 from fakeserver import FakeTriad
+from fakeserver.pytest_plugin import STATE_VARIABLE
 from palclient import cli, events, models
 from tests.children import LIMIT_S, STEADY_S
 from tests.systems import IS_WINDOWS
@@ -118,6 +119,8 @@ def run_python(block: Block, triad: FakeTriad, parent: Path) -> None:
         "PYTHONPATH": str(ROOT),
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }  # loading all plugins takes seconds
+    # A trial that an example began in the developer's home would end, and fail it from then on.
+    environment[STATE_VARIABLE] = str(folder / "state")
     plugins = [f"-p{plugin}" for module, plugin in PLUGINS.items() if module in block.text]
     how = (
         ["-m", "pytest", "-q", "-p", "no:cacheprovider", *plugins, "--rootdir", str(folder)]
