@@ -17,7 +17,8 @@ from palclient.client.session import Session
 from palclient.core.lease_table import LeaseTable
 from palclient.runtime import event_dispatch
 
-PAUSE_S = 0.1
+LINE_PAUSE_S = 0.1
+THREAD_PAUSE_S = 0.04  # several of these must fit into the shortest deadline of a test
 PAUSES = 50  # of threads, in one test; a test with a thousand events would run out of time
 THREAD_STEPS = {
     threading.Thread: ["run"],
@@ -45,7 +46,7 @@ def _delay_lines(item):
         if event == "line" and frame.f_lineno not in seen and os.getpid() == pid:
             seen.add(frame.f_lineno)
             if has_peers or set(threading.enumerate()) - earlier_threads:
-                sleep(PAUSE_S)
+                sleep(LINE_PAUSE_S)
         return pause
 
     def choose(frame, _event, _argument):
@@ -67,7 +68,7 @@ def _delay_threads(_item):
         @wraps(step)
         def pause_and_step(*arguments, **keywords):
             if threading.current_thread() is not threading.main_thread() and next(numbers) < PAUSES:
-                sleep(PAUSE_S)
+                sleep(THREAD_PAUSE_S)
             return step(*arguments, **keywords)
 
         return pause_and_step

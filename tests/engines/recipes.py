@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeTriad
-from tests.children import Child, wait_until
+from tests.children import BRISK_S, Child, wait_until
 from tools.markdown import ROOT, blocks
 
 PAGE = ROOT / "docs" / "howto" / "clusters.md"
 FEATURE = "RISK_IND80"
 # A seat that nobody returns is free after 600 s, unless its holder has asked for a shorter ttl.
-TRIAD = pytest.mark.triad(features={FEATURE: 3}, ttl_s=600)
+TRIAD = pytest.mark.triad(features={FEATURE: 3}, ttl_s=600, heartbeat_s=BRISK_S)
 
 
 def recipe(name: str, folder: Path) -> Path:

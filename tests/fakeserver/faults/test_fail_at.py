@@ -15,6 +15,7 @@ import pytest
 from fakeserver import FakeNode, FakeTriad, FakeTriadError
 from fakeserver.faults.failpoints import PLACES
 from fakeserver.runtime.clock import now_s
+from tests.children import BRISK_S
 from tests.integration.probing import ASKED, LIMIT_S, ask_node, wait_for
 
 pytestmark = pytest.mark.real
@@ -149,25 +150,27 @@ def test_a_voter_is_killed_before_it_sends_its_vote(triad: FakeTriad) -> None:
     "place, role",
     [("before_transfer", "primary"), slow("after_transfer_before_answer", "secondary")],
 )
-def test_a_node_is_killed_during_a_handover(triad: FakeTriad, place: str, role: str) -> None:
+def test_a_node_is_killed_during_a_handover(place: str, role: str) -> None:
     """F, E6, G2: the master is stopped and hands over, and one of the two nodes is killed.
 
     The other one keeps the seat, and serves when there is a quorum.
     """
     name = str(uuid.uuid4())
-    assert put(triad.primary, name) == 201
-    (serving,) = triad.journal.named("serving")
-    wait_for(
-        lambda: now_s() > serving.at_s + 3 * 0.1,
-        "three heartbeats, after which both directions of each link are known to be whole",
-    )
-    triad.node(role).fail_at(place)
-    triad.primary.stop()
-    triad.node(role).wait_down(LIMIT_S)
-    assert was_killed_at(triad, triad.node(role), place)
-    triad.node(role).restart()
-    assert take_somewhere(triad, name) == 200
-    assert in_use(triad) == 1
+    with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=BRISK_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
+        assert put(triad.primary, name) == 201
+        (serving,) = triad.journal.named("serving")
+        wait_for(
+            lambda: now_s() > serving.at_s + 3 * BRISK_S,
+            "three heartbeats, after which both directions of each link are known to be whole",
+        )
+        triad.node(role).fail_at(place)
+        triad.primary.stop()
+        triad.node(role).wait_down(LIMIT_S)
+        assert was_killed_at(triad, triad.node(role), place)
+        triad.node(role).restart()
+        assert take_somewhere(triad, name) == 200
+        assert in_use(triad) == 1
 
 
 def test_heal_disarms_a_failpoint_and_a_restart_has_none(triad: FakeTriad) -> None:

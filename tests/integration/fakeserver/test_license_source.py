@@ -19,7 +19,7 @@ from palclient.core.identity import compare_configuration
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.templates import sign_license
-from tests.children import LIMIT_S, STEADY_S, wait_until
+from tests.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
 from tests.integration.fakeserver.test_triad import ASKED, ask
 
 pytestmark = pytest.mark.real
@@ -324,6 +324,7 @@ def test_the_master_and_status_tell_that_license_files_differ(
         ports=(0, 0, 0),
         hosts=["127.0.0.1"] * 3,
         in_process=True,
+        heartbeat_s=BRISK_S,
     ) as triad:
         master = triad.wait_until_serving(LIMIT_S)
         here, other, last = (f"{node.port}@127.0.0.1" for node in triad.nodes)

@@ -73,7 +73,8 @@ def test_a_running_program_outlasts_a_restart(server, monkeypatch):
 def test_renewals_write_nothing(server):
     """Nor do repeated checkouts."""
     held = server.start().take().body["id"]
-    server.command("report")
+    for flushing in ("report", "events"):  # else the checkout's own rows could be written later
+        assert server.command(flushing).returncode == 0
     before = {path: path.read_bytes() for path in server.state.iterdir()}
     assert all(server.renews(held) and server.take(held).status == 200 for _ in range(20))
     assert {path: path.read_bytes() for path in server.state.iterdir()} == before
