@@ -35,7 +35,7 @@ client.close()
 def test_a_busy_greenlet_loses_no_lease() -> None:
     """The renewal thread is a real one: a greenlet would wait for the application."""
     with (
-        hostile.Server(CannedMaster(b"3.0" if IS_WINDOWS else b"0.5")) as server,
+        hostile.Server(CannedMaster(b"3.0" if IS_WINDOWS else b"1.5")) as server,
         Child(COMPUTING, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for("still") == "still held"

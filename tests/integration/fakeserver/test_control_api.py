@@ -422,7 +422,7 @@ def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
     port = str(*free_ports(1))
     words = start.split()
     assert words[:3] == ["palclient", "triad", "--control"]
-    with run_palclient_triad("--control", port, *words[4:]) as hand:
+    with run_palclient_triad("--control", port, *words[4:], "--heartbeat", str(BRISK_S)) as hand:
         assert hand.stdout is not None
         while not hand.stdout.readline().startswith("Control:"):
             assert hand.poll() is None
