@@ -60,7 +60,7 @@ Look for rare faults
   prove                 simulate thousands of failure histories, and test the checkers (25 min)
   prove-triad           only those of palserver on etcd (15 min)
   mutants               plant bugs in the rules for seats and logins, list those that tests miss
-  races                 run the fast tests with late threads, to find tests that fail rarely (20 min)
+  races                 run the fast tests with late threads, to find tests that fail rarely (25 min)
   soak                  run two hundred clients with failing servers, look for leaks (30 min)
 
 Measure
