@@ -25,7 +25,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import entitlements
 from palclient.licenses.file.signing import Signature, check_signature, read_sign
 from palclient.licenses.file.wrong_formats import WORDS, find_quoted_printable
-from palclient.licenses.line_choice import choose_lines
+from palclient.licenses.lines_of_day import choose_lines
 from palclient.licenses.options.reader import OptionsFile, check_options
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
 from palclient.text.excerpt import clip

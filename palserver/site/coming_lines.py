@@ -13,7 +13,7 @@ from datetime import UTC, datetime, time
 
 from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.line_choice import choose_lines, list_turns
+from palclient.licenses.lines_of_day import choose_lines, list_turns
 from palclient.licenses.rivals import find_signers
 from palserver.licensing.served_lines import licensed_lines
 from palserver.model.alerts import Pools, some_of

@@ -12,7 +12,7 @@ from palclient.errors import ConfigError, LicenseFileError
 from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.judgment import RESTORE, Finding, Judgment, judge_files
-from palclient.licenses.line_choice import choose_as_0_3
+from palclient.licenses.lines_of_day import choose_as_0_3
 from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palclient.licenses.site_files import find_main, find_options, find_passed_over, read_licenses
 from palserver.licensing.license_check import BAD_SIGNATURE, objection

@@ -33,7 +33,7 @@ AREAS = {
     "lines": (
         0.2,
         [
-            "palclient/licenses/line_choice.py",
+            "palclient/licenses/lines_of_day.py",
             "palclient/licenses/rivals.py",
             "palclient/licenses/file/packages.py",
             "palclient/licenses/file/supersede.py",

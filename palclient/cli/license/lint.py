@@ -21,7 +21,7 @@ from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.signing import read_key
 from palclient.licenses.judgment import Finding, judge_files, judge_options, place_problems
-from palclient.licenses.line_choice import check_ends
+from palclient.licenses.lines_of_day import check_ends
 from palclient.licenses.options.reader import (
     OptionsFile,
     is_options_text,

@@ -1,4 +1,8 @@
-"""Choose, for a day, between the lines of joined license files that cannot count together."""
+"""Which lines of joined license files are served on a day, and what to report of the others.
+
+START, the last days and SUPERSEDE decide. If several FEATURE lines of one name remain, `rivals`
+says which of them are served together, and how many seats they give.
+"""
 
 from __future__ import annotations
 
