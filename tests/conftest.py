@@ -25,6 +25,10 @@ CI has fewer: on its shared machines they would starve the heartbeats of the fak
 YOUNG_OBJECTS = 20_000
 """New objects between two garbage collections; Python's default is 700 or 2,000."""
 
+HOME_VARIABLES = ("HOME", "USERPROFILE")
+WINDOWS_FOLDERS = {"APPDATA": "AppData/Roaming", "LOCAL_APPDATA": "AppData/Local"}
+XDG_VARIABLES = ("XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME")
+
 HAS_FAILED = pytest.StashKey[bool]()
 
 
@@ -49,8 +53,31 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def _leave_home(config: pytest.Config) -> None:
+    """Give this process and its children an empty home, in place of the developer's."""
+    folder = tempfile.TemporaryDirectory(prefix="palclient-home-", ignore_cleanup_errors=True)
+    patch = pytest.MonkeyPatch()
+    config.add_cleanup(folder.cleanup)
+    config.add_cleanup(patch.undo)
+    # Without its `safe.directory`, git refuses a repository that another user owns.
+    if "GIT_CONFIG_GLOBAL" not in os.environ:
+        patch.setenv("GIT_CONFIG_GLOBAL", os.path.expanduser("~/.gitconfig"))  # noqa: PTH111
+    for name in HOME_VARIABLES:
+        patch.setenv(name, folder.name)
+    for name in XDG_VARIABLES:
+        patch.delenv(name, raising=False)
+    if os.name == "nt":
+        for name, part in WINDOWS_FOLDERS.items():
+            (path := Path(folder.name, part)).mkdir(parents=True)
+            patch.setenv(name.replace("_", ""), str(path))
+            patch.setenv(f"WIN_PD_OVERRIDE_{name}", str(path))  # platformdirs reads only this
+
+
+# First: the plugin of fakeserver notes the home now, and takes any later one for a test's own.
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Make the results independent of the machine's load."""
+    """Make the results independent of the developer's files and of the machine's load."""
+    _leave_home(config)
     # `make test-engines` has no hypothesis.
     if config.pluginmanager.hasplugin("hypothesispytest"):
         from hypothesis import HealthCheck, settings

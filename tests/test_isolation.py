@@ -1,4 +1,4 @@
-"""A result depends neither on an earlier failure nor on how the suite was started."""
+"""A result does not depend on an earlier failure, on how the suite was started, or on by whom."""
 
 import shutil
 import subprocess
@@ -33,15 +33,31 @@ def test_only_a_child_ends():
     assert subprocess.run(["sh", "-c", "kill -HUP $$"]).returncode == -signal.SIGHUP
     signal.raise_signal(signal.SIGHUP)
 """
+WRITING = """
+import os, subprocess, sys
+
+WRITE = '''
+import pathlib, platformdirs
+from palclient.folders import find_state_directory
+folders = [platformdirs.user_config_path(), platformdirs.user_data_path(), pathlib.Path.home()]
+for folder in [*folders, find_state_directory("palclient")]:
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / "left").touch()
+'''
+exec(WRITE)  # during the collection
+
+def test_a_child_writes():
+    subprocess.run([sys.executable, "-c", WRITE], check=True)
+"""
 
 
-def run_suite(folder, source, *through):
+def run_suite(folder, source, *through, **environment):
     """Run tests with the hooks of this suite; return the output."""
     (folder / "test_inner.py").write_text(source)
     return subprocess.run(
         [*through, sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest"],
         cwd=folder,
-        env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}),
+        env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **environment}),
         capture_output=True,
         text=True,
         timeout=LIMIT_S,
@@ -60,3 +76,12 @@ def test_shared_fixtures_are_new_after_a_failure(tmp_path):
 def test_children_do_not_inherit_nohup(tmp_path):
     """The suite itself still survives a hangup."""
     assert "1 passed" in run_suite(tmp_path, HANGUP, "nohup")
+
+
+def test_nothing_is_written_to_the_home_of_the_developer(tmp_path):
+    """Whichever variables name its folders. The home that the tests get instead is removed."""
+    (home := tmp_path / "home").mkdir()
+    names = ["HOME", "USERPROFILE", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME", "TMPDIR"]
+    places = dict.fromkeys([*names, "WIN_PD_OVERRIDE_LOCAL_APPDATA"], str(home))
+    assert "1 passed" in run_suite(tmp_path, WRITING, **places)
+    assert not list(home.iterdir())
