@@ -11,7 +11,7 @@ from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, IniError, ServerNameError
 from palclient.flexnet_settings import Outranking as Outranking
 from palclient.flexnet_settings import find_outranking as find_outranking
-from palclient.folders import SITE_DIRECTORY
+from palclient.folders import SITE_DIRECTORY, USER_DIRECTORY
 from palclient.folders import is_frozen as is_frozen
 from palclient.formats.access_key import (
     ACCESS_KEY_VARIABLE,
@@ -119,6 +119,7 @@ class Config(Value):
         access_key: The access key, or None. Only its ``source`` can be printed.
         site_file: The path, ``mtime_ns`` and size of the site's file, if its settings count too.
         key_warning: The message in ``ignored`` about an unusable access key; else empty.
+        hidden_paths: If the value is from the user's own file: where a file of the site may be.
     """
 
     servername: ServerName
@@ -134,6 +135,7 @@ class Config(Value):
     access_key: AccessKey | None = None
     site_file: tuple[str, int | None, int] | None = field(default=None, repr=False)
     key_warning: str = field(default="", repr=False)
+    hidden_paths: tuple[str, ...] = field(default=(), compare=False, repr=False)
 
     def list_warnings(self) -> list[str]:
         """Return ``warnings`` and ``ignored``, each with its file and line."""
@@ -251,13 +253,35 @@ def find_site_document(
     app: str, names: tuple[str, ...], environment: Environment
 ) -> IniDocument | None:
     """Return the site's file with a SERVERNAME, right or wrong. Raises IniError."""
+    return _read_first(_list_site_paths(app, names, environment))
+
+
+def _list_site_paths(app: str, names: tuple[str, ...], environment: Environment) -> tuple[str, ...]:
     folders = [path for what, path in environment.config_directories(app) if what == SITE_DIRECTORY]
-    return find_first_document(folders, names)
+    return tuple([os.path.join(folder, name) for folder in folders for name in names])
+
+
+def find_site_config(found: Config) -> Config | None:
+    """Return the site's SERVERNAME and file, if the user's own file hides it with another value.
+
+    A redirect of the site's file misses a user who once saved a server. This reads the site's file
+    as it is now, so it blocks. A file that cannot be used gives None.
+    """
+    try:
+        if (document := _read_first(found.hidden_paths)) is None:
+            return None
+        site, _ = _from_document(document, f"{SITE_DIRECTORY}: {document.path}", [])
+    except ConfigError:
+        return None
+    return site if site.servername != found.servername else None
 
 
 def find_first_document(folders: Iterable[str], names: Iterable[str]) -> IniDocument | None:
     """Return the first file with a SERVERNAME, right or wrong. Raises IniError."""
-    paths = (os.path.join(folder, name) for folder in folders for name in names)
+    return _read_first(os.path.join(folder, name) for folder in folders for name in names)
+
+
+def _read_first(paths: Iterable[str]) -> IniDocument | None:
     documents = (_read_if_exists(path, path, []) for path in paths)
     return next((each for each in documents if each is not None and each.find()), None)
 
@@ -290,12 +314,12 @@ def find_overridden(
     ini_names: Iterable[str] | None = None,
     environment: Environment | None = None,
 ) -> Config | None:
-    """Return the SERVERNAME that would apply without the variable that sets ``found``.
+    """Return the SERVERNAME that would apply without the variable or user's file of ``found``.
 
-    None if no variable does, or the value is the same. Explains why editing a file has no effect.
+    None if neither sets it, or the value is the same. Explains why editing a file has no effect.
     """
     if not found.source.startswith("variable "):
-        return None
+        return find_site_config(found)
     environment = environment or get_environment()
     variable = found.source.split()[1]
     environ = {name: value for name, value in environment.environ.items() if name != variable}
@@ -456,6 +480,8 @@ def _from_directories(
                 continue
             if document.find() is not None:
                 config, _ = _from_document(document, place, trail)
+                if what == USER_DIRECTORY:
+                    config = replace(config, hidden_paths=_list_site_paths(app, names, environment))
                 return replace(config, ignored=(*ignored, *config.ignored)), document
             ignored += list_unused(document, "the file has no SERVERNAME", environment.environ)
             skipped = skipped or explain_missing(document)
