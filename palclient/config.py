@@ -273,7 +273,7 @@ def find_site_config(found: Config) -> Config | None:
         site, _ = _from_document(document, f"{SITE_DIRECTORY}: {document.path}", [])
     except ConfigError:
         return None
-    return site if site.servername != found.servername else None
+    return site if str(site.servername).lower() != str(found.servername).lower() else None
 
 
 def find_first_document(folders: Iterable[str], names: Iterable[str]) -> IniDocument | None:
