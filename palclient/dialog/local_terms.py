@@ -19,7 +19,7 @@ from palclient.licenses.versions import version_key
 from palclient.values import Value
 
 
-class Terms(Value):
+class LocalTerms(Value):
     """To whom the program is licensed, and the last day with all renewals; None for no end."""
 
     licensee: str
@@ -32,7 +32,7 @@ class Terms(Value):
 
 def read_terms(
     path: str, feature: str, version: str, keys: tuple[bytes, ...], last_day: date | None
-) -> Terms:
+) -> LocalTerms:
     """Follow the renewals that leave no gap after ``last_day``. Blocks for reading the file."""
     licensee = ""
     with suppress(PalError):
@@ -48,7 +48,7 @@ def read_terms(
         with suppress(PalError):
             check_installable(path, feature, version, keys, among=[line.sign or ""])
             last_day = line.expiry and max(last_day, line.expiry)
-    return Terms(licensee=licensee, last_day=last_day)
+    return LocalTerms(licensee=licensee, last_day=last_day)
 
 
 def find_first_gain(old: LicenseFile, new: LicenseFile, feature: str) -> date | None:

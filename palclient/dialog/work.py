@@ -27,7 +27,7 @@ from palclient.client.lease import Lease
 from palclient.config import Config, TypedServers, check_search, find_servername
 from palclient.core.retry import RetryPolicy
 from palclient.dialog import running
-from palclient.dialog.local_terms import Terms, claim_reminder, find_first_gain, read_terms
+from palclient.dialog.local_terms import LocalTerms, claim_reminder, find_first_gain, read_terms
 from palclient.dialog.server_field import Finding, examine
 from palclient.dialog.standing import DAY_S
 from palclient.errors import ActivationRefused, CheckoutDenied, ConfigError, PalError, SeatsTaken
@@ -74,7 +74,7 @@ class Surroundings(Value):
     can_save: bool = True
     computer_id: str = ""
     is_id_weak: bool = False
-    terms: Terms | None = None
+    terms: LocalTerms | None = None
 
 
 class Work:
@@ -246,7 +246,7 @@ class Work:
             return False
         return lease.expires_in() <= product.remind_days * DAY_S and claim_reminder(product.name)
 
-    def _read_terms(self, lease: Lease | None) -> Terms | None:
+    def _read_terms(self, lease: Lease | None) -> LocalTerms | None:
         if lease is None or not lease.is_local or self.license_file is None:
             return None
         version, last_day = self._arguments["version"], lease.license_expires
