@@ -226,6 +226,7 @@ class LocalLicenseRefused(CheckoutDenied):
     """The file of ``license_file`` has no usable line; see ``PalError.local_license``."""
 
     _hint = ""  # a key of FILE_HINTS, which says more than the reason
+    _told = ""  # a translated text, which says more than the hint
 
     @property
     def cause(self) -> str:
@@ -235,6 +236,8 @@ class LocalLicenseRefused(CheckoutDenied):
     @property
     def user_message(self) -> str:
         """See `PalError`."""
+        if self._told:
+            return self._told
         if self._hint:
             return translate(FILE_HINTS[self._hint])
         text = translate(LOCAL_REFUSALS.get(self.reason, LOCAL_REFUSED), feature=self.feature)

@@ -139,6 +139,11 @@ LOCAL_REFUSALS = {
 # A text of its own, so that publishers' translations of the one for "clock" stay in use.
 CLOCK_IS_RIGHT = mark("If they are right, ask your supplier for a newly issued license.")
 
+DAMAGED_LINES = mark(
+    "The license is damaged at line {lines}, so a part of it cannot be used. Copy all of it, from"
+    " its first character to its last, and install it again."
+)
+
 # What a file is that cannot be read as a license.
 FILE_HINTS = {
     "trial": mark(
@@ -165,6 +170,14 @@ FILE_HINTS = {
     "mail": mark(
         "This file is the source of a whole mail. Open it in your mail program, and save the"
         " license from there."
+    ),
+    "too-large": mark(
+        "This is larger than 4 MiB, the limit for a license. Use only the license that your"
+        " supplier sent you."
+    ),
+    "repair-limit": mark(
+        "A mail program has changed this license in so many places that its repair has reached the"
+        " limit. Ask your supplier to send it as an attached file."
     ),
     "txt": mark(
         "The license file was saved with .txt at the end of its name, which Windows may hide."

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import warnings
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import date
@@ -10,16 +11,22 @@ from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
+from palclient import logs
 from palclient.atomic_write import create_file, replace_file
 from palclient.client.arguments import check_keys, check_license_file
-from palclient.client.local_license import check_installable, has_trial_ended, read_today
+from palclient.client.local_license import (
+    check_installable,
+    explain_damage,
+    has_trial_ended,
+    read_today,
+)
 from palclient.errors import ConfigError, LicenseFileError, explain
 from palclient.folders import find_state_directory
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.local import find_issue_day
-from palclient.licenses.local_merge import list_signed, merge_licenses
+from palclient.licenses.local_merge import list_signed, loses_lines, merge_licenses
 from palclient.platforms.files import make_private_directory, wait_for_lock
 
 _LOCK_LIMIT_S = 10.0
@@ -34,8 +41,12 @@ def install_license(
     """Add a local license or a trial to ``license_file``, in one step. Blocks for the disk.
 
     The file and its folder are created if needed. Lines of the file that could still serve any
-    computer are kept. A license that starts later is accepted, and no trial begins. A running
+    computer are kept. If it has lines that are no local licenses, a copy of the file stays beside
+    it, ending in ``.old``. A license that starts later is accepted, and no trial begins. A running
     lease takes up the license at ``lease.refresh()``, or when its present source ends.
+
+    If only some lines of the license are damaged, the others are installed, and a
+    ``RuntimeWarning`` names the damaged lines in words for the user.
 
     Args:
         text: The license itself, not its path: a file's bytes, or the text of a mail.
@@ -58,7 +69,9 @@ def install_license(
             f"The license must be a str or bytes, not {type(given).__name__}.",
             advice="For a file, pass Path(name).read_bytes().",
         )
-    install_for(given, target, keys)
+    _, new = install_for(given, target, keys)
+    if damage := explain_damage(new):
+        warnings.warn(damage, RuntimeWarning, stacklevel=2)
 
 
 def install_for(
@@ -70,7 +83,8 @@ def install_for(
 ) -> tuple[LicenseFile, LicenseFile]:
     """Do what `install_license` does; return what the file had before, and the new license.
 
-    With a ``feature``, only a license for that feature is accepted.
+    With a ``feature``, only a license for that feature is accepted. The caller shows the user
+    what `explain_damage` says of the new license.
     """
     new = check_installable(
         source if isinstance(source, bytes) else str(source), feature, version, keys
@@ -89,6 +103,8 @@ def install_for(
     except OSError as error:
         message = f"The license is not copied to {target}: {explain(error)}."
         raise ConfigError(message, path=target, reason="not-copied") from error
+    if damage := explain_damage(new):
+        logs.write("warning", "%s: %s", target, damage)
     return old, new
 
 
@@ -107,11 +123,13 @@ def _taking_turns() -> Iterator[None]:
 
 
 def _write(path: Path, text: str, old: LicenseFile) -> None:
-    # A server's license in this place serves nobody, but it may be the customer's only copy.
-    if any(line.count is not None for line in old.features):
-        content = path.read_bytes()
+    # A file that is not text has no lines to compare, and is lost as a whole.
+    is_lost = loses_lines(old, text) if old.text else path.exists()
+    if is_lost and (content := path.read_bytes()):
+        copy = f"{path}.{sha256(content).hexdigest()[:8]}.old"
         with suppress(FileExistsError):
-            create_file(f"{path}.{sha256(content).hexdigest()[:8]}.old", content)
+            create_file(copy, content)
+        logs.write("warning", "%s had lines that are no local licenses; they are in %s", path, copy)
     path.parent.mkdir(parents=True, exist_ok=True)
     (replace_file if path.exists() else create_file)(str(path), text.encode())
 

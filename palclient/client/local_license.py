@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, time
@@ -20,15 +20,19 @@ from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.errors import ConfigError, LocalLicenseRefused
 from palclient.licenses.computer import computer_id, is_this_computer
-from palclient.licenses.file.feature_lines import FeatureLine, parse_date
+from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import Signature, check_signature, read_sign
+from palclient.licenses.file.supersede import find_start, find_successors
 from palclient.licenses.local import explain_not_local, find_issue_day, find_trial_days, is_trial
+from palclient.licenses.local_merge import list_damaged, list_signed
 from palclient.licenses.versions import version_key
 from palclient.models import Grant
 from palclient.platforms.clock import monotonic
 from palclient.text.source import REMOVE_TXT, find_hidden_txt
+from palclient.translation import translate
+from palclient.user_messages import DAMAGED_LINES
 
 DAY_S = 86_400
 # A hardware clock that holds local time and is read as UTC is wrong by up to 14 hours.
@@ -58,6 +62,7 @@ _CODES = {
 # A license that is refused for one of these causes may be good on another day.
 _PASSING = frozenset({"not-started", "clock", "state"})
 _DAMAGED = frozenset({"unreadable", "changed", "other-publisher", "not-local"})
+_NAMED_LIMIT = 10  # damaged lines in one message
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -216,7 +221,7 @@ def _list_usable(
     lines = [line for line in read.features if line.name == feature]
     if only:
         lines = [line for line in lines if is_trial(line) == (only == "trial")]
-    verdicts = {line: _judge(read, line, version, keys, at) for line in lines}
+    verdicts = dict(_judge_lines(read, lines, version, keys, at))
     objections = {line: each for line, each in verdicts.items() if isinstance(each, _Objection)}
     for objection in objections.values():
         if objection.ended and at is None:
@@ -243,13 +248,32 @@ def check_installable(
         LocalLicenseRefused: No line could ever be used.
     """
     read, objections = _read(source, feature), {}
-    for line in read.features:
-        if feature in {"", line.name} and (among is None or line.sign in among):
-            verdict = _judge(read, line, version, keys)
-            if isinstance(verdict, LocalLicense) or verdict.cause in _PASSING:
-                return read
-            objections[line] = verdict
-    raise _explain(read.path or "", read, feature, objections)
+    lines = [
+        line
+        for line in read.features
+        if feature in {"", line.name} and (among is None or line.sign in among)
+    ]
+    for line, verdict in _judge_lines(read, lines, version, keys):
+        if isinstance(verdict, LocalLicense) or verdict.cause in _PASSING:
+            return read
+        objections[line] = verdict
+    refusal = _explain(read.path or "", read, feature, objections)
+    # Beside lines that are whole, the damaged line is probably the line that the program needs.
+    signers = {(read_sign(sign) or [b""])[0] for sign in list_signed(read)}
+    if refusal.cause in _DAMAGED | {"no-line"} and signers & {*keys} and not read.wrong_format:
+        refusal._told = explain_damage(read)  # noqa: SLF001 - not for applications
+    raise refusal
+
+
+def explain_damage(read: LicenseFile) -> str:
+    """Return in words for the user which lines of a license are damaged; empty if none is."""
+    numbers = list_damaged(read)
+    if not numbers:
+        return ""
+    named = ", ".join(map(str, numbers[:_NAMED_LIMIT]))
+    if len(numbers) > _NAMED_LIMIT:
+        named += ", ..."
+    return translate(DAMAGED_LINES, lines=named)
 
 
 def has_trial_ended(line: FeatureLine, keys: tuple[bytes, ...]) -> bool:
@@ -316,12 +340,30 @@ def _explain(
     return _refusal(path, name, best.cause, best.why, hint)
 
 
-def _judge(
+def _judge_lines(
     read: LicenseFile,
-    line: FeatureLine,
+    lines: Iterable[FeatureLine],
     version: str,
     keys: tuple[bytes, ...],
     at: float | None = None,
+) -> Iterator[tuple[FeatureLine, LocalLicense | _Objection]]:
+    """Yield each line with its verdict. A superseded line serves until its successor starts."""
+    now = borrowing.read_clock() if at is None else at
+    successors = find_successors(read.features)
+    for line in lines:
+        successor = successors.get(line)
+        replaced_at = _start_of(find_start(successor)) if successor else inf
+        if replaced_at <= max(now, _start_of(find_start(line))):
+            yield line, _judge(read, line, version, keys, now)
+            continue
+        verdict = _judge(read, replace(line, superseded_by=None), version, keys, now)
+        if isinstance(verdict, LocalLicense):
+            verdict = replace(verdict, ends_at=min(verdict.ends_at, replaced_at))
+        yield line, verdict
+
+
+def _judge(
+    read: LicenseFile, line: FeatureLine, version: str, keys: tuple[bytes, ...], now: float
 ) -> LocalLicense | _Objection:
     signature, signer = check_signature(read, line), (read_sign(line.sign or "") or [b""])[0]
     if signature is Signature.ALTERED:
@@ -335,7 +377,7 @@ def _judge(
         return _Objection("other-machine", why)
     if not version_key(version) or version_key(version) > version_key(line.version):
         return _Objection("version", f"it covers versions up to {line.version}, not {version}")
-    return _judge_time(line, keys, borrowing.read_clock() if at is None else at)
+    return _judge_time(line, keys, now)
 
 
 def _judge_time(
@@ -358,8 +400,8 @@ def _judge_time(
         why = f"the {what} has ended: its last day was {found.last_day} (UTC)"
         # Only a trial that has begun: an ended file must not use up a later one.
         return _Objection(cause, why, None if found.is_unused_trial else found)
-    starts = parse_date(line.attribute("START") or "")
-    if starts and now < _start_of(starts):
+    starts = find_start(line)
+    if now < _start_of(starts):
         return _Objection("not-started", f"it starts on {starts} (UTC)")
     return found
 

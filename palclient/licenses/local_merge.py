@@ -2,20 +2,73 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+import re
+from collections.abc import Callable, Collection, Iterator
 
-from palclient.licenses.file.feature_lines import FeatureLine
-from palclient.licenses.file.lexer import read_records, split_lines
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.lexer import Record, read_records, split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import KEYWORDS, read_license_file
 from palclient.licenses.file.signing import Signature, check_signature
 from palclient.text.diagnostics import DiagnosticLog
+
+_SIGNED_KEYWORDS = frozenset({"FEATURE", "INCREMENT", "UPGRADE", "PACKAGE"})
+_find_signature_part = re.compile("ed25519:|[0-9a-f]{100}").search
 
 
 def list_signed(read: LicenseFile) -> set[str]:
     """Return the signatures that fit their lines, whichever publisher has made them."""
     fitting = (line for line in read.features if check_signature(read, line) is Signature.FITS)
     return {line.sign or "" for line in fitting}
+
+
+def list_damaged(read: LicenseFile) -> list[int]:
+    """Return where the lines begin that were meant as licenses, but fit no signature.
+
+    A mail's greeting, a line that was pasted twice and another vendor's line are not damaged.
+    """
+    signed = list_signed(read)
+    lines: list[FeatureLine | PackageLine] = [*read.features, *read.packages]
+    signed |= {e.sign or "" for e in read.packages if check_signature(read, e) is Signature.FITS}
+    vendors = {each.vendor for each in lines if each.sign in signed}
+    foreign = {e.line for e in lines if e.vendor not in vendors and not e.has_own_signature}
+    damaged: list[int] = []
+    # Mail may have wrapped a damaged line, whose signature then looks like a line of its own.
+    follows_damage = False
+    for record in _list_records(read.text):
+        first = record.tokens[0]
+        signs = {token.value for token in record.tokens if token.key.upper() == "SIGN"}
+        if first.line in foreign or (signs and signs <= signed):
+            follows_damage = False
+            continue
+        has_signature = any(_find_signature_part(token.text) for token in record.tokens)
+        if first.text in _SIGNED_KEYWORDS or (has_signature and not follows_damage):
+            damaged.append(first.line)
+            follows_damage = True
+    return damaged
+
+
+def loses_lines(old: LicenseFile, merged: str) -> bool:
+    """Return whether ``merged`` lacks a line of ``old`` that may be somebody's only copy.
+
+    That is every line but a local license that fits its signature: a license for a server, another
+    vendor's line, or a line that cannot be read.
+    """
+    signed = list_signed(old)
+    local = {line.line for line in old.features if line.sign in signed and line.count is None}
+    kept = set(map(_list_words, _list_records(merged)))
+    return any(
+        record.tokens[0].line not in local and _list_words(record) not in kept
+        for record in _list_records(old.text)
+    )
+
+
+def _list_records(text: str) -> Iterator[Record]:
+    return read_records(text, KEYWORDS, DiagnosticLog())
+
+
+def _list_words(record: Record) -> tuple[str, ...]:
+    return tuple(token.text for token in record.tokens)
 
 
 def merge_licenses(
@@ -46,7 +99,7 @@ def _extract(read: LicenseFile, features: Collection[int], *, has_head: bool = T
     wanted = {*features, *(each.line for each in read.packages)}
     if has_head:
         wanted |= {each.line for each in read.servers} | {each.line for each in read.vendors}
-    starts = {each.tokens[0].line for each in read_records(read.text, KEYWORDS, DiagnosticLog())}
+    starts = {each.tokens[0].line for each in _list_records(read.text)}
     lines, is_wanted = [], False
     for number, line in enumerate(split_lines(read.text), start=1):
         if number in starts:

@@ -25,12 +25,14 @@ class FileKind(Value):
     """What the errors of one file format have in common.
 
     ``content`` names bytes without a path, ``save_as`` says in which encodings to save a file.
+    ``too_large_reason`` is the ``reason`` of the error for more than ``limit_bytes``.
     """
 
     content: str
     limit_bytes: int
     error: type[ConfigError]
     save_as: str
+    too_large_reason: str = ""
 
 
 def read_source(source: Source, kind: FileKind) -> tuple[bytes, str | None, int | None]:
@@ -61,7 +63,8 @@ def read_source(source: Source, kind: FileKind) -> tuple[bytes, str | None, int 
         mtime_ns, size = status.st_mtime_ns, max(status.st_size, len(raw))
     if size > kind.limit_bytes:
         message = f"{path or kind.content}: larger than {kind.limit_bytes >> 20} MiB."
-        raise kind.error(message, path=path, advice="Check that this is the right file.")
+        advice = "Check that this is the right file."
+        raise kind.error(message, path=path, advice=advice, reason=kind.too_large_reason)
     return raw, path, mtime_ns
 
 

@@ -27,6 +27,7 @@ _LICENSE = FileKind(
     limit_bytes=SIZE_LIMIT_BYTES,
     error=LicenseFileError,
     save_as="Request the file again, or save it as plain text (ANSI or UTF-8 without BOM).",
+    too_large_reason="too-large",
 )
 
 _BLANKS = " \t\v\f"

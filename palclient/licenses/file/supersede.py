@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from datetime import date
+from itertools import groupby
 
-from palclient.licenses.file.feature_lines import FeatureLine
+from palclient.licenses.file.feature_lines import FeatureLine, parse_date
 
 
 def mark_superseded(features: Iterable[FeatureLine]) -> Iterator[FeatureLine]:
@@ -20,10 +21,34 @@ def mark_superseded(features: Iterable[FeatureLine]) -> Iterator[FeatureLine]:
     latest: dict[tuple[str, str], tuple[date, int]] = {}
     for line in features:
         for key in list_superseded(line):
-            latest[key] = max(latest.get(key, (date.min, 0)), (line.issued or date.min, line.line))
+            latest[key] = max(latest.get(key, (date.min, 0)), (_date_of(line), line.line))
     for line in features:
         issued, number = latest.get((line.vendor, line.name), (date.min, 0))
-        yield replace(line, superseded_by=number) if (line.issued or date.min) < issued else line
+        yield replace(line, superseded_by=number) if _date_of(line) < issued else line
+
+
+def find_successors(features: Iterable[FeatureLine]) -> dict[FeatureLine, FeatureLine]:
+    """Return for each superseded line the line that replaces it first: from its START on."""
+    successors: dict[FeatureLine, FeatureLine] = {}
+    earliest: dict[tuple[str, str], FeatureLine] = {}
+    for _, group in groupby(sorted(features, key=_date_of, reverse=True), key=_date_of):
+        same_date = list(group)
+        for line in same_date:
+            if successor := earliest.get((line.vendor, line.name)):
+                successors[line] = successor
+        for line in same_date:
+            for key in list_superseded(line):
+                earliest[key] = min(earliest.get(key, line), line, key=find_start)
+    return successors
+
+
+def find_start(line: FeatureLine) -> date:
+    """Return the first valid day of a line; ``date.min`` if it has no START."""
+    return parse_date(line.attribute("START") or "") or date.min
+
+
+def _date_of(line: FeatureLine) -> date:
+    return line.issued or date.min
 
 
 def list_superseded(line: FeatureLine) -> list[tuple[str, str]]:
