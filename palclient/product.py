@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -28,6 +29,13 @@ class Product:
             shop, or raises ``ActivationRefused``. It runs on a worker thread.
         remind_days: In this many last days of a trial or a local license, ``acquire`` reminds the
             user once a day; 0 for never.
+        renews: Keep the key, and let ``acquire`` call ``activate`` with it again in the background,
+            at most once a day. Needs ``activate``.
+        deactivate: ``deactivate(key, computer_id)`` frees the place of this computer at the shop,
+            or raises ``ActivationRefused``. It runs on a worker thread. With it the key is kept,
+            and the license window offers "Deactivate".
+        icon: The path of a PNG file with the publisher's logo. One that cannot be read is left out,
+            with a warning.
 
     Raises:
         ConfigError: A member is invalid.
@@ -38,11 +46,16 @@ class Product:
     support: str | None = None
     activate: Callable[[str, str], str | bytes] | None = None
     remind_days: int = 7
+    renews: bool = False
+    deactivate: Callable[[str, str], object] | None = None
+    icon: str | os.PathLike[str] | None = None
 
     def __post_init__(self) -> None:
         # A caller may have passed anything.
         members: tuple[object, ...] = (self.name, self.buy_url, self.support, self.activate)
         name, link, support, activate = members
+        members = (self.renews, self.deactivate, self.icon)
+        renews, deactivate, icon = members
         days = as_int(self.remind_days)
         is_openable = not link or (isinstance(link, str) and is_link(link))
         for member, is_right, rule in (
@@ -55,10 +68,15 @@ class Product:
             ("support", isinstance(support, str | None), "a text"),
             ("activate", activate is None or callable(activate), "a function"),
             ("remind_days", days is not None and days >= 0, "a whole number from 0"),
+            ("renews", isinstance(renews, bool), "True or False"),
+            ("deactivate", deactivate is None or callable(deactivate), "a function"),
+            ("icon", isinstance(icon, str | os.PathLike | None), "the path of a PNG file"),
         ):
             if not is_right:
                 given = quoted(getattr(self, member))
                 raise ConfigError(f"The {member} of a Product must be {rule}, got {given}.")
+        if renews and activate is None:
+            raise ConfigError("A Product with renews=True needs activate, which it calls to renew.")
 
 
 def find_support_link(product: Product) -> str:

@@ -6,11 +6,12 @@ import inspect
 import os
 import sys
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, date, datetime
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from palclient import __version__
 from palclient._api import checkout
@@ -27,17 +28,20 @@ from palclient.client.lease import Lease
 from palclient.config import Config, TypedServers, check_search, find_servername
 from palclient.core.retry import RetryPolicy
 from palclient.dialog import running
+from palclient.dialog.kept_keys import KeptKey
 from palclient.dialog.local_terms import LocalTerms, claim_reminder, find_first_gain, read_terms
+from palclient.dialog.renewal import DailyRenewal, leave_removed_license, try_kept_key
 from palclient.dialog.server_field import Finding, examine
+from palclient.dialog.shop import Shop, hide_key
+from palclient.dialog.shop import ShopUnreachable as ShopUnreachable
 from palclient.dialog.standing import DAY_S
-from palclient.errors import ActivationRefused, CheckoutDenied, ConfigError, PalError, SeatsTaken
+from palclient.errors import CheckoutDenied, ClientClosed, ConfigError, PalError, SeatsTaken
 from palclient.events import Event, Waiting
 from palclient.formats.access_key import ACCESS_KEY_VARIABLE, hide_access_key, parse_access_key
 from palclient.licenses.versions import version_key
 from palclient.models import FeatureUsage, SeatHolder, ServerName
 from palclient.product import Product
 from palclient.text.excerpt import printable
-from palclient.translation import mark
 from palclient.values import Value, replace
 
 # The arguments of ``checkout`` that find its servers, choose its client, and make its request.
@@ -45,13 +49,7 @@ _OF_SEARCH = ("servers", "ini", "app", "ini_names")
 _OF_CLIENT = (*_OF_SEARCH, "publisher_keys", "access_key", "license_file", "trial_file")
 _OF_REQUEST = ("feature", "version", "count", "timeout", "wait", "reacquire", "offline", "ttl")
 
-
-class ShopUnreachable(PalError):
-    """The publisher's ``activate`` has failed, or has not returned in time."""
-
-    _for_user = mark(
-        "Your supplier could not be reached. Check your internet connection, and try again."
-    )
+Result = TypeVar("Result")
 
 
 class Surroundings(Value):
@@ -83,7 +81,9 @@ class Work:
     Raises TypeError and ConfigError for mistakes of the programmer, which no user could repair.
     """
 
-    def __init__(self, feature: str, arguments: Mapping[str, Any]) -> None:
+    def __init__(
+        self, feature: str, arguments: Mapping[str, Any], product: Product | None = None
+    ) -> None:
         given = {"offline": "prefer", "wait": None, **arguments}
         bound = inspect.signature(checkout).bind(feature, **given)
         bound.apply_defaults()
@@ -111,6 +111,11 @@ class Work:
         self.save_error: ConfigError | None = None
         # The keys that the user has typed, which errors may quote.
         self.secrets: list[str] = []
+        # Whether an attempt is waiting for the shop's answer to the kept key.
+        self.is_asking_shop = False
+        self._shop = self._find_shop(product)
+        self._renewal: DailyRenewal | None = None
+        self._is_first_attempt, self._is_repeated = True, False
 
     # -------------------------------------------------------------------------------------- servers
 
@@ -123,8 +128,11 @@ class Work:
         """Check out, from ``typed`` if it is given; save that once it has proved to be right."""
         own = {"wait": wait_s, "on_event": self._hear}
         self.save_error = None
+        attempt = partial(checkout, **(self._choose_servers(typed) | own))
+        tries_key = self._is_first_attempt or self._is_repeated
+        self._is_first_attempt = self._is_repeated = False
         try:
-            lease = checkout(**(self._choose_servers(typed) | own))
+            lease = self._try_with_key(attempt) if tries_key else attempt()
         except CheckoutDenied as error:
             # A server that does not know the feature is probably that of another product.
             if error.reason == "unauthorized" and typed is not None:
@@ -134,13 +142,24 @@ class Work:
             raise
         if not lease.is_borrowed and not lease.is_local:
             self._save(typed)
+        if self._shop is not None and self._shop.product.renews:
+            may_revive = self._arguments["reacquire"] != "never"
+            self._renewal = DailyRenewal(self._shop, lease, may_revive=may_revive)
         return lease
 
     def refresh(self, lease: Lease, typed: TypedServers | None, wait_s: float) -> Lease:
         """Let a running lease choose its source again, or move it to ``typed`` and save that."""
         self.save_error = None
+        attempt = partial(running.refresh, lease, typed, wait_s, self.places.append)
+        tries_key, self._is_repeated = self._is_repeated, False
         try:
-            running.refresh(lease, typed, wait_s, self.places.append)
+            if tries_key and not lease.is_local:
+                self._try_with_key(attempt)
+            else:
+                # A license in its last days needs the shop, although the attempt will succeed.
+                if tries_key:
+                    self._ask_shop()
+                attempt()
         except SeatsTaken:
             # After any other denial the next start would lack the license that works today.
             self._save(typed)
@@ -222,18 +241,9 @@ class Work:
 
     def activate(self, product: Product, key: str) -> date | None:
         """Get the license of a key from the publisher's shop, and pass it to `install_license`."""
-        from palclient.licenses.computer import computer_id
-
-        assert product.activate is not None
-        try:
-            text: object = product.activate(key, computer_id())
-        except ActivationRefused:
-            raise
-        except Exception as error:
-            raise ShopUnreachable(f"activate raised {type(error).__name__}: {error}") from error
-        if not isinstance(text, str | bytes):
-            raise ShopUnreachable(f"activate returned {type(text).__name__}, not a license.")
-        return self.install_license(text)
+        shop = self._shop or self._find_shop(product)
+        assert shop is not None
+        return find_first_gain(*shop.activate(key), self.feature)
 
     def borrow(self, lease: Lease, until: datetime) -> datetime:
         """Borrow the seat of a lease, or extend its loan; return the end. Raises PalError."""
@@ -244,13 +254,71 @@ class Work:
         terms, last_day = self._read_terms(lease), lease.license_expires
         if last_day is None or (terms is not None and terms.outlasts(last_day)):
             return False
-        return lease.expires_in() <= product.remind_days * DAY_S and claim_reminder(product.name)
+        remind_s = product.remind_days * DAY_S
+        if (left_s := lease.expires_in()) > remind_s:
+            return False
+        if self._renewal is not None and self._shop is not None and self._shop.read_key():
+            if self._renewal.holds_back_reminder(left_s, remind_s):
+                return False
+            # The shop may have answered meanwhile.
+            if (self._shop.read_last_day() or last_day) > last_day:
+                return False
+        return claim_reminder(product.name)
 
     def _read_terms(self, lease: Lease | None) -> LocalTerms | None:
         if lease is None or not lease.is_local or self.license_file is None:
             return None
         version, last_day = self._arguments["version"], lease.license_expires
         return read_terms(self.license_file, self.feature, version, self._keys, last_day)
+
+    # --------------------------------------------------------------------------------- the kept key
+
+    @property
+    def kept_key(self) -> KeptKey | None:
+        """The key as of the latest attempt, task or `look_around`, if one is kept. Never blocks."""
+        return None if self._shop is None else self._shop.kept
+
+    def repeat_with_key(self) -> None:
+        """Let the next `check_out` or `refresh` try the kept key: "Try again". Does not block."""
+        self._is_repeated = True
+
+    def deactivate(self, lease: Lease | None) -> None:
+        """Give up the place of this computer, and move the lease to its next source, if any.
+
+        Raises ActivationRefused, ShopUnreachable or ConfigError, and then nothing is removed.
+        """
+        assert self._shop is not None
+        self._shop.deactivate()
+        if lease is not None:
+            leave_removed_license(lease)
+
+    def _find_shop(self, product: Product | None) -> Shop | None:
+        if product is None or self.license_file is None:
+            return None
+        version = self._arguments["version"]
+        return Shop(product, self.license_file, self._keys, self.feature, version)
+
+    def _try_with_key(self, attempt: Callable[[], Result]) -> Result:
+        """Make an attempt, and another if it has failed and the kept key then brings a license."""
+        try:
+            return attempt()
+        except ClientClosed:
+            raise
+        except PalError:
+            if not self._ask_shop():
+                raise
+        return attempt()
+
+    def _ask_shop(self) -> bool:
+        """Renew with the kept key; return whether ``license_file`` then has a bought license."""
+        if (shop := self._shop) is None or shop.read_key() is None or not shop.product.renews:
+            return False
+        self.is_asking_shop = True
+        try:
+            try_kept_key(shop)
+        finally:
+            self.is_asking_shop = False
+        return shop.read_last_day() is not None
 
     # -------------------------------------------------------------------------------- this computer
 
@@ -259,6 +327,8 @@ class Work:
         from palclient.licenses.computer import computer_id, explain_weak_id
         from palclient.user_settings import find_user_file
 
+        if self._shop is not None:
+            self._shop.read_key()
         seen = Surroundings(
             computer_id=computer_id(),
             is_id_weak=bool(explain_weak_id()),
@@ -295,6 +365,7 @@ class Work:
             "Feature": f"{self.feature}, version {self._arguments['version']}",
             "License": lease and _describe_lease(lease),
             "License file": self.license_file,
+            "Renewal": self.kept_key and _describe_renewal(self.kept_key),
             "Servers": f"{typed.servername} (typed)" if typed else seen.servers,
             "Set by": "" if typed else seen.source,
         }
@@ -309,7 +380,16 @@ class Work:
         for key in known:
             if isinstance(key, str) and key.strip():
                 text = text.replace(key.strip(), "***")
+        for key in (*self.secrets, *([self.kept_key.key] if self.kept_key else [])):
+            text = hide_key(text, key)
         return hide_access_key(text)
+
+
+def _describe_renewal(kept: KeptKey) -> str:
+    text = kept.outcome.value
+    with suppress(ValueError, OverflowError, OSError):
+        text += f" on {datetime.fromtimestamp(kept.answered_at, UTC):%Y-%m-%d %H:%M} UTC"
+    return f"{text}\n{kept.detail}".rstrip()
 
 
 def _describe_lease(lease: Lease) -> str:
