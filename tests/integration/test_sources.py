@@ -7,6 +7,7 @@ import threading
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
+import httpx
 import pytest
 
 import palclient
@@ -143,6 +144,31 @@ def test_the_shipped_trial_comes_after_the_pool(local_license, site, nobody):
     local_license.write_trial("CAD", shipped=True)
     with checkout("CAD", **arguments) as other:
         assert other.is_trial
+
+
+@pytest.mark.real
+def test_the_trial_gives_back_a_seat_whose_grant_was_lost(local_license, site):
+    may_return = threading.Event()
+
+    class LosingGrants(httpx.HTTPTransport):
+        def handle_request(self, request):
+            if request.method == "PUT":
+                super().handle_request(request).close()
+                raise httpx.ReadError("The answer was lost.")
+            assert request.method == "GET" or may_return.wait(LIMIT_S)
+            return super().handle_request(request)
+
+    local_license.write_trial("CAM", shipped=True)
+    with (
+        LosingGrants() as transport,
+        Client(site.servername, transport=transport, **local_license.arguments) as client,
+        client.checkout("CAM", timeout=0) as lease,
+    ):
+        assert lease.is_trial
+        wait_until(lambda: in_use(site) == 1, "the grant")
+        may_return.set()
+        wait_until(lambda: in_use(site) == 0, "the return, long before the seat expires")
+        assert lease.valid
 
 
 def test_an_error_names_what_was_bought_and_not_the_old_trial(local_license, nobody):

@@ -662,22 +662,30 @@ def test_a_file_that_was_changed_between_plan_and_write_is_skipped(tmp_path: Pat
     assert changed.read_text() == "[License]\nSERVERNAME=27000@somebody\n"
 
 
+@pytest.mark.parametrize(
+    "mine, saved_at", [(b"mine", 10**9), (TEXT.replace("other=1", "other=2").encode(), 10**9 + 2)]
+)
 def test_a_file_that_is_changed_right_before_the_rename_is_skipped(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mine: bytes, saved_at: int
 ) -> None:
-    """R9: somebody writes to the old file while the new content is being flushed."""
+    """R9: somebody writes to the old file while the new content is being flushed.
+
+    Only the size shows a change within one tick of the clock, and only the time shows a new digit.
+    """
     path = ini(tmp_path)
+    os.utime(path, (10**9, 10**9))
     plan = plan_redirect(path, to=NEW)
     flush = os.fsync
 
     def slow_flush(descriptor: int) -> None:
         flush(descriptor)
         if list(tmp_path.glob(".palclient-*")):  # and not the journal
-            path.write_bytes(b"mine")
+            path.write_bytes(mine)
+            os.utime(path, (saved_at, saved_at))
 
     monkeypatch.setattr(os, "fsync", slow_flush)
     assert only(plan.apply(journal=tmp_path / "journal")).why is Why.CHANGED_SINCE
-    assert path.read_bytes() == b"mine"
+    assert path.read_bytes() == mine
     assert sorted(child.name for child in tmp_path.iterdir()) == ["journal", "x.ini"]
 
 
