@@ -1,6 +1,7 @@
 """The faults that an episode can inject into a triad and its clients, by name.
 
-Each runs on a ``Setup``; the controller heals everything afterwards.
+Each runs on a ``Setup``; the controller heals everything afterwards. A lost seat is a violation,
+so a fault that leaves the master in office is sized by the ttl: a right client can outlast it.
 """
 
 from __future__ import annotations
@@ -24,6 +25,14 @@ from tests.proof.chaos.members import Member, Stuck
 
 WAIT_S = 20.0
 POLL_S = 0.02
+
+SLOWEST_ANSWER = 0.2
+"""The share of the ttl that an answer of the master may take.
+
+A lease has 0.6 of its ttl left when its renewal is due. That must suffice for two renewals, since
+one of other leases may be under way, and for a first attempt of ttl/12 before each.
+"""
+LONGEST_ANSWER_BYTES = 600
 
 
 class Node(Protocol):
@@ -213,7 +222,10 @@ def lose_reply(setup: Setup) -> None:
 
 def slow(setup: Setup) -> None:
     """Delay all data that a node sends."""
-    node, latency_s = setup.rng.choice(setup.triad.nodes), setup.rng.uniform(0.02, 0.4)
+    node = setup.rng.choice(setup.triad.nodes)
+    share = SLOWEST_ANSWER if node is setup.triad.primary else 0.3
+    # The jitter adds up to half of the latency.
+    latency_s = setup.rng.uniform(0.05, 1.0) * share * setup.triad.ttl_s / 1.5
     clients_only = setup.rng.random() < 0.5
     setup.note = f"{node.role} by {latency_s:.2f} s{' to clients' if clients_only else ''}"
     setup.inject(lambda: node.slow(latency_s, latency_s / 2, clients_only=clients_only))
@@ -224,7 +236,10 @@ def drip(setup: Setup) -> None:
     """Send a node's answers one byte at a time."""
     node, clients_only = setup.rng.choice(setup.triad.nodes[:2]), setup.rng.random() < 0.5
     setup.note = f"{node.role}{' to clients' if clients_only else ''}"
-    setup.inject(lambda: node.drip(0.005, clients_only=clients_only))
+    # A master that drips to the other nodes as well is replaced, so no lease needs its answers.
+    share = SLOWEST_ANSWER if node is setup.triad.primary and clients_only else 1.5
+    interval_s = share * setup.triad.ttl_s / LONGEST_ANSWER_BYTES
+    setup.inject(lambda: node.drip(interval_s, clients_only=clients_only))
     setup.outlast()
 
 
@@ -316,7 +331,7 @@ def client_link(setup: Setup) -> None:
     )
     setup.note = f"{node.role} {how}"
     setup.inject(lambda: node.play(how, clients_only=True))
-    setup.let(0.2, 0.6)
+    setup.let(0.1 * setup.triad.ttl_s, 0.3 * setup.triad.ttl_s)
     if node is not setup.triad.primary:
         setup.outlast()
 
