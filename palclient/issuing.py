@@ -49,6 +49,15 @@ class PublisherKey:
     """The key pair with which a publisher signs licenses. Get one by `generate` or `load`."""
 
     def __init__(self, pair: SigningKey) -> None:
+        given: object = pair
+        if not isinstance(given, SigningKey):
+            # The value is not quoted, since it may be the private key.
+            raise ConfigError(
+                f"A PublisherKey cannot be made by PublisherKey({type(given).__name__}).",
+                advice="Write PublisherKey.load(path) for a key file, PublisherKey.from_pem(text)"
+                " for its text, or PublisherKey.generate(). As publisher_keys, pass the 64 digits"
+                " of the public key as they are.",
+            )
         self._pair = pair
 
     @classmethod
@@ -192,6 +201,25 @@ def issue_on(
     """Do what `issue_license` does, with ``day`` as ``ISSUED``; None is for a test's own clock."""
     if not isinstance(key, PublisherKey):
         raise ConfigError("key must be a PublisherKey: use PublisherKey.load(path).")
+    unsigned = format_license(
+        day, vendor=vendor, features=features, servers=servers, hostid=hostid, add=add
+    )
+    text, doubts = sign_template(unsigned, key, name="the new license")
+    if doubts:
+        raise ConfigError(f"No license was issued. {' '.join(doubts)}")
+    return text
+
+
+def format_license(
+    day: date | None,
+    *,
+    vendor: str,
+    features: Iterable[Feature],
+    servers: Iterable[Server] | None = None,
+    hostid: str | None = None,
+    add: bool = False,
+) -> str:
+    """Return the text that `issue_on` signs. Raises ConfigError for an invalid value."""
     _check_text("vendor", vendor, _match_name, _NAME)
     sold, lines = _as_list("features", features, Feature), list[str]()
     if servers is not None:
@@ -200,15 +228,12 @@ def issue_on(
         lines = [*map(format_server, _as_list("servers", servers, Server)), f"VENDOR {vendor}"]
     elif hostid is not None:
         check_one_machine(hostid)
-        warn_if_shared(hostid, stacklevel=4)
+        warn_if_shared(hostid, stacklevel=5)
     for feature in sold:
         _check_kind(feature, has_servers=servers is not None)
         bound_to = None if servers is not None else hostid or "DEMO"
         lines.append(_format_feature(feature, vendor, bound_to, day, add=add))
-    text, doubts = sign_template("\n".join(lines), key, name="the new license")
-    if doubts:
-        raise ConfigError(f"No license was issued. {' '.join(doubts)}")
-    return text
+    return "\n".join(lines)
 
 
 def sign_template(text: str, key: PublisherKey, *, name: str) -> tuple[str, list[str]]:

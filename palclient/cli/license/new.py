@@ -1,4 +1,4 @@
-"""``palclient license new``: write a signed license for a triad or a single server."""
+"""``palclient license new``: write a signed license for servers, or a trial."""
 
 from __future__ import annotations
 
@@ -20,25 +20,42 @@ from palclient.errors import ConfigError
 from palclient.formats.servername import parse_servername
 from palclient.issuing import (
     BORROW_LIMIT_HOURS,
+    Feature,
     PublisherKey,
     Server,
     format_days,
+    format_license,
     format_server,
     new_serial,
     sign_template,
 )
 from palclient.licenses.file.feature_lines import format_date
 from palclient.licenses.file.server_lines import DEFAULT_SILENCE_S
+from palclient.licenses.local import TRIAL_DAYS_LIMIT
+
+# The flags that only a license with servers can have, and where argparse stores each.
+_FOR_SERVERS = {
+    "--request": "requests",
+    "--servers": "servers",
+    "--hostids": "hostids",
+    "--server-keys": "server_keys",
+    "--primary-is-master": "primary_is_master",
+    "--heartbeat-interval": "heartbeat_interval",
+    "--add": "add",
+    "--borrow": "borrow",
+    "--dup-group": "dup_group",
+}
 
 
 def add_to(parts: Any) -> None:
     """Add the parser."""
     parser = parts.add_parser(
-        "new", help="write a signed certificate license for a triad or a single server"
+        "new", help="write a signed license for a triad or a single server, or a trial"
     )
     parser.add_argument("file", metavar="FILE", type=file_name, help="the file to create")
     _add_server_lines(parser.add_argument_group("servers"))
     _add_feature_lines(parser.add_argument_group("features"))
+    _add_trial(parser.add_argument_group("a trial, in place of servers"))
     parser.add_argument(
         "--key",
         "--sign",
@@ -95,7 +112,7 @@ def _add_feature_lines(group: Any) -> None:
         action="append",
         required=True,
         dest="features",
-        help="a feature and its seats; may be repeated",
+        help="a feature and its seats, or for a trial only its name; may be repeated",
     )
     group.add_argument(
         "--add",
@@ -142,6 +159,20 @@ def _add_feature_lines(group: Any) -> None:
     )
 
 
+def _add_trial(group: Any) -> None:
+    group.add_argument(
+        "--trial-days",
+        metavar="N",
+        type=integer(1, TRIAL_DAYS_LIMIT),
+        help="write a trial for any computer, which ends N days after its first use there",
+    )
+    group.add_argument(
+        "--trial-id",
+        metavar="ID",
+        help="a trial with another ID starts anew, as an extension or for the next version",
+    )
+
+
 def _parse_vendor_string(text: str) -> str:
     if '"' in text or not text.isprintable():
         raise argparse.ArgumentTypeError("must be one line of printable text without double quotes")
@@ -160,8 +191,11 @@ def run(options: argparse.Namespace) -> int:
     Raises:
         ConfigError: the license would have errors, or the file cannot be written.
     """
+    last_day = options.expires and options.expires[-1]
+    if last_day and options.starts and last_day < options.starts:
+        options.parser.error(f"--expires {last_day} is before --starts {options.starts}")
     with catch_warnings(record=True, action="always", category=UserWarning) as caught:
-        unsigned = _format_license(options)
+        unsigned = _format_trial(options) if options.trial_days else _format_license(options)
     is_new_key = options.key is None or not Path(options.key).exists()
     key = PublisherKey.generate() if is_new_key else PublisherKey.load(options.key)
     text, doubts = sign_template(unsigned, key, name="the new license")
@@ -178,7 +212,10 @@ def run(options: argparse.Namespace) -> int:
         write_license(options.file, text)
         undo.pop_all()
     report_written(options.file, key, warnings)
-    print_result("Install the same file on all servers.")
+    if options.trial_days:
+        print_result("Ship the file with your program, and pass it as trial_file.")
+    else:
+        print_result("Install the same file on all servers.")
     return ExitCode.OK
 
 
@@ -196,10 +233,32 @@ def _find_slips(options: argparse.Namespace) -> Iterator[str]:
             )
 
 
+def _format_trial(options: argparse.Namespace) -> str:
+    for flag, dest in _FOR_SERVERS.items():
+        if getattr(options, dest) != options.parser.get_default(dest):
+            options.parser.error(f"--trial-days excludes {flag}: a trial has no server")
+    if with_seats := [each for each in options.features if "=" in each]:
+        name = with_seats[0].partition("=")[0]
+        options.parser.error(f"a trial has no seats: write --feature {name}")
+    features = [
+        Feature(
+            name,
+            version=options.version[-1] if options.version else "1.0",
+            starts=options.starts,
+            expires=options.expires and options.expires[-1],
+            vendor_string=options.vendor_string,
+            trial_days=options.trial_days,
+            trial_id=options.trial_id,
+        )
+        for name in options.features
+    ]
+    return format_license(datetime.now(UTC).date(), vendor=options.vendor, features=features)
+
+
 def _format_license(options: argparse.Namespace) -> str:
+    if options.trial_id is not None:
+        options.parser.error("--trial-id needs --trial-days")
     day = options.expires and options.expires[-1]
-    if day and options.starts and day < options.starts:
-        options.parser.error(f"--expires {day} is before --starts {options.starts}")
     expires = format_date(day) if day else "permanent"
     version = options.version[-1] if options.version else "1.0"
     kind = "INCREMENT" if options.add else "FEATURE"
@@ -245,7 +304,9 @@ def _format_requests(options: argparse.Namespace) -> list[str]:
 
 def _format_server_lines(options: argparse.Namespace) -> list[str]:
     if options.servers is None or options.hostids is None:
-        options.parser.error("give --request, or else both --servers and --hostids")
+        options.parser.error(
+            "give --request, or else both --servers and --hostids, or for a trial --trial-days"
+        )
     endpoints = parse_servername(options.servers, source="--servers").endpoints
     hostids = _split_list(options.hostids)
     if len(hostids) != len(endpoints):
