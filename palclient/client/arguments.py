@@ -178,10 +178,21 @@ def check_listener(on_event: Listener | None) -> Listener | None:
     return on_event
 
 
+_KEYS_ADVICE = (
+    "palclient license keygen prints the public key. For a PublisherKey, write"
+    " publisher_keys=[key.public]; ship only that text, never the key's file."
+)
+
+
 def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
     """Return public keys as bytes. Raises ConfigError unless each has 64 hexadecimal digits."""
     if isinstance(keys, str):
         raise ConfigError("publisher_keys must be a list of keys, got a single text.")
+    try:
+        iter(keys)
+    except TypeError:
+        what = f"publisher_keys must be a list of keys as text, got a {type(keys).__name__}."
+        raise ConfigError(what, advice=_KEYS_ADVICE) from None
     is_iterator, keys = isinstance(keys, Iterator), tuple(keys)
     # One that an earlier call has used up would turn the check of signatures off.
     if is_iterator and not keys:
@@ -190,7 +201,7 @@ def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
         if not re.fullmatch("[0-9a-fA-F]{64}", str(key)):
             raise ConfigError(
                 f"Each of publisher_keys must have 64 hexadecimal digits, got {key!r}.",
-                advice="palclient license keygen prints the public key.",
+                advice=_KEYS_ADVICE,
             )
     return tuple(bytes.fromhex(key) for key in keys)
 

@@ -68,7 +68,7 @@ def find_default(
         # As from a variable that is not set. Released versions accept it, so it is no error.
         what = "publisher_keys is an empty text, so no signature is checked. Pass a list of keys."
         warnings.warn(what, RuntimeWarning, stacklevel=2)
-    elif isinstance(publisher_keys, str | Iterator):
+    elif isinstance(publisher_keys, str | Iterator) or not hasattr(publisher_keys, "__iter__"):
         publisher_keys = [each.hex() for each in check_keys(publisher_keys)]
     keys = tuple(publisher_keys)
     license_file = check_license_file(license_file, keys)
