@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import hmac
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from palclient.licenses.machine import machine_ids
 from palclient.platforms import machine
-from palclient.platforms.smbios import is_unique
+from palclient.platforms.smbios import is_unique, was_unique
 
 
 def computer_id() -> str:
@@ -18,12 +18,12 @@ def computer_id() -> str:
     both it is the address of a network adapter, and without that a digest of the host name.
     Blocks for some milliseconds.
     """
-    return next(_list_ids())
+    return next(_list_ids(is_unique))
 
 
 def explain_weak_id() -> str:
     """Return why `computer_id` may change or name other computers, too; empty if it does not."""
-    if any(_list_system_ids()):
+    if any(_list_system_ids(is_unique)):
         return ""
     if adapters := machine_ids():
         return adapters[0].warning
@@ -36,19 +36,20 @@ def is_this_computer(hostids: str) -> bool:
     names = {each.removeprefix("HOSTNAME=") for each in wanted if each.startswith("HOSTNAME=")}
     if wanted & {"ANY", "DEMO"} or _read_name() in map(_without_domain, names):
         return True
-    return any(own in wanted for own in _list_ids())
+    # A license that was sold for the digest of a placeholder stays valid.
+    return any(own in wanted for own in _list_ids(was_unique))
 
 
-def _list_ids() -> Iterator[str]:
+def _list_ids(is_usable: Callable[[str], bool]) -> Iterator[str]:
     """Yield the best ID first. The others count, too: a license may be older than the best ID."""
-    yield from _list_system_ids()
+    yield from _list_system_ids(is_usable)
     yield from (own.hostid for own in machine_ids())
     yield _digest(_read_name())
 
 
-def _list_system_ids() -> Iterator[str]:
+def _list_system_ids(is_usable: Callable[[str], bool]) -> Iterator[str]:
     for read in (machine.read_firmware_uuid, machine.read_machine_id):
-        if is_unique(text := read()):
+        if is_usable(text := read()):
             yield _digest(text.replace("-", "").lower())
 
 

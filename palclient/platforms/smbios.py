@@ -20,6 +20,11 @@ _PLACEHOLDERS = frozenset(
         "4c4c4544-0000-2010-8020-80c04f202020",  # Dell, without a service tag
     )
 )
+# Releases up to 0.4.0 made IDs of these placeholders, and of those that `_counts_up` finds.
+_LATER_PLACEHOLDERS = frozenset(
+    UUID(text)
+    for text in ("6ab5b300-538d-1014-9fb5-b0684d007b53", "11111111-2222-3333-4444-555555555555")
+)
 
 
 def find_uuid(tables: bytes) -> str:
@@ -39,11 +44,29 @@ def find_uuid(tables: bytes) -> str:
 
 def is_unique(text: str) -> bool:
     """Return whether a text is a UUID that names one computer, and no placeholder."""
+    if not was_unique(text):
+        return False
+    value = UUID(text)
+    return not (_is_among(value, _LATER_PLACEHOLDERS) or _counts_up(value))
+
+
+def was_unique(text: str) -> bool:
+    """Return whether releases up to 0.4.0 took a UUID for unique, and so sold licenses for it."""
     try:
         value = UUID(text)
     except ValueError:
         return False
-    # Firmware writes the first three fields in either byte order.
-    is_known = bool({value, UUID(bytes_le=value.bytes)} & _PLACEHOLDERS)
     # Other placeholders repeat a few bytes, such as 00 or FF.
-    return not is_known and len(set(value.bytes)) > 4
+    return not _is_among(value, _PLACEHOLDERS) and len(set(value.bytes)) > 4
+
+
+def _is_among(value: UUID, known: frozenset[UUID]) -> bool:
+    # Firmware writes the first three fields in either byte order.
+    return bool({value, UUID(bytes_le=value.bytes)} & known)
+
+
+def _counts_up(value: UUID) -> bool:
+    """Return whether the bytes are consecutive numbers such as 1 to 8, among zeros in any order."""
+    numbers = set(value.bytes) - {0}
+    # Some boards have only an Ethernet address after zeros. Its six bytes could be consecutive.
+    return len(numbers) > 6 and max(numbers) - min(numbers) + 1 == len(numbers)

@@ -6,7 +6,8 @@ from uuid import UUID
 
 import pytest
 
-from palclient import cli, computer_id
+from palclient import checkout, cli, computer_id, install_license
+from palclient.issuing import Feature, issue_license
 from palclient.licenses import computer
 from palclient.licenses.computer import is_this_computer
 from palclient.licenses.machine import MachineId
@@ -71,6 +72,44 @@ def test_licenses_for_a_lesser_id_stay_valid(be):
 def test_a_placeholder_does_not_count(be, value):
     assert be(value, SYSTEM) == be(system=SYSTEM)
     assert be(value, value, [DOCK]) == DOCK.hostid
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "6AB5B300-538D-1014-9FB5-B0684D007B53",
+        "00B3B56A-8D53-1410-9FB5-B0684D007B53",
+        "02000100-0300-0400-0005-000600070008",
+        "01020304-0506-0708-090A-0B0C0D0E0F10",
+        "04030201-0605-0807-090A-0B0C0D0E0F10",
+        "11111111-2222-3333-4444-555555555555",
+    ],
+)
+def test_a_shared_id_gives_way_to_an_own_one_and_its_licenses_stay_valid(be, local_license, value):
+    shared = computer._digest(value.replace("-", "").lower())
+    own, neighbor = be(system=SYSTEM), be(value, SYSTEM[::-1])
+    assert be(value, SYSTEM) == own
+    assert not is_this_computer(neighbor)
+    sold = issue_license(local_license.key, vendor="acme", hostid=shared, features=[Feature("CAM")])
+    install_license(sold, **local_license.arguments)
+    checkout("CAM", **local_license.arguments).checkin()
+    be(FIRMWARE, SYSTEM)
+    assert not is_this_computer(shared)
+
+
+def test_a_trial_goes_on_when_the_id_changes(be, local_license):
+    local_license.write_trial("CAM", days=30)
+    be(FIRMWARE, SYSTEM)
+    with checkout("CAM", **local_license.arguments) as lease:
+        last_day = lease.license_expires
+    local_license.move_clock(days=10)
+    be(system=SYSTEM)
+    with checkout("CAM", **local_license.arguments) as lease:
+        assert lease.license_expires == last_day
+
+
+def test_an_address_after_zeros_is_no_placeholder():
+    assert is_unique("00000000-0000-0000-0000-0A0B0C0D0E0F")
 
 
 @pytest.mark.parametrize(
