@@ -19,7 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from time import sleep
 
-from palclient.file_in_use import retry_while_held
+from palclient.file_in_use import rename_when_free, retry_while_held
 from palclient.platforms.files import copy_attributes, swap_file
 
 SCRATCH_PREFIX = ".palclient-"
@@ -107,7 +107,7 @@ def _settle_backup(temporary: str, target: str) -> None:
             discard(backup)
         else:
             with suppress(OSError):
-                os.rename(backup, target)
+                rename_when_free(os.rename, backup, target)
 
 
 def _swap_when_free(
@@ -159,11 +159,14 @@ def _finish_swap(temporary: str, target: str, content: bytes) -> None:
 
 
 def create_file(path: str, content: bytes, *, scratch: str | None = None) -> None:
-    """Create the file ``path`` with all of ``content``, or raise ``OSError`` and create nothing."""
+    """Create the file ``path`` with all of ``content``, or raise ``OSError`` and create nothing.
+
+    Blocks for the disk, and for 2.5 s more while another program holds the scratch file open.
+    """
     temporary = _locate_scratch(path, scratch)
     try:
         _write_new(temporary, content, 0o666)
-        _rename_to_new(temporary, path)
+        rename_when_free(_rename_to_new, temporary, path)
     finally:
         discard(temporary)
 

@@ -53,6 +53,17 @@ def open_when_free(path: str) -> BinaryIO:
     return retry_while_held()(open_to_read, path)
 
 
+def rename_when_free(rename: Callable[[str, str], object], old: str, new: str) -> None:
+    """Call ``rename(old, new)``. Blocks for up to 2.5 s while another program holds a file."""
+    # The first attempt is made without the loop, whose import would slow down a program's start.
+    try:
+        rename(old, new)
+    except OSError as error:
+        if not is_held(error):
+            raise
+        retry_while_held()(rename, old, new)
+
+
 def is_unshared(error: BaseException) -> bool:
     """Whether Windows says that another program has opened the file without sharing it."""
     return getattr(error, "winerror", None) in {32, 33}

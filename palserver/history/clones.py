@@ -7,12 +7,14 @@ origin come from clones, and a report subtracts what they repeat. The history it
 from __future__ import annotations
 
 import logging
+import os
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
+from palclient.file_in_use import rename_when_free
 from palclient.platforms.files import create_private_database
 from palserver.history.file import HistoryFile
 from palserver.history.tally import ALL_USERS, Row
@@ -39,7 +41,7 @@ def keep_single_past(folder: Path, name: str, cluster: str) -> None:
             with closing(sqlite3.connect(draft)) as copy, copy:
                 original.backup(copy)
                 copy.execute("CREATE TABLE origin AS SELECT ? AS name", [cluster + earlier_id])
-        draft.replace(past)
+        rename_when_free(os.replace, str(draft), str(past))
     except (OSError, sqlite3.Error) as error:
         log.warning("Cannot write %s: %s. Reports may count cloned servers twice.", past, error)
 

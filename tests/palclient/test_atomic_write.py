@@ -14,9 +14,10 @@ from unittest.mock import patch
 
 import pytest
 
-from palclient import atomic_write
+from palclient import atomic_write, checkout, install_license
 from palclient.atomic_write import create_file, refuse_unwritable, replace_file
 from palclient.file_in_use import PAUSES_S, is_held
+from palserver.state.json_file import write_json
 from tests.privileges import as_nobody, give_away, open_folder, room_for
 from tests.systems import needs_linux, needs_posix
 
@@ -350,3 +351,57 @@ def test_a_file_is_created_where_hard_links_are_not_supported(tmp_path: Path) ->
         with pytest.raises(FileExistsError):
             create_file(str(tmp_path / "x.ini"), b"other")
     assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"new"]
+
+
+@pytest.fixture
+def scanner(monkeypatch):
+    """Make the first two renames of each file fail as on Windows; return those that failed."""
+    failed = []
+
+    def hold(rename):
+        def attempt(old, new):
+            if failed.count(old) < 2:
+                failed.append(old)
+                error = PermissionError(errno.EACCES, "in use by another process", old)
+                error.winerror = 32
+                raise error
+            rename(old, new)
+
+        return attempt
+
+    def link(*_):
+        raise NotImplementedError
+
+    monkeypatch.setattr(os, "link", link)
+    monkeypatch.setattr(os, "rename", hold(os.rename))
+    monkeypatch.setattr(os, "replace", hold(os.replace))
+    return failed
+
+
+def test_a_new_file_waits_for_a_scanner(tmp_path, scanner):
+    create_file(str(tmp_path / "x.ini"), b"new")
+    assert ((tmp_path / "x.ini").read_bytes(), names(tmp_path)) == (b"new", ["x.ini"])
+    assert len(scanner) == 2
+
+
+def test_a_file_is_put_back_in_spite_of_a_scanner(tmp_path, scanner):
+    ini(tmp_path, "scratch.old")
+    atomic_write.clean_up_scratch(str(tmp_path / "scratch"), str(tmp_path / "x.ini"))
+    assert (names(tmp_path), len(scanner)) == (["x.ini"], 2)
+
+
+def test_a_first_trial_and_a_first_license_wait_for_a_scanner(local_license, scanner):
+    install_license(
+        local_license.write_trial("CAM", shipped=True).read_bytes(),
+        license_file=local_license.path,
+        publisher_keys=local_license.publisher_keys,
+    )
+    assert len(scanner) == 2
+    with checkout("CAM", **local_license.arguments) as lease:
+        assert lease.is_trial
+    assert len(scanner) > 2
+
+
+def test_the_state_of_a_server_waits_for_a_scanner(tmp_path, scanner):
+    write_json(tmp_path / "x.json", {})
+    assert (names(tmp_path), len(scanner)) == (["x.json"], 2)
