@@ -25,6 +25,7 @@ from palserver.site import late_addresses, machine
 from palserver.site.license_lock import LicenseLock
 from palserver.site.loaded_files import Files, read_files, with_defaults
 from palserver.site.settings import Settings
+from palserver.site.wording import fitting_errors, name_keys
 from palserver.state.admin_channel import Execute, accept_commands
 from palserver.state.debug_log import DebugLog
 from palserver.state.state_folder import claim_folder
@@ -57,7 +58,10 @@ class Server:
 
     def run(self) -> None:
         """Serve until `stop`. Raises PalError if the server cannot start, or cannot go on."""
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+        with (
+            asyncio.Runner(loop_factory=lambda: self._loop) as runner,
+            fitting_errors(self._settings),
+        ):
             try:
                 runner.run(self._run())
             except OSError as error:
@@ -89,8 +93,9 @@ class Server:
             vendor = files.license.features[0].vendor
             debug_log = stack.enter_context(DebugLog(settings.state_dir, vendor).installed())
             if self._waits_for_address:
-                host, _ = machine.find_place(files.server, settings.listen)
-                await late_addresses.wait_for_address(host, self._stop, self._on_ready)
+                await late_addresses.wait_for_address(
+                    files.server, settings.listen, self._stop, self._on_ready
+                )
                 if self._stop.is_set():
                     return
             sockets = list(map(stack.enter_context, machine.listen(files.server, settings.listen)))
@@ -204,7 +209,8 @@ def _announce(node: Node, sockets: Sequence[socket.socket]) -> None:
         node.settings.state_dir,
     )
     if all(is_loopback(host) for host, _ in addresses):
-        log.info("Other machines cannot reach a loopback address. For them: --listen 0.0.0.0")
+        advice = name_keys("--listen 0.0.0.0", node.settings)
+        log.info("Other machines cannot reach a loopback address. For them: %s", advice)
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:

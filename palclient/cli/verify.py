@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from palclient.client.client import Client
 from palclient.config import find_servername
+from palclient.core.flow import Outcome
 from palclient.core.identity import Mismatch, compare_identity
 from palclient.errors import ConfigError, NoQuorum, NoServerReachable
 from palclient.formats.ini import read_ini
@@ -22,6 +23,7 @@ _START = (
     "Start the servers first (palclient status shows them), or use --force if they start later."
 )
 _ADVICE = f"No INI file was changed. {_START}"
+_CERTIFICATE = "Correct the certificate of that server, and run `palserver reread` there."
 _TLS_ADVICE = "If they use TLS, set PALCLIENT_TLS=yes, or PALCLIENT_CAFILE to their CA file."
 
 
@@ -45,17 +47,14 @@ def require_triad(
     with Client(servername, proxy=_find_proxy(paths)) as client:
         hint = client.config.proxy.hint
         nodes = client.status(timeout=timeout_s).nodes
-    states = "".join(
-        f"\n    {node.endpoint!s:<28} {node.state}{f' ({node.detail})' if node.detail else ''}"
-        for node in nodes
-    )
+    states = "".join(f"\n    {node.endpoint!s:<28} {node.state}{_cause(node)}" for node in nodes)
     # Not TriadStatus.master: it is None if two servers claim one term.
     has_master = any(node.is_serving for node in nodes)
     if not any(node.reachable for node in nodes):
         message = f"{servername}: none of these servers answers.{states}"
         raise NoServerReachable(message, advice=f"{_ADVICE} {_TLS_ADVICE} {hint}".rstrip())
     findings = () if only_master else compare_identity(servername, nodes)
-    what = "".join(f"\n    {finding.message}" for finding in findings)
+    what = "".join(f"\n    {each.message}{_cause(nodes[each.position])}" for each in findings)
     if any(finding.mismatch not in _SILENT for finding in findings):
         message = f"{servername}: these are not the three servers of a triad, in order.{what}"
         advice = _advise(servername, nodes)
@@ -66,8 +65,14 @@ def require_triad(
         raise NoQuorum(f"{servername}: none of these servers is master.{states}", advice=_ADVICE)
     if findings:
         message = f"{servername}: not all of these servers answer.{what}"
-        advice = f"{_advise(servername, nodes)} If the value is right: {_START}"
+        is_untrusted = any(node.outcome == Outcome.NOT_TRUSTED.value for node in nodes)
+        remedy = _CERTIFICATE if is_untrusted else _START
+        advice = f"{_advise(servername, nodes)} If the value is right: {remedy}"
         raise NoServerReachable(message, advice=f"{advice} --verify=master asks for a master only.")
+
+
+def _cause(node: NodeStatus) -> str:
+    return f" ({node.detail})" if node.detail else ""
 
 
 def _find_proxy(paths: Sequence[str]) -> Proxy | str:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from palclient.errors import LicenseFileError, explain
+from palclient.licenses.file.joining import explain_too_large
 from palclient.licenses.file.lexer import SIZE_LIMIT_BYTES
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
@@ -53,18 +54,14 @@ def read_licenses(paths: Iterable[str | os.PathLike[str]]) -> list[LicenseFile]:
 
 def _check_total_size(named: Mapping[str, list[str] | None]) -> None:
     """Refuse files that would fill the memory. One that is too large by itself says so later."""
-    total_bytes = 0
+    sizes = {}
     for path, inside in named.items():
         for file in [path] if inside is None else inside:
             with suppress(OSError, ValueError):  # reading it says why
-                size_bytes = Path(file).stat().st_size
-                total_bytes += size_bytes if size_bytes <= SIZE_LIMIT_BYTES else 0
-        if total_bytes > TOTAL_LIMIT_BYTES:
-            what = (
-                f"{path}: the license files together are larger than {TOTAL_LIMIT_BYTES >> 20} MiB."
-            )
-            advice = "Check that this is the right folder, and keep only licenses in it."
-            raise LicenseFileError(what, path=path, advice=advice)
+                if (size_bytes := Path(file).stat().st_size) <= SIZE_LIMIT_BYTES:
+                    sizes[file] = size_bytes
+    if sum(sizes.values()) > TOTAL_LIMIT_BYTES:
+        raise explain_too_large(sizes, TOTAL_LIMIT_BYTES)
 
 
 def find_passed_over(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import getpass
 import os
 import sys
 from contextlib import suppress
@@ -15,6 +16,15 @@ def explain_unwritable(folder: Path, pattern: str = "*") -> str:
             if path.exists() and not os.access(path, os.R_OK | os.W_OK):
                 return _explain(path, folder)
     return ""
+
+
+def name_own_account() -> str:
+    """Return the account whose rights this process has."""
+    if sys.platform != "win32":
+        return _name_user(os.geteuid())
+    with suppress(OSError, ImportError):  # no variable has the name
+        return getpass.getuser()
+    return "unknown"
 
 
 def _explain(path: Path, folder: Path) -> str:

@@ -13,7 +13,7 @@ from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import reread, run
 from palserver.state.admin_channel import send_command
-from palserver.state.state_folder import is_unused
+from palserver.state.state_folder import is_unused, try_folder
 
 SUMMARY = "say what `palserver run` with these flags would serve, and what is wrong; start nothing"
 
@@ -77,11 +77,13 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     from palserver.site.license_lock import is_served
     from palserver.site.loaded_files import refusal_alerts, with_defaults
     from palserver.site.options_memory import OptionsMemory
+    from palserver.site.wording import fitting_errors
 
     settings = replace(run.settings_of(arguments), state_dir=folder)
-    files = read_site(settings)
-    settings = with_defaults(settings, files)
-    addresses = machine.find_addresses(machine.find_place(files.server, settings.listen)[0])
+    with fitting_errors(settings):
+        files = read_site(settings)
+        settings = with_defaults(settings, files)
+        addresses = machine.find_addresses(files.server, settings.listen)
     alerts = [
         *key_alerts(settings),
         *refusal_alerts(files, settings),
@@ -94,6 +96,9 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
         running: dict[str, Any] = send_command(folder, "served")
     except PalError:
         changes, harms = Comparison([], [])
+        # The default folder is this user's, and a service would have another one.
+        if "state_dir" in run.named_values(arguments):
+            alerts += try_folder(folder)
     else:
         if running["key"] and not files.key_path:
             # A server keeps to the key that it has found at its start.

@@ -21,6 +21,7 @@ SUMMARY = "make the running server read its settings, license, options and certi
 MOVED = (
     "If state-dir was changed, name the earlier folder with --state-dir to reach the server. To"
     " keep the seats and the history, stop the server and move the folder before the next start."
+    " For a service, then repeat `palserver service --install`."
 )
 
 

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from palclient.errors import ConfigError, PalError
-from palserver import clock
 from palserver.cli import run
 from palserver.install import systemd
 from palserver.install.account import create_missing, find_unreadable, find_unwritable, hand_over
@@ -114,14 +113,12 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
     path = systemd.install(name, unit, lambda: _prepare_account(name, user, files, installed))
     print(f"Installed {path}.")
     print(f"`systemctl status {name}` shows whether it serves.")
-    warnings = [*settings.remarks, *(each.text for each in files.alerts_at(clock.wall_s()))]
+    service_settings.warn_of_files(files)
     if files.key_path and find_unreadable(user, [files.key_path]):
-        warnings.append(
+        service_settings.warn(
             f"The account {user} cannot read {files.key_path}, so applications that check"
             " signatures get no seat. Give it that file with chown, and repeat this command."
         )
-    for warning in warnings:
-        service_settings.warn(warning)
 
 
 def _prepare_account(name: str, user: str, files: Files, installed: Installed | None) -> None:

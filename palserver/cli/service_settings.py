@@ -11,18 +11,28 @@ from pathlib import Path
 
 from palclient.errors import ConfigError, PalError
 from palclient.secrecy import hide_secrets
+from palserver import clock
 from palserver.cli import run
 from palserver.install.program import Installed, find_etcd
 from palserver.site import machine
 from palserver.site.access_keys import read_access_keys
 from palserver.site.loaded_files import Files, with_defaults
 from palserver.site.settings import Settings, show_value
+from palserver.site.wording import fitting_errors, name_keys
 from palserver.state.admin_channel import send_command
 
 
 def warn(text: str) -> None:
     """Print a warning."""
     print(f"Warning: {hide_secrets(text)}", file=sys.stderr)
+
+
+def warn_of_files(files: Files) -> None:
+    """Print what the new service will warn of."""
+    for remark in files.settings.remarks:
+        warn(remark)
+    for alert in files.alerts_at(clock.wall_s()):
+        warn(name_keys(alert.text, files.settings))
 
 
 def hide_misplaced_keys(words: Iterable[str], settings: Settings) -> dict[str, str]:
@@ -110,12 +120,13 @@ def check_start(old: Settings | None, new: Settings) -> Files:
     """Return the files of the new service. Raises ConfigError if it could not read or listen."""
     from palserver.process import read_site
 
-    files = read_site(new)
-    listen = with_defaults(new, files).listen
-    # The service of Windows would wait for a host that is mistyped.
-    _, port = machine.find_place(files.server, listen)
-    with suppress(PalError):
-        if old:  # only a server that runs can tell which port it would leave
-            port = send_command(old.state_dir, "served").get("port", port)
-    machine.check_next_place(files.server, listen, port or 0)
+    with fitting_errors(new):
+        files = read_site(new)
+        listen = with_defaults(new, files).listen
+        # The service of Windows would wait for a host that is mistyped.
+        _, port = machine.find_place(files.server, listen)
+        with suppress(PalError):
+            if old:  # only a server that runs can tell which port it would leave
+                port = send_command(old.state_dir, "served").get("port", port)
+        machine.check_next_place(files.server, listen, port or 0)
     return files

@@ -107,6 +107,11 @@ def _entries(path: Path, actions: Mapping[str, argparse.Action]) -> Iterator[_En
 
 
 def _suggest(key: str, keys: Iterable[str]) -> str:
+    if re.fullmatch(r"(?:server-|listen-|bind-)?(?:port|host(?:name)?|address|ip)|bind", key):
+        return (
+            "The host and the port are on the SERVER line of the license, where they are not"
+            " signed. To listen elsewhere, write: listen = HOST:PORT"
+        )
     close = difflib.get_close_matches(key, list(keys), n=1)
     return f"Is {close[0]} meant?" if close else "See `palserver run --help`."
 

@@ -12,7 +12,6 @@ from pathlib import Path
 
 from palclient.errors import ConfigError, PalError, explain
 from palclient.platforms.files import open_private, restrict
-from palserver import clock
 from palserver.cli import run, service_settings
 from palserver.install.program import Installed, own_command, split_windows_command
 from palserver.site.settings import Settings
@@ -146,8 +145,7 @@ def _install(name: str, arguments: argparse.Namespace, state_dir: Path) -> None:
     print(f"The service {name} runs as {account}, and starts at each boot. State folder: {folder}")
     if default_state_dir() != folder:
         print("Give the other commands of palserver that folder with --state-dir.")
-    for alert in files.alerts_at(clock.wall_s()):
-        print(f"Warning: {alert.text}", file=sys.stderr)
+    service_settings.warn_of_files(files)
 
 
 def _put_back(name: str, command: str, account: str) -> bool:

@@ -21,6 +21,8 @@ from palserver.console.overview import Overview
 from palserver.console.page_request import FOLDER, PageRequest, link
 from palserver.events.event import Event
 from palserver.serving.node import Node
+from palserver.site.machine import split_address
+from palserver.site.settings_slips import is_host
 from palserver.state.admin_channel import Execute
 from palserver.state.password import Password, last_password, read_password
 from palserver.wire.codec import Refused, too_large
@@ -100,15 +102,27 @@ class Console:
         await response(scope, receive, send)
 
     def _check_site(self, http: Request) -> None:
+        guard = self._node.guard
         try:
-            # That header lets a program use any name. The console is for browsers.
-            self._node.guard.check([f for f in http.headers.raw if f[0] != CLIENT_HEADER])
+            guard.check([f for f in http.headers.raw if f[0] == b"host"])
         except Refused as refused:
-            advice = "If it is a name of this server, start palserver with --alias NAME."
+            advice = self._advise_alias(http.headers["host"])
             raise Refused(f"{refused} {advice}", status=403) from None
+        # That header lets a program use any name. The console is for browsers.
+        guard.check([f for f in http.headers.raw if f[0] != CLIENT_HEADER])
         site = http.headers.get("sec-fetch-site", "none")
         if http.method == "POST" and site not in {"none", "same-origin"}:
             raise Refused("The form belongs to another site.", status=403)
+
+    def _advise_alias(self, address: str) -> str:
+        host, _ = split_address(address)
+        # The administrator may paste the advice into a shell.
+        name = host if is_host(host) else "NAME"
+        settings = self._node.settings
+        step = f"start palserver with --alias {name}"
+        if settings.config and settings.is_of_file("alias"):
+            step = f"add alias = {name} to {settings.config.name}, and run `palserver reread`"
+        return f"If it is a name of this server, {step}."
 
     async def _read_request(self, http: Request) -> PageRequest:
         content, token = http.scope["query_string"], ""

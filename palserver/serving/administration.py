@@ -24,7 +24,9 @@ from palserver.site.license_lock import LicenseLock
 from palserver.site.loaded_files import Files, read_files
 from palserver.site.machine import check_next_place
 from palserver.site.reread_plan import Plan, Read
+from palserver.site.wording import fitting_errors, name_keys
 from palserver.state.password import Password, decode_password, last_password, write_password
+from palserver.state.state_folder import try_folder
 
 WATCH_S = 1.0
 
@@ -100,7 +102,7 @@ class Administration:
                 denied = await self._reread_warnings.find_denied(files)
                 if preview:
                     late = self._reread_warnings.for_result(denied, self.disk.found.signers)
-                    late += self._foresee_tls(self.disk.plan)
+                    late += await self._foresee(self.disk.plan)
                     alerts = [*late, *self.disk.notes, *files.alerts_at(clock.wall_s())]
                     return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
                 if harms and not force:
@@ -124,7 +126,7 @@ class Administration:
             self._reread_warnings.adopt(files, denied, is_forced=force)
             self._reread_warnings.refresh(self.disk.served.signers)
         late = self._reread_warnings.for_result(denied, {})
-        alerts = [*late, *node.alerts(), *self._foresee_tls(self.disk.plan)]
+        alerts = [*late, *node.alerts(), *await self._foresee(self.disk.plan)]
         return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
 
     async def check(self, flags: Sequence[str], read: Read) -> Mapping[str, object]:
@@ -139,20 +141,25 @@ class Administration:
         changes += _list_settings(plan)
         files = plan.restart
         settings = plan.restart.settings
-        notes += self._foresee_tls(plan)
-        notes += await asyncio.to_thread(
-            check_next_place, files.server, settings.listen, self._port
-        )
+        notes += await self._foresee(plan)
+        with fitting_errors(settings):
+            notes += await asyncio.to_thread(
+                check_next_place, files.server, settings.listen, self._port
+            )
         late = self._reread_warnings.for_result(
             await self._reread_warnings.find_denied(files), found.signers
         )
         alerts = [*late, *key_alerts(settings), *files.alerts_at(wall_s), *notes]
         return describe_files(files, changes, harms, alerts, plan.waiting)
 
-    def _foresee_tls(self, plan: Plan) -> list[Alert]:
+    async def _foresee(self, plan: Plan) -> list[Alert]:
+        """Warn of a restart that would lock clients out, or fail for its state folder."""
         node = self._node
         restart = plan.restart.settings
-        return node.plain_clients.foresee(node.settings, restart, is_master=bool(node.master))
+        alerts = node.plain_clients.foresee(node.settings, restart, is_master=bool(node.master))
+        if "state-dir" in plan.waiting:
+            alerts += await asyncio.to_thread(try_folder, restart.state_dir)
+        return alerts
 
     async def watch_files(self) -> None:
         """Keep the warnings about the files on disk current, until cancelled."""
@@ -240,6 +247,7 @@ def describe_files(
     """Return the result of ``reread`` and ``check``. The settings in ``waiting`` need a restart."""
     pools = files.lines.items()
     wall_s = clock.wall_s()
+    warnings = dict.fromkeys(name_keys(alert.text, files.settings) for alert in alerts)
     return {
         "license": files.license.path,
         "licenses": files.license_paths,
@@ -250,5 +258,5 @@ def describe_files(
         "after_restart": dict(waiting or {}),
         "problems": harms,
         "needs_force": bool(harms),
-        "warnings": [*files.remarks, *files.settings.remarks, *(alert.text for alert in alerts)],
+        "warnings": [*files.remarks, *files.settings.remarks, *warnings],
     }

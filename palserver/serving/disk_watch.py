@@ -20,6 +20,8 @@ from palserver.site.machine import find_addresses, find_place, place_of
 from palserver.site.options_memory import OptionsMemory
 from palserver.site.reread_plan import Plan, Read, make_plan
 from palserver.site.settings import without_folders
+from palserver.site.settings_slips import state_dir_alerts
+from palserver.site.wording import name_keys
 
 RETRY_S = 30.0
 """How often unusable files are read though they look the same: the cause may be elsewhere."""
@@ -155,12 +157,12 @@ class DiskWatch:
         try:
             host, _ = find_place(plan.restart.server, settings.listen)
             if host != self._place[0]:
-                find_addresses(host)
+                find_addresses(plan.restart.server, settings.listen)
         except ConfigError as error:
             if settings.config and settings.listen and "listen" in plan.waiting:
-                raise ConfigError(
-                    error.message, advice=f"Correct the setting listen in {settings.config}."
-                ) from error
+                form = name_keys(error.advice, settings)
+                advice = f"Correct the setting listen in {settings.config}. {form}"
+                raise ConfigError(error.message, advice=advice) from error
             return f"The next start would fail. {error.message} {error.advice}"
         return ""
 
@@ -189,14 +191,16 @@ class DiskWatch:
         if "state-dir" in plan.waiting:
             texts.append(
                 "The seats and the history do not follow to the new state-dir. To keep them, stop"
-                " the server and move the folder before the next start."
+                " the server and move the folder before the next start. For a service, then repeat"
+                " `palserver service --install`."
             )
         if plan.reread.etcd_member != self._etcd_member:
             texts.append(
                 "This server's member of etcd gets the new hosts or HEARTBEAT_INTERVAL of the"
                 " SERVER lines at a restart. When all three servers run, restart one at a time."
             )
-        return [*(Alert(kind="files", text=e) for e in texts), *refusal_alerts(files, settings)]
+        alerts = [Alert(kind="files", text=text) for text in texts]
+        return [*alerts, *state_dir_alerts(settings), *refusal_alerts(files, settings)]
 
     def _publish(self, alerts: list[Alert], unread: str = "") -> None:
         """Set the notices. ``unread`` names what has changed on disk without harm."""

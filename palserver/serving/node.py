@@ -39,6 +39,7 @@ from palserver.site.access_keys import key_alerts
 from palserver.site.loaded_files import Files
 from palserver.site.machine import host_of
 from palserver.site.settings import Settings
+from palserver.site.wording import name_keys
 from palserver.state.clock_file import read_saved_clock, write_saved_clock
 from palserver.state.debug_log import DebugLog
 from palserver.store.base import Store, StoreError, Term
@@ -120,7 +121,7 @@ class Node:
             self._master.reconfigure(self.config)
             self.settle_history()
         self._warned_at.clear()
-        for remark in files.remarks:
+        for remark in (*files.remarks, *self.settings.remarks):
             log.warning("%s", remark)
         for feature, lines in files.lines.items():
             log.info("%s: %s", feature, describe_seats(lines, clock.wall_s()))
@@ -289,7 +290,7 @@ class Node:
 
     def alerts(self) -> list[Alert]:
         """Return what needs attention now."""
-        return [
+        alerts = [
             *self.store.view().alerts,
             *self.trust.alerts(),
             *([HISTORY_FAILS] if self.history.is_failing else []),
@@ -300,6 +301,7 @@ class Node:
             *(alert for alerts in self.notices.values() for alert in alerts),
             *self.files.alerts_at(clock.wall_s()),
         ]
+        return [replace(e, text=name_keys(e.text, self.settings)) for e in dict.fromkeys(alerts)]
 
     def conditions(self) -> dict[str, Condition]:
         """Return how this server is, and each other one that it hears; by ``port@host``."""

@@ -8,6 +8,7 @@ takes its parts from these modules:
 - `machine` finds this server's SERVER line and its addresses; `late_addresses` waits for more.
 - `access_keys` and `tls` read the keys and certificates.
 - `client_text` writes the license as clients get it.
+- `settings_slips` warns of values that cannot be meant; `wording` fits messages to the site.
 
 Before new files are put in force, `changes` and `license_terms` compare them with the served ones,
 and `reread_plan` says which settings need a restart. `fingerprint` notices edits that nobody has

@@ -62,6 +62,7 @@ class Served:
         shared: By how many seats a pool is smaller than the sum of its lines, through rival orders.
         terms: All that the lines say. None from a server before 0.4.0.
         unserved: Why a feature has no pool, although the files have a line for it.
+        has_foreign_certificate: Whether the TLS certificate is for none of the server's names.
     """
 
     pools: Mapping[str, Sequence[Seats]]
@@ -76,6 +77,7 @@ class Served:
     shared: Mapping[str, int] = field(default_factory=dict)
     terms: Terms | None = None
     unserved: Mapping[str, str] = field(default_factory=dict)
+    has_foreign_certificate: bool = False
 
     @classmethod
     def of(cls, files: Files) -> Served:
@@ -109,6 +111,7 @@ class Served:
                 for line in reversed(files.license.features)
                 if line.line in reasons and line.name not in files.lines and not line.superseded_by
             },
+            has_foreign_certificate=files.has_foreign_certificate,
         )
 
     @classmethod
@@ -127,6 +130,7 @@ class Served:
             shared=members.get("shared", {}),
             terms=members.get("terms"),
             unserved=members.get("unserved", {}),
+            has_foreign_certificate=members.get("has_foreign_certificate", False),
         )
 
     def valid(self, feature: str, wall_s: float) -> list[Seats]:
@@ -198,8 +202,11 @@ def compare(old: Served, new: Served, held: Collection[Held], wall_s: float) -> 
         for path, cause in new.left_out.items()
         if path in old.licenses
     ]
+    # The server's own certificate may replace one that was copied from another server.
+    is_mended = old.has_foreign_certificate and not new.has_foreign_certificate
     for use, certificate in new.certificates.items():
-        harms += _harm_of_certificate(use, old.certificates.get(use), certificate, wall_s)
+        before = old.certificates.get(use)
+        harms += _harm_of_certificate(use, before, certificate, wall_s, may_rename=is_mended)
     return Comparison(list(_list_changes(old, new)), harms)
 
 
@@ -324,7 +331,7 @@ def _harm_to_all(old: Served, new: Served, wall_s: float) -> Iterator[str]:
 
 
 def _harm_of_certificate(
-    use: str, old: Certificate | None, new: Certificate, wall_s: float
+    use: str, old: Certificate | None, new: Certificate, wall_s: float, *, may_rename: bool
 ) -> Iterator[str]:
     """Say why no connection would succeed with a new certificate, if that is so."""
     if old is None or old.digest == new.digest:
@@ -334,7 +341,7 @@ def _harm_of_certificate(
         yield f"{what} expired on {last_day(new.until_s)}."
     elif wall_s < new.from_s and wall_s < old.until_s:
         yield f"{what} is not valid before {last_day(new.from_s + 1)}."
-    elif use == "TLS" and old.names and not new.shares_name(old):
+    elif use == "TLS" and old.names and not (may_rename or new.shares_name(old)):
         yield f"{what} is for {some_of(new.names) or 'no name'}, not for {some_of(old.names)}."
     elif (side := "servers" if use == "TLS" else "clients") in {*old.sides} - {*new.sides}:
         yield f"{what} is not for {side}, as its extended key usage says."

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import suppress
 
 from palclient.errors import ConfigError
+from palclient.licenses.file.server_lines import ServerLine
 from palserver import clock
 from palserver.model.addresses import is_loopback, named
 from palserver.site import machine
@@ -22,12 +23,15 @@ LATER_S = 60.0
 log = logging.getLogger("palserver")
 
 
-async def wait_for_address(host: str, stop: asyncio.Event, on_wait: Callable[[], None]) -> None:
-    """Return when this machine has an address of ``host``, or at ``stop``."""
+async def wait_for_address(
+    server: ServerLine, wanted: str | None, stop: asyncio.Event, on_wait: Callable[[], None]
+) -> None:
+    """Return when this machine has an address to listen on, or at ``stop``."""
+    host, _ = machine.find_place(server, wanted)
     is_waiting = False
     while not stop.is_set():
         try:
-            await asyncio.to_thread(machine.find_addresses, host)
+            await asyncio.to_thread(machine.find_addresses, server, wanted)
         except ConfigError:
             if not is_waiting:
                 is_waiting = True

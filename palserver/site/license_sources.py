@@ -16,7 +16,7 @@ from palclient.licenses.lines_of_day import choose_as_0_3
 from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palclient.licenses.site_files import find_main, find_options, find_passed_over, read_licenses
 from palserver.licensing.license_check import BAD_SIGNATURE, objection
-from palserver.site.machine import find_addresses, find_place, own_hostids
+from palserver.site.machine import find_addresses, own_hostids
 from palserver.site.settings import Settings
 
 ERRORS_SHOWN = 10
@@ -123,9 +123,7 @@ def _last_serves_alone(settings: Settings, wall_s: float) -> bool:
         main = _read(settings.licenses[-1:], settings.options, wall_s)[0].main
         if main is None or objection(main, own_hostids(main)):
             return False
-        return main.is_triad or bool(
-            find_addresses(find_place(main.servers[0], settings.listen)[0])
-        )
+        return main.is_triad or bool(find_addresses(main.servers[0], settings.listen))
     except ConfigError:
         return False
 

@@ -48,9 +48,11 @@ from palserver.site.client_text import write_client_text
 from palserver.site.coming_lines import ComingLines, find_coming_lines
 from palserver.site.license_memory import find_served
 from palserver.site.license_sources import Sources, read_sources, utc_day
-from palserver.site.machine import own_hostids, own_line, widen
+from palserver.site.machine import host_of, own_hostids, own_line, widen
 from palserver.site.settings import KEY_FILE, Settings, without_folders
+from palserver.site.settings_slips import slip_alerts
 from palserver.site.tls import Certificate, RenewableContext, describe_chain, load_certificate
+from palserver.site.wording import fitting_errors
 from palserver.wire.guard import Signer
 
 _REMEDIES = {
@@ -133,6 +135,11 @@ class Files:
         """The end of the certificate of ``tls``, in seconds since 1970."""
         return self.certificates["TLS"].until_s if self.tls else NEVER
 
+    @property
+    def has_foreign_certificate(self) -> bool:
+        """Whether the TLS certificate is for none of this server's names."""
+        return any(each.kind == "certificate" for each in self.alerts)
+
     def alerts_at(self, wall_s: float) -> Iterator[Alert]:
         """Yield ``alerts``, and what ends soon or has ended."""
         notice_s = self.settings.notice_s
@@ -196,7 +203,8 @@ def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
     their ``refusal``. So a stray file does not keep a server from starting.
     """
     try:
-        return _read_files(settings, running)
+        with fitting_errors(settings):
+            return _read_files(settings, running)
     except ConfigError as error:
         with suppress(ConfigError):
             if served := find_served(settings):
@@ -245,6 +253,7 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         "key": _check_keys(read, server, key_path),
         "options": _check_options(licenses, options),
         "flags": _check_flags(settings, sources),
+        "certificate": _check_names(certificates.get("TLS"), server, settings),
         "plain": [_NO_TLS] if settings.allow_plain and not tls else [],
     }
     chosen = _choose(sources, judgment, wall_s, settings.notice_s)
@@ -262,7 +271,10 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         tls=tls,
         certificates=certificates,
         access_keys=access_keys,
-        alerts=tuple(Alert(kind=kind, text=text) for kind in alerts for text in alerts[kind]),
+        alerts=(
+            *(Alert(kind=kind, text=text) for kind in alerts for text in alerts[kind]),
+            *slip_alerts(settings),
+        ),
         paths=(*named, *usual, *map(os.path.dirname, (*usual, *sources.left_out))),
     )
 
@@ -322,6 +334,18 @@ def _check_keys(read: LicenseFile, server: ServerLine, key_path: Path | None) ->
         )
 
 
+def _check_names(tls: Certificate | None, server: ServerLine, settings: Settings) -> Iterator[str]:
+    """Find another server's certificate, which a standby would show only after a failover."""
+    host = host_of(server)
+    if tls and not any(map(tls.is_for, (host, *settings.alias))):
+        yield (
+            f"The TLS certificate is for {some_of(tls.names) or 'no name'}, not for {host} or an"
+            " alias, so clients that use this server's name cannot connect. Install its own"
+            " certificate, and run `palserver reread`. If clients use a name of this certificate,"
+            " add --alias NAME."
+        )
+
+
 def _check_options(licenses: Sequence[LicenseFile], options: OptionsFile | None) -> Iterator[str]:
     if options is None:
         yield from (f"{cause} {_NO_RULES}" for cause in explain_no_options(licenses))
@@ -333,7 +357,7 @@ def _check_flags(settings: Settings, sources: Sources) -> Iterator[str]:
     for name, cause in sources.left_out.items():
         yield (
             f"{Path(name).name} is not served. {without_folders(cause, settings)} Then run"
-            " `palserver reread`; or remove its --license flag."
+            " `palserver reread`; or leave out its --license."
         )
     for flag, path in settings.overridden:
         yield explain_overridden(flag, path.name)

@@ -116,16 +116,28 @@ def find_place(server: ServerLine, wanted: str | None) -> tuple[str, int | None]
     return host.lower(), port or server.port
 
 
-def find_addresses(host: str) -> list[str]:
-    """Return the addresses to listen on. Raises ConfigError."""
+def find_addresses(server: ServerLine, wanted: str | None) -> list[str]:
+    """Return the addresses to listen on, for the host of `find_place`. Raises ConfigError."""
+    host, _ = find_place(server, wanted)
     addresses = [host] if host in {"0.0.0.0", "::"} else own_addresses(host)  # noqa: S104
     if not addresses:
         raise ConfigError(
             f"Cannot listen on {host}: it is not a name or address of this machine.",
-            advice="Correct the host on the SERVER line, which is not signed, or name an address:"
-            " --listen 0.0.0.0 means all of them.",
+            advice=_advise_host(wanted),
         )
     return addresses
+
+
+def _advise_host(wanted: str | None) -> str:
+    if not wanted:
+        return (
+            "Correct the host on the SERVER line, which is not signed, or name an address:"
+            " --listen 0.0.0.0 means all of them."
+        )
+    # A port alone, or the form of SERVERNAME.
+    found = re.fullmatch(r"[*:]*([0-9]{1,5})(?:@.*)?", wanted)
+    example = f"0.0.0.0:{found[1]}" if found else "0.0.0.0"  # noqa: S104
+    return f"The value of --listen must be HOST or HOST:PORT, such as {example} for all addresses."
 
 
 def listen_alerts(server: ServerLine, wanted: str | None, addresses: Sequence[str]) -> list[Alert]:
@@ -153,7 +165,7 @@ def widen(server: ServerLine) -> str | None:
 def listen(server: ServerLine, wanted: str | None) -> list[socket.socket]:
     """Return listening sockets for a SERVER line, or for ``--listen``. Raises ConfigError."""
     host, port = find_place(server, wanted)
-    addresses = find_addresses(host)
+    addresses = find_addresses(server, wanted)
     cause = ""
     for each in [port] if port else DEFAULT_PORTS:
         try:
@@ -164,20 +176,21 @@ def listen(server: ServerLine, wanted: str | None) -> list[socket.socket]:
         except OSError as error:
             is_taken = error.errno == errno.EADDRINUSE
             cause = "it is already in use" if is_taken else os.strerror(error.errno or 0)
+    place = "into --listen" if wanted and split_address(wanted)[1] else "on the SERVER line"
     raise ConfigError(
         f"Cannot listen on port {port or '27000 to 27009'} of {host}: {cause}.",
-        advice="Stop the program that has the port, or write another one on the SERVER line and"
+        advice=f"Stop the program that has the port, or write another one {place} and"
         " in the clients' SERVERNAME. The port is not signed.",
     )
 
 
 def check_next_place(server: ServerLine, wanted: str | None, own_port: int) -> list[Alert]:
     """Try where a server would listen after it has left ``own_port``. Raises ConfigError."""
-    host, port = find_place(server, wanted)
+    _, port = find_place(server, wanted)
     if port not in {None, own_port}:
         for each in listen(server, wanted):
             each.close()
-    return listen_alerts(server, wanted, find_addresses(host))
+    return listen_alerts(server, wanted, find_addresses(server, wanted))
 
 
 def bind(address: str, port: int) -> socket.socket:

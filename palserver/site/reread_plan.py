@@ -13,6 +13,7 @@ from palserver.model.license_lines import last_day
 from palserver.site.loaded_files import Files, with_defaults
 from palserver.site.machine import own_hostids, own_line
 from palserver.site.settings import Settings, differences, with_reread
+from palserver.site.wording import fitting_errors
 
 Read = Callable[[Settings, ServerLine], Files]
 
@@ -36,12 +37,14 @@ class Plan(NamedTuple):
 def make_plan(running: Files, read: Read, flags: Sequence[str] = ()) -> Plan:
     """Read the settings, with further ``flags``, and their files. Blocks. Raises ConfigError."""
     now = running.settings
-    wanted = now.origin.reload(flags) if now.origin else now
+    with fitting_errors(now):
+        wanted = now.origin.reload(flags) if now.origin else now
     live = with_reread(now, wanted)
-    restart = read(wanted, running.server)
-    # Releases had no settings file, and what they accept as flags must stay accepted.
-    if wanted.config:
-        _check_edit(now, wanted, restart)
+    with fitting_errors(wanted):
+        restart = read(wanted, running.server)
+        # Releases had no settings file, and what they accept as flags must stay accepted.
+        if wanted.config:
+            _check_edit(now, wanted, restart)
     next_settings = with_defaults(wanted, restart)
     # The license of a triad cannot be read with the settings of a single server, nor the reverse.
     if live.uses_etcd != wanted.uses_etcd or not differences(live, next_settings):

@@ -94,11 +94,18 @@ class Settings:
 
     @property
     def remarks(self) -> list[str]:
-        """Name the lines of the settings file that have no effect."""
+        """Name the lines of the settings file that have no effect. ``state-dir`` has an alert."""
         return [
             f"{key} in {self.config} has no effect, since a flag of the command outranks it."
+            " For a service, repeat `palserver service --install` without that flag."
             for key in (self.origin.outranked if self.origin else ())
+            if key != "state-dir"
         ]
+
+    def is_of_file(self, key: str) -> bool:
+        """Return whether the settings file decides a key: there is one, and no flag outranks it."""
+        flags = self.origin.flags if self.origin else ()
+        return bool(self.config) and key in KEYS and key.replace("-", "_") not in flags
 
     def values(self) -> dict[str, Any]:
         """Return the value of each flag, under the name of its member."""
@@ -110,6 +117,14 @@ class Settings:
         """Return what the flags name for reading."""
         values = [getattr(self, each.name) for each in fields(self) if each.name != "state_dir"]
         return [*self.more_licenses, *(each for each in values if isinstance(each, Path))]
+
+
+KEYS = tuple(
+    each.name.replace("_", "-")
+    for each in fields(Settings)
+    if each.name not in {"config", "more_licenses", "overridden", "origin"}
+)
+"""The keys of the settings file."""
 
 
 def with_reread(running: Settings, wanted: Settings) -> Settings:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import ssl
+import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
@@ -20,11 +22,20 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from palclient.errors import ConfigError, explain
+from palclient.folders import is_frozen
 from palclient.licenses.file.signing import read_private_key
+from palclient.text.lexical import comparable_host
 from palclient.text.pem import explain_no_certificate, is_der, read_pem
 
 _FORMS = "Use PEM or DER. To convert a .pfx file: openssl pkcs12 -in FILE -nodes -out NEW.pem"
 _SIDES = {"servers": ExtendedKeyUsageOID.SERVER_AUTH, "clients": ExtendedKeyUsageOID.CLIENT_AUTH}
+
+SYSTEM_AUTHORITIES = (
+    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # Red Hat, Fedora
+    "/etc/ssl/ca-bundle.pem",  # SUSE
+    "/etc/ssl/cert.pem",
+)
 
 Extension = TypeVar("Extension", bound=x509.ExtensionType)
 
@@ -50,7 +61,10 @@ class Certificate(NamedTuple):
 
     def is_for(self, name: str) -> bool:
         """Return whether it is valid for a host or address."""
-        return name in self.names or f"*.{name.partition('.')[2]}" in self.names
+        name = comparable_host(name)
+        return not {name, f"*.{name.partition('.')[2]}"}.isdisjoint(
+            map(comparable_host, self.names)
+        )
 
     def shares_name(self, other: Certificate) -> bool:
         """Return whether both are valid for some name."""
@@ -68,6 +82,20 @@ class RenewableContext(ssl.SSLContext):
     def wrap_bio(self, *arguments: Any, **keywords: Any) -> ssl.SSLObject:
         """See `ssl.SSLContext`."""
         return self.current.wrap_bio(*arguments, **keywords)
+
+
+def trust_the_system() -> ssl.SSLContext:
+    """Return a client's context that trusts the authorities of this machine. Blocks."""
+    if not (is_frozen() and sys.platform == "linux"):
+        return ssl.create_default_context()
+    # The OpenSSL in the zip has its default paths from the machine that built it. Here such a path
+    # is missing, or may belong to anybody.
+    context = ssl.create_default_context(capath=os.environ.get("SSL_CERT_DIR") or "/etc/ssl/certs")
+    for file in filter(None, (os.environ.get("SSL_CERT_FILE"), *SYSTEM_AUTHORITIES)):
+        with suppress(OSError):
+            context.load_verify_locations(file)
+            break
+    return context
 
 
 def describe_chain(chain: Sequence[x509.Certificate]) -> Certificate:

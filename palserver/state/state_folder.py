@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import os
 import sys
+import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from palclient.errors import ConfigError
+from palclient.errors import ConfigError, explain
 from palclient.folders import find_state_directory
 from palclient.platforms.files import make_private_directory, open_private, restrict, try_lock
-from palclient.platforms.owners import explain_unwritable
+from palclient.platforms.owners import explain_unwritable, name_own_account
+from palserver.model.alerts import Alert
 from palserver.state import admin_channel
 
 SERVICE_FOLDER = (
@@ -49,6 +51,39 @@ def is_unused(folder: Path) -> bool:
     except OSError as error:
         return isinstance(error, FileNotFoundError)
     return False
+
+
+def try_folder(folder: Path) -> list[Alert]:
+    """Warn if this account could not start a server with this folder. Leaves nothing behind."""
+    try:
+        _try_folder(folder)
+    except OSError as error:
+        text = (
+            f"The next start would fail: the account {name_own_account()} cannot make or write the"
+            f" state folder {folder}: {explain(error)}. Correct --state-dir, or create the folder"
+            " and give it to the server's account."
+        )
+        return [Alert(kind="files", text=text)]
+    return []
+
+
+def _try_folder(folder: Path) -> None:
+    for path in (folder, *folder.parents):
+        try:
+            path.lstat()
+        except FileNotFoundError:
+            if path == path.parent:  # a drive that Windows lacks
+                raise
+        else:
+            break
+    if path == folder and not is_unused(folder):
+        # A trial would change the folder's time, by which `used_state_dir` chooses.
+        (folder / "lock").open("ab").close()
+    else:
+        # Only a trial is reliable: os.access knows no access lists, and lets root write anywhere.
+        trial = path / f".palserver-{uuid.uuid4().hex}"
+        trial.mkdir()
+        trial.rmdir()
 
 
 def make_own_folder(folder: Path) -> None:

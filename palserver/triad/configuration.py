@@ -24,7 +24,13 @@ from palserver.model.addresses import is_loopback
 from palserver.site.loaded_files import Files, read_files
 from palserver.site.machine import host_of
 from palserver.site.settings import DEFAULT_TTL_S, Settings
-from palserver.site.tls import RenewableContext, describe_chain, load_certificate, read_chain
+from palserver.site.tls import (
+    RenewableContext,
+    describe_chain,
+    load_certificate,
+    read_chain,
+    trust_the_system,
+)
 from palserver.triad.etcd import Etcd
 from palserver.triad.member_config import (
     CA_FILE,
@@ -215,8 +221,7 @@ def _certificates(settings: Settings, files: Files) -> tuple[Path | None, Path |
 
 def read_tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
     """Return what a client of etcd needs; without ``ca``, it trusts the system's authorities."""
-    new = ssl.create_default_context
-    context = load_ca_file(str(ca), new) if ca else new()
+    context = load_ca_file(str(ca), ssl.create_default_context) if ca else trust_the_system()
     if cert is not None:
         try:
             load_certificate(context, cert, key)

@@ -20,6 +20,7 @@ from palserver.serving.master import Pending
 from palserver.serving.node import Node
 from palserver.site.loaded_files import Files
 from palserver.site.settings import Settings
+from palserver.site.wording import name_keys
 from palserver.state.debug_log import DebugLog
 from palserver.store.base import Term
 from palserver.triad import configuration
@@ -109,9 +110,8 @@ class TriadNode(Node):
         store.wake()
         safe_s = configuration.safe_ttl_s(files.license)
         if self.config.ttl_s < safe_s:
-            log.warning(
-                "With a --ttl below %g, clients can lose their seats in a failover.", safe_s
-            )
+            text = "With a --ttl below %g, clients can lose their seats in a failover."
+            log.warning(name_keys(text % safe_s, self.settings))
 
     def call(self, call: ClientCall) -> Pending:
         """See `Node`. A program that searches for the master may have refused this one."""

@@ -21,6 +21,7 @@ from uvicorn import Config
 from uvicorn.server import ServerState
 
 from palserver.serving.node import Node
+from palserver.site.wording import name_keys
 from palserver.state.admin_channel import Execute
 from palserver.web import connections, handshakes
 from palserver.web.app import new_app
@@ -80,8 +81,9 @@ class WebServer:
         wanted = node.settings.max_connections or self.limit
         if wanted > self.limit:
             log.warning(
-                "--max-connections is %d, but the limit on open files allows %d. Raise that limit:"
+                "%s is %d, but the limit on open files allows %d. Raise that limit:"
                 " ulimit -n, or LimitNOFILE= for systemd.",
+                name_keys("--max-connections", node.settings),
                 wanted,
                 self.limit,
             )
@@ -162,9 +164,10 @@ class WebServer:
             if not self._is_full:
                 self._is_full = True
                 log.warning(
-                    "%d connections are open, which is the limit (--max-connections). Further"
+                    "%d connections are open, which is the limit (%s). Further"
                     " clients are served, but need a new connection for each request.",
                     self.limit,
+                    name_keys("--max-connections", self.node.settings),
                 )
             return False
         self._kept[connection] = now

@@ -52,6 +52,7 @@ def test_it_has_the_data_files_and_the_licenses(bundle):
         assert f"\n{name} " in f"\n{index}"
         assert any(each.stat().st_size > 500 for each in (bundle / "licenses" / name).iterdir())
     assert "ssl" in index
+    assert ("\nlibuv " in index) == ("\nuvloop " in index)
     assert "readline" not in index
 
 

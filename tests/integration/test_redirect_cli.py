@@ -654,6 +654,20 @@ def test_verify_uses_tls_if_the_environment_asks_for_it(
         assert "PALCLIENT_CAFILE" in said.err
 
 
+def test_verify_names_the_fault_of_one_certificate(
+    tool: Tool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tool.ini()
+    with FakeTriad(in_process=True, tls=True, heartbeat_s=BRISK_S) as triad:
+        triad.wait_until_serving(LIMIT_S)
+        monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
+        triad.tertiary.play("other_name")
+        said = tool("--to", triad.servername, "--verify", ".")
+    assert (said.code, path.read_text()) == (5, TEXT)
+    assert "its certificate is for other.example, not 127.0.0.1" in said.err
+    assert "Correct the certificate of that server" in said.err
+
+
 def test_verify_wants_the_triad_that_servername_names(tool: Tool) -> None:
     """Order, doubles, strangers and silence."""
     path = tool.ini()

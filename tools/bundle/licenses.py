@@ -43,6 +43,8 @@ def find_parts(sources: Iterable[Path]) -> list[Part]:
         if part is None or not (part.texts or part.terms):
             sys.exit(f"The license of {source} is not known. On Linux, build on Debian or Ubuntu.")
         parts.add(python if part.name == python.name else part)
+    if any(part.name == "uvloop" for part in parts):
+        parts.add(_describe_libuv())
     return sorted(parts)
 
 
@@ -84,6 +86,14 @@ def _describe_wheel(wheel: metadata.Distribution) -> Part:
     files = [each for each in wheel.files or () if _is_license(each.name) or "sboms" in each.parts]
     terms = next(iter(wheel.metadata.get_all("License-Expression") or ()), "")
     return Part(wheel.name.lower(), wheel.version, terms, tuple(Path(e.locate()) for e in files))
+
+
+def _describe_libuv() -> Part:
+    # The wheel of uvloop has libuv linked in, but only its source package has these texts.
+    from uvloop import loop
+
+    version = ".".join(map(str, vars(loop)["libuv_get_version"]().to_bytes(3)))
+    return Part("libuv", version, "MIT", tuple(sorted(Path(__file__).with_name("libuv").iterdir())))
 
 
 def _list_wheels() -> Iterator[tuple[Path, Part]]:

@@ -6,19 +6,22 @@ each other, and what must not count twice is replaced by empty lines: each line 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from itertools import pairwise
 
+from palclient.errors import LicenseFileError
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.hostid import normalize_hostid
-from palclient.licenses.file.lexer import read_records, split_lines
+from palclient.licenses.file.lexer import SIZE_LIMIT_BYTES, read_records, split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import KEYWORDS, read_license_file
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
 from palclient.text.excerpt import clip
 from palclient.text.lexical import comparable_host
+
+LARGEST_SHOWN = 5
 
 # It ends any line that the file before it has left open.
 _BETWEEN = ("", "# Another file")
@@ -34,6 +37,9 @@ def join_licenses(files: Sequence[LicenseFile], main: LicenseFile | None = None)
 
     A single file is returned as it is. `LicenseFile.locate` says where a line comes from.
     The SERVER lines are those of ``main``, which is one of the files.
+
+    Raises:
+        LicenseFileError: The joined text is larger than a license file may be.
     """
     if len(files) == 1:
         return files[0]
@@ -58,9 +64,25 @@ def join_licenses(files: Sequence[LicenseFile], main: LicenseFile | None = None)
                 log.warning(Token(line=offset + line.line), what, "Delete one of the two.")
         _check_part(file, head, offset, log)
         lines += [*_without(file.text, dropped), *_BETWEEN]
-    joined = _read(lines[: -len(_BETWEEN)])
+    del lines[-len(_BETWEEN) :]
+    if len(_encode(lines)) > SIZE_LIMIT_BYTES:
+        sizes = {each.path or "a license": len(_encode([each.text])) for each in files}
+        raise explain_too_large(sizes, SIZE_LIMIT_BYTES)
+    joined = _read(lines)
     problems = (*sorted_diagnostics(log), *joined.problems)
     return replace(joined, path=head.path, parts=tuple(parts), problems=problems)
+
+
+def explain_too_large(sizes: Mapping[str, int], limit_bytes: int) -> LicenseFileError:
+    """Return the error for files that are too large together. ``sizes`` are in bytes, by path."""
+    largest = sorted(sizes, key=sizes.__getitem__, reverse=True)[:LARGEST_SHOWN]
+    names = ", ".join(f"{path} ({sizes[path] >> 10} KiB)" for path in largest)
+    return LicenseFileError(
+        f"The license files together are larger than {limit_bytes >> 20} MiB."
+        f" The largest of the {len(sizes)} files are {names}.",
+        path=largest[0],
+        advice="Take away orders that have ended, and files that are no licenses.",
+    )
 
 
 def drop_lines(joined: LicenseFile, numbers: Collection[int]) -> LicenseFile:
@@ -123,4 +145,8 @@ def _without(text: str, dropped: Collection[int]) -> list[str]:
 
 
 def _read(lines: Sequence[str]) -> LicenseFile:
-    return read_license_file("\n".join(lines).encode("utf-8", "replace"))
+    return read_license_file(_encode(lines))
+
+
+def _encode(lines: Sequence[str]) -> bytes:
+    return "\n".join(lines).encode("utf-8", "replace")

@@ -1,0 +1,52 @@
+"""Fit a warning or an error to the site that reads it.
+
+Messages name a setting by its flag. Somebody who has a settings file needs the key in that file.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from palclient.errors import PalError
+from palclient.platforms.owners import name_own_account
+from palserver.site.settings import Settings
+
+# A flag between backticks belongs to a command. A value is a placeholder, a number or a role.
+_FLAG = re.compile(
+    r"`[^`]*`|(?<![^\s(])--(?P<key>[a-z][a-z-]*)"
+    r"(?: (?P<value>[A-Z]{3,}(?:,[A-Z]+)*\b|\d+(?:\.\d+)*|primary|secondary|tertiary))?"
+)
+
+
+def name_keys(text: str, settings: Settings) -> str:
+    """Return a message with keys of the settings file in place of flags, and that file's name."""
+    if not settings.config:
+        return text
+    flags = [each for each in _FLAG.finditer(text) if settings.is_of_file(each["key"] or "")]
+    place = f" in {settings.config.name}"
+    for flag in reversed(flags):
+        setting = " = ".join(filter(None, flag.groups()))
+        text = f"{text[: flag.start()]}{setting}{place}{text[flag.end() :]}"
+        place = ""
+    return text
+
+
+@contextmanager
+def fitting_errors(settings: Settings) -> Iterator[None]:
+    """Let an error name the keys of the settings file, and the account that lacks a permission."""
+    try:
+        yield
+    except PalError as error:
+        message = name_keys(error.message, settings)
+        # An administrator can read the file, and does not see why the service cannot.
+        if _is_denied(error) and (who := f" The account is {name_own_account()}.") not in message:
+            message += who
+        error.args = (message,)
+        error.advice = name_keys(error.advice, settings)
+        raise
+
+
+def _is_denied(error: BaseException | None) -> bool:
+    return error is not None and (isinstance(error, PermissionError) or _is_denied(error.__cause__))
