@@ -1,11 +1,11 @@
 """Visit the console of a server without a browser."""
 
 import re
-import subprocess
 import sys
 from html import unescape
 from urllib.parse import urlencode
 
+from tests import warm
 from tests.children import LIMIT_S, clean_environment
 
 PASSWORD = "correct hörse battery"  # noqa: S105
@@ -13,13 +13,11 @@ PASSWORD = "correct hörse battery"  # noqa: S105
 
 def set_password(server, line=PASSWORD + "\n"):
     """Run ``palserver password`` with this input."""
-    return subprocess.run(
+    return warm.run(
         [sys.executable, "-m", "palserver", "password", "--state-dir", str(server.state)],
         env=clean_environment({"PYTHONUTF8": "1"}),
         input=line.encode() if isinstance(line, str) else line,
-        capture_output=True,
         timeout=LIMIT_S,
-        check=False,
     )
 
 

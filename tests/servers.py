@@ -11,6 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass
 
 from fakeserver.http.ports import CAN_RESERVE, Port
+from tests import warm
 from tests.children import LIMIT_S, clean_environment, wait_until
 from tests.ports import free_ports
 
@@ -107,14 +108,11 @@ def new_id():
 
 def palserver(*arguments, env=None):
     """Run a command to its end."""
-    return subprocess.run(
+    return warm.run(
         [sys.executable, "-m", "palserver", *map(str, arguments)],
         env=clean_environment({"PYTHONUTF8": "1", **(env or {})}),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
         encoding="utf-8",
         timeout=LIMIT_S,
-        check=False,
     )
 
 
@@ -157,7 +155,7 @@ class PalServer(Wire):
         own = ["--license", self.license, "--state-dir", self.state] if has_own_flags else []
         run = ["run", *own, *flags]
         self.log = ""
-        self.process = subprocess.Popen(
+        self.process = warm.Process(
             [*through, sys.executable, *map(str, program + run)],
             env=clean_environment({"PYTHONUTF8": "1"}),
             stdin=subprocess.PIPE,
