@@ -1,4 +1,10 @@
-"""The program's side of ``shop.py``: pass this function as ``Product(..., activate=activate)``."""
+"""The program's side of ``shop.py``: pass these functions to ``Product``.
+
+Ship ``palclient[tls]`` with the program. It brings truststore, which macOS needs.
+"""
+
+import ssl
+from urllib.parse import urljoin
 
 import httpx
 
@@ -9,10 +15,30 @@ SHOP = "https://shop.example/activate"
 
 def activate(key: str, computer_id: str, url: str = SHOP) -> str:
     """Return the license for a key. The dialog checks its signature, and installs it."""
-    answer = httpx.post(url, json={"key": key, "computer_id": computer_id}, timeout=30)
+    return _ask(url, key, computer_id)["license"]
+
+
+def deactivate(key: str, computer_id: str, url: str = SHOP) -> None:
+    """Free the place of this computer. The dialog then removes the key and its license."""
+    if not _ask(urljoin(url, "deactivate"), key, computer_id).get("deactivated"):
+        raise ValueError("The shop has not confirmed the deactivation.")
+
+
+def _ask(url: str, key: str, computer_id: str) -> dict[str, str]:
+    asked = {"key": key, "computer_id": computer_id}
+    answer = httpx.post(url, json=asked, timeout=30, verify=_trust_as_the_computer_does())
     # The error page of a proxy or a hotel's Wi-Fi is no JSON, and no refusal of the shop.
     members = answer.json()
     if "refusal" in members:
         raise ActivationRefused(members["refusal"])
     answer.raise_for_status()
-    return members["license"]
+    return members
+
+
+def _trust_as_the_computer_does() -> ssl.SSLContext:
+    """httpx has its own list of authorities, which lacks that of a company that inspects TLS."""
+    try:
+        import truststore
+    except ImportError:
+        return ssl.create_default_context()
+    return truststore.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
