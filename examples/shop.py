@@ -118,7 +118,7 @@ class Shop:
                 )
             last_day = date.fromisoformat(sale["last_day"])
             if sale["renews"]:
-                last_day = min(_today() + SHORT_TERM - GRACE, last_day) + GRACE
+                last_day = _today() + min(SHORT_TERM, last_day - _today() + GRACE)
             return self._issue(db, sale, computer_id, last_day)
 
     def deactivate(self, key: str, computer_id: str) -> None:

@@ -1,10 +1,10 @@
-"""Put a license into ``license_file``, beside the licenses that the file already has."""
+"""Put a license into ``license_file``, or take one out, and keep the file's other licenses."""
 
 from __future__ import annotations
 
 import os
 import warnings
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import date
 from functools import partial
@@ -21,12 +21,13 @@ from palclient.client.local_license import (
     read_today,
 )
 from palclient.errors import ConfigError, LicenseFileError, explain
+from palclient.file_in_use import retry_while_held
 from palclient.folders import find_state_directory
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.local import find_issue_day
-from palclient.licenses.local_merge import list_signed, loses_lines, merge_licenses
+from palclient.licenses.local_merge import list_signed, loses_lines, merge_licenses, omit_lines
 from palclient.platforms.files import make_private_directory, wait_for_lock
 
 _LOCK_LIMIT_S = 10.0
@@ -106,6 +107,29 @@ def install_for(
     if damage := explain_damage(new):
         logs.write("warning", "%s: %s", target, damage)
     return old, new
+
+
+def remove_lines(target: str, choose: Callable[[LicenseFile], Collection[FeatureLine]]) -> set[str]:
+    """Remove the lines that ``choose`` picks from the file; return the signatures that stay.
+
+    A file without other licenses is deleted. Raises ConfigError, and then the file is unchanged.
+    """
+    path = Path(target)
+    try:
+        with _taking_turns():
+            present = _read_present(path)
+            unwanted = choose(present)
+            if unwanted and (present.errors or len(unwanted) < len(present.features)):
+                replace_file(target, omit_lines(present, unwanted).encode())
+            elif unwanted:
+                # Comments alone would be reported as a file that cannot be read. A link goes, too,
+                # since no license could be installed through a link that leads nowhere.
+                for each in {path.resolve(), path}:
+                    retry_while_held()(each.unlink, missing_ok=True)
+    except OSError as error:
+        message = f"The license is not removed from {target}: {explain(error)}."
+        raise ConfigError(message, path=target, reason="not-copied") from error
+    return {line.sign or "" for line in present.features if line not in unwanted}
 
 
 @contextmanager

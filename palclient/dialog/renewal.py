@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import weakref
 from contextlib import suppress
-from datetime import date
 from functools import partial
 
 from palclient.client import borrowing
 from palclient.client.lease import Lease
+from palclient.client.local_license import LocalLicense
 from palclient.dialog.kept_keys import KeptKey, Outcome
 from palclient.dialog.shop import Shop, ShopUnreachable
 from palclient.errors import PalError
@@ -91,13 +91,9 @@ class DailyRenewal:
 
     def _take_up(self, lease: Lease) -> None:
         # A seat or a loan is kept: the user may have chosen it. The file follows when it ends.
-        if not lease.is_local or (last_day := self._shop.read_last_day()) is None:
+        if not lease.is_local or (found := self._shop.find_license()) is None:
             return
-        if lease.valid:
-            is_better = lease.is_trial or last_day > (lease.license_expires or date.max)
-        else:
-            is_better = self._may_revive
-        if is_better:
+        if _differs(lease, found) if lease.valid else self._may_revive:
             with suppress(PalError):
                 lease.refresh()
 
@@ -105,6 +101,13 @@ class DailyRenewal:
         lease = self._lease()
         has_ended = lease is None or lease.state in (LeaseState.RETURNED, LeaseState.FOREIGN)
         return None if has_ended else lease
+
+
+def _differs(lease: Lease, found: LocalLicense) -> bool:
+    """Return whether the program would see a change. Each move of a lease is an event."""
+    line = found.line
+    terms = (found.last_day, line.version, line.attribute("VENDOR_STRING") or "")
+    return lease.is_trial or terms != (lease.license_expires, lease.version, lease.vendor_string)
 
 
 def leave_removed_license(lease: Lease) -> None:

@@ -14,16 +14,23 @@ from functools import partial
 
 from palclient import logs
 from palclient.client import borrowing
-from palclient.client.install import install_for
-from palclient.client.local_license import DAY_S, check_installable, find_license, read_today
-from palclient.client.uninstall import remove_lines
+from palclient.client.install import install_for, remove_lines
+from palclient.client.local_license import (
+    DAY_S,
+    LocalLicense,
+    check_installable,
+    find_license,
+    read_today,
+)
 from palclient.dialog.kept_keys import KeptKey, Outcome, changing_keys, read_keys
 from palclient.errors import ActivationRefused, ConfigError, LocalLicenseRefused, PalError
 from palclient.licenses import computer
-from palclient.licenses.file.feature_lines import FeatureLine, parse_date
+from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.local import is_trial
+from palclient.licenses.file.signing import read_sign
+from palclient.licenses.file.supersede import find_start
+from palclient.licenses.local import explain_not_local, is_trial
 from palclient.licenses.local_merge import list_signed
 from palclient.licenses.versions import version_key
 from palclient.product import Product
@@ -81,15 +88,14 @@ class Shop:
         self.kept = self._choose(keys)
         return self.kept
 
-    def read_last_day(self) -> date | None:
-        """Return the last day of the bought license in force, ``date.max``, or None for none."""
+    def find_license(self) -> LocalLicense | None:
+        """Return the best bought license that the program can use now, if there is one."""
         try:
-            found = find_license(
+            return find_license(
                 self._file, self._feature, self._version, self._publisher_keys, only="bought"
             )
         except LocalLicenseRefused:
             return None
-        return found.last_day or date.max
 
     def activate(self, key: str) -> tuple[LicenseFile, LicenseFile]:
         """Install the license of a typed key, and keep the key; return as `install_for` does."""
@@ -113,7 +119,7 @@ class Shop:
         """Return the key if the day's call is due, and count the call, so no other program does."""
         if not self._is_due(self.read_key(), has_trial=has_trial):
             return None
-        if self.read_last_day() == date.max:
+        if self._has_permanent_license():
             return None
         # A call that cannot be counted is left out: it would be made at every start.
         with suppress(ConfigError):
@@ -127,7 +133,7 @@ class Shop:
 
     def claim_attempt(self) -> KeptKey | None:
         """Return the key for a call that the daily limit does not apply to, and count the call."""
-        if (kept := self.read_key()) is None or self.read_last_day() == date.max:
+        if (kept := self.read_key()) is None or self._has_permanent_license():
             return None
         with suppress(ConfigError), changing_keys(self._file) as keys:
             if kept.key in keys:
@@ -192,6 +198,9 @@ class Shop:
         fitting = [kept for kept in keys.values() if self._feature in kept.features]
         fitting = fitting or [kept for kept in keys.values() if kept.product == self.product.name]
         return fitting[-1] if fitting else None
+
+    def _has_permanent_license(self) -> bool:
+        return (found := self.find_license()) is not None and found.last_day is None
 
     def _is_due(self, kept: KeptKey | None, *, has_trial: bool) -> bool:
         if kept is None:
@@ -274,7 +283,7 @@ class Shop:
     ) -> list[FeatureLine]:
         """Return the earlier lines of a key for which another of its lines serves as well."""
         own = [line for line in present.features if line.sign in earlier or line.sign in added]
-        usable = [line for line in own if self._is_usable(present, line)]
+        usable = [line for line in own if self._is_usable(line)]
         covered: list[FeatureLine] = []
         for line in own:
             others = (each for each in usable if each is not line and each not in covered)
@@ -282,13 +291,10 @@ class Shop:
                 covered.append(line)
         return covered
 
-    def _is_usable(self, present: LicenseFile, line: FeatureLine) -> bool:
-        try:
-            text, signs = present.text.encode(), [line.sign or ""]
-            check_installable(text, line.name, "0", self._publisher_keys, among=signs)
-        except LocalLicenseRefused:
-            return False
-        return True
+    def _is_usable(self, line: FeatureLine) -> bool:
+        signer = (read_sign(line.sign or "") or [b""])[0]
+        is_own = signer in self._publisher_keys and computer.is_this_computer(line.hostid or "")
+        return is_own and not explain_not_local(line) and not is_trial(line)
 
 
 def hide_key(text: str, key: str) -> str:
@@ -345,10 +351,5 @@ def _covers(line: FeatureLine, earlier: FeatureLine) -> bool:
         and version_key(line.version) >= version_key(earlier.version)
         and (line.expiry or date.max) >= (earlier.expiry or date.max)
         # Otherwise the user would have no license until the new line starts.
-        and _read_start(line) <= max(read_today(), _read_start(earlier))
-        and not is_trial(line)
+        and find_start(line) <= max(read_today(), find_start(earlier))
     )
-
-
-def _read_start(line: FeatureLine) -> date:
-    return parse_date(line.attribute("START") or "") or date.min

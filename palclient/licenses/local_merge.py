@@ -86,26 +86,42 @@ def merge_licenses(
         for line in old.features
         if line.sign in present - added and line.count is None and not is_spent(line)
     }
-    text = _extract(new, [line.line for line in new.features if line.sign in added])
+    fitting = [line.line for line in new.features if line.sign in added]
+    text = _extract(new, [*fitting, *(each.line for each in new.packages)])
     if kept:
-        text = _extract(old, kept, has_head=not new.servers) + "\n" + text
+        # Each renewal brings its PACKAGE lines again.
+        again = {each.sign for each in new.packages if each.sign}
+        packages = [each.line for each in old.packages if each.sign not in again]
+        text = _extract(old, [*kept, *packages], has_head=not new.servers) + "\n" + text
     return (
         text if list_signed(read_license_file(text.encode())) >= {*kept.values(), *added} else None
     )
 
 
-def _extract(read: LicenseFile, features: Collection[int], *, has_head: bool = True) -> str:
-    """Return the comments and these FEATURE lines, without a mail's greeting or a damaged line."""
-    wanted = {*features, *(each.line for each in read.packages)}
+def omit_lines(read: LicenseFile, unwanted: Collection[FeatureLine]) -> str:
+    """Return the text of a file without these FEATURE lines."""
+    starts = {line.line for line in unwanted}
+    return "\n".join(_select(read.text, lambda start: start not in starts)).strip("\n") + "\n"
+
+
+def _select(text: str, is_wanted: Callable[[int], bool]) -> list[str]:
+    """Return the comments of a text, and the lines of each record whose first line is wanted."""
+    starts = {each.tokens[0].line for each in _list_records(text)}
+    lines, is_in_wanted = [], False
+    for number, line in enumerate(split_lines(text), start=1):
+        if number in starts:
+            is_in_wanted = is_wanted(number)
+        if is_in_wanted or line.lstrip().startswith("#"):
+            lines.append(line)
+    return lines
+
+
+def _extract(read: LicenseFile, numbers: Collection[int], *, has_head: bool = True) -> str:
+    """Return the comments and these lines, without a mail's greeting or a damaged line."""
+    wanted = set(numbers)
     if has_head:
         wanted |= {each.line for each in read.servers} | {each.line for each in read.vendors}
-    starts = {each.tokens[0].line for each in _list_records(read.text)}
-    lines, is_wanted = [], False
-    for number, line in enumerate(split_lines(read.text), start=1):
-        if number in starts:
-            is_wanted = number in wanted
-        if is_wanted or line.lstrip().startswith("#"):
-            lines.append(line)
+    lines = _select(read.text, lambda start: start in wanted)
     if lines == split_lines(read.text):
         return read.text
     return "\n".join(lines).rstrip("\n") + "\n"

@@ -2,19 +2,23 @@
 
 import json
 import socket
+import ssl
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from datetime import timedelta
+from datetime import date, timedelta
 from functools import partial
 
 import httpx
 import pytest
+import trustme
 import uvicorn
 
 from examples import activation
 from examples import shop as example
 from palclient import ActivationRefused, ConfigError, checkout, computer_id, install_license
+from palclient.licenses.file.reader import read_license_file
 from tests.children import LIMIT_S, wait_until
 
 A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
@@ -26,8 +30,9 @@ def shop(local_license, tmp_path):
 
 
 @contextmanager
-def serving(shop):
-    server = uvicorn.Server(uvicorn.Config(example.make_app(shop), log_config=None, ws="none"))
+def serving(shop, **tls):
+    config = uvicorn.Config(example.make_app(shop), log_config=None, ws="none", **tls)
+    server = uvicorn.Server(config)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = threading.Thread(target=server.run, args=([listener],))
         thread.start()
@@ -146,3 +151,122 @@ def test_concurrent_requests_get_no_more_than_was_sold(shop, url, monkeypatch):
         releases = [pool.submit(shop.release, key, first) for _ in range(4)]
         assert sum(each.exception() is None for each in releases) == 1
     assert json.loads(shop.show(key))["releases_left"] == example.RELEASES - 1
+
+
+@pytest.fixture
+def pass_days(monkeypatch):
+    def pass_days(days):
+        later = example._today() + timedelta(days)
+        monkeypatch.setattr(example, "_today", lambda: later)
+
+    return pass_days
+
+
+def days_left(text):
+    [line] = read_license_file(text.encode()).features
+    return (line.expiry - example._today()).days
+
+
+def subscribe(shop, days=365):
+    return shop.subscribe("17", "Example Ltd", 1, example._today() + timedelta(days))
+
+
+def test_a_subscription_gets_30_days_and_at_most_14_after_the_paid_time(shop, pass_days):
+    key = subscribe(shop, 60)
+    assert days_left(shop.activate_online(key, A)) == 30
+    pass_days(50)
+    assert days_left(shop.activate_online(key, A)) == 24
+    pass_days(10)
+    assert days_left(shop.activate_online(key, A)) == 14
+    pass_days(1)
+    with pytest.raises(example.Refused, match="ended on"):
+        shop.activate_online(key, A)
+    shop.renew(key, date.max)
+    assert days_left(shop.activate_online(key, A)) == 30
+
+
+def test_the_sale_decides_on_the_term_and_no_request_does(shop, url):
+    subscribed, bought = subscribe(shop, 100), shop.sell("18", "Example Ltd")
+    assert (shop.sell("17", "Example Ltd"), subscribe(shop)) == (subscribed, subscribed)
+    for key, days in ((subscribed, 30), (bought, 365)):
+        for renews in (True, False):
+            asked = {"key": key, "computer_id": A, "renews": renews}
+            assert days_left(httpx.post(url, json=asked).json()["license"]) == days
+    assert days_left(shop.activate(subscribed, A)) == 100
+
+
+def test_a_place_is_free_when_its_last_license_has_ended(shop, pass_days):
+    key = subscribe(shop)
+    shop.activate_online(key, A)
+    pass_days(30)
+    with pytest.raises(example.Refused, match="as many computers"):
+        shop.activate_online(key, B)
+    pass_days(1)
+    shop.activate(key, B)
+    # A short license does not shorten the place of the license that support has mailed.
+    shop.activate_online(key, B)
+    pass_days(31)
+    with pytest.raises(example.Refused, match="as many computers"):
+        shop.activate_online(key, A)
+
+
+@pytest.mark.parametrize("sell", [subscribe, lambda shop: shop.sell("17", "Example Ltd")])
+def test_only_support_gives_a_released_computer_its_place_back(shop, sell):
+    shop.activate_online(key := sell(shop), A)
+    shop.release(key, A)
+    shop.deactivate(key, A)
+    with pytest.raises(example.Refused, match="moved to another"):
+        shop.activate_online(key, A)
+    assert json.loads(shop.show(key))["in_use_on"] == []
+    shop.activate(key, A)
+    assert A in shop.activate_online(key, A)
+
+
+def test_deactivations_are_limited_in_a_year_and_a_repeated_one_counts_once(shop, url, pass_days):
+    key = subscribe(shop, 1000)
+    for computer in (A, B, C):
+        shop.activate_online(key, computer)
+        activation.deactivate(key, computer, url)
+        shop.deactivate(key, computer)
+    shop.activate_online(key, A)
+    with pytest.raises(ActivationRefused, match="too often"):
+        activation.deactivate(key, A, url)
+    shop.release(key, A)
+    pass_days(366)
+    shop.activate_online(key, B)
+    shop.deactivate(key, B)
+    assert json.loads(shop.show(key))["in_use_on"] == []
+
+
+def test_support_upgrades_a_key(shop):
+    shop.upgrade(key := subscribe(shop), "2.0")
+    with pytest.raises(ConfigError, match="version"):
+        shop.upgrade(key, "two")
+    assert "SKETCH acme 2.0 " in shop.activate_online(key, A)
+    with pytest.raises(example.Refused, match="in the past"):
+        shop.subscribe("18", "Example Ltd", 1, date(2020, 1, 1))
+
+
+@pytest.mark.parametrize("has_truststore", [True, False])
+def test_the_program_trusts_the_authorities_of_the_computer(shop, monkeypatch, has_truststore):
+    if has_truststore and sys.platform != "linux":
+        pytest.skip("truststore asks the system itself there")
+    if not has_truststore:
+        monkeypatch.setitem(sys.modules, "truststore", None)
+    monkeypatch.setenv("NO_PROXY", "127.0.0.1")
+    company, key = trustme.CA(), subscribe(shop)
+    certificate = company.issue_cert("127.0.0.1").private_key_and_cert_chain_pem
+    with certificate.tempfile() as pem, serving(shop, ssl_certfile=pem) as plain:
+        url = plain.replace("http:", "https:")
+        with pytest.raises(httpx.ConnectError, match="CERTIFICATE_VERIFY_FAILED"):
+            activation.activate(key, A, url)
+        # The store of the system, which no variable names. httpx would heed SSL_CERT_FILE.
+        store = ssl.get_default_verify_paths()._replace(cafile="the system's")
+        monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: store)
+        authority = company.cert_pem.bytes().decode()
+        monkeypatch.setattr(
+            ssl.SSLContext,
+            "set_default_verify_paths",
+            lambda context: context.load_verify_locations(cadata=authority),
+        )
+        assert A in activation.activate(key, A, url)
