@@ -97,6 +97,11 @@ class Shop:
         except LocalLicenseRefused:
             return None
 
+    def read_last_day(self) -> date | None:
+        """Return the last day of that license, or ``date.max``; None if there is no license."""
+        found = self.find_license()
+        return found and (found.last_day or date.max)
+
     def activate(self, key: str) -> tuple[LicenseFile, LicenseFile]:
         """Install the license of a typed key, and keep the key; return as `install_for` does."""
         answer = self._fetch(key)
@@ -119,7 +124,7 @@ class Shop:
         """Return the key if the day's call is due, and count the call, so no other program does."""
         if not self._is_due(self.read_key(), has_trial=has_trial):
             return None
-        if self._has_permanent_license():
+        if self.read_last_day() == date.max:
             return None
         # A call that cannot be counted is left out: it would be made at every start.
         with suppress(ConfigError):
@@ -133,7 +138,7 @@ class Shop:
 
     def claim_attempt(self) -> KeptKey | None:
         """Return the key for a call that the daily limit does not apply to, and count the call."""
-        if (kept := self.read_key()) is None or self._has_permanent_license():
+        if (kept := self.read_key()) is None or self.read_last_day() == date.max:
             return None
         with suppress(ConfigError), changing_keys(self._file) as keys:
             if kept.key in keys:
@@ -198,9 +203,6 @@ class Shop:
         fitting = [kept for kept in keys.values() if self._feature in kept.features]
         fitting = fitting or [kept for kept in keys.values() if kept.product == self.product.name]
         return fitting[-1] if fitting else None
-
-    def _has_permanent_license(self) -> bool:
-        return (found := self.find_license()) is not None and found.last_day is None
 
     def _is_due(self, kept: KeptKey | None, *, has_trial: bool) -> bool:
         if kept is None:

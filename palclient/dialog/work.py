@@ -261,7 +261,7 @@ class Work:
             if self._renewal.holds_back_reminder(left_s, remind_s):
                 return False
             # The shop may have answered meanwhile.
-            if (found := self._shop.find_license()) and found.last_day != last_day:
+            if (self._shop.read_last_day() or last_day) > last_day:
                 return False
         return claim_reminder(product.name)
 
@@ -318,7 +318,7 @@ class Work:
             try_kept_key(shop)
         finally:
             self.is_asking_shop = False
-        return shop.find_license() is not None
+        return shop.read_last_day() is not None
 
     # -------------------------------------------------------------------------------- this computer
 

@@ -470,13 +470,13 @@ def test_a_call_that_the_clock_has_put_into_the_future_does_not_count(world):
 def test_programs_that_start_together_make_one_call_and_all_follow(world, monkeypatch):
     world.activate()
     world.pass_days(1)
-    together, check = threading.Barrier(3), shop_module.Shop._has_permanent_license
+    together, check = threading.Barrier(3), shop_module.Shop.read_last_day
 
     def check_together(shop):
         together.wait(LIMIT_S)  # each has found the call due
         return check(shop)
 
-    monkeypatch.setattr(shop_module.Shop, "_has_permanent_license", check_together)
+    monkeypatch.setattr(shop_module.Shop, "read_last_day", check_together)
     leases = [world.start()[1] for _ in range(3)]
     world.settle()
     world.pass_days(0.01)
