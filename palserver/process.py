@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from palclient.errors import ConfigError, PalError
 from palclient.licenses.file.server_lines import ServerLine
@@ -22,6 +22,7 @@ from palserver.serving.administration import Administration
 from palserver.serving.audit import recording
 from palserver.serving.node import Node
 from palserver.site import late_addresses, machine
+from palserver.site.etcd_choice import note_choice
 from palserver.site.license_lock import LicenseLock
 from palserver.site.loaded_files import Files, read_files, with_defaults
 from palserver.site.settings import Settings
@@ -32,6 +33,9 @@ from palserver.state.state_folder import claim_folder
 from palserver.store.sqlite import SqliteStore
 from palserver.triad.growth import shrink
 from palserver.web.listener import WebServer, raise_descriptor_limit
+
+if TYPE_CHECKING:
+    from palserver.triad.own_member import OwnMember
 
 log = logging.getLogger("palserver")
 
@@ -100,14 +104,18 @@ class Server:
                     return
             sockets = list(map(stack.enter_context, machine.listen(files.server, settings.listen)))
             member_alerts: list[Alert] = []
+            member = None
             if settings.with_etcd:
                 from palserver.triad.own_member import OwnMember
 
-                await stack.enter_async_context(OwnMember(settings, files, member_alerts).running())
+                member = OwnMember(settings, files, member_alerts)
+                await stack.enter_async_context(member.running())
+            if settings.uses_etcd:
+                note_choice(settings)
             # Unwound after the store, so that a handover waits for no client.
             last = await stack.enter_async_context(AsyncExitStack())
             port = sockets[0].getsockname()[1]
-            node, admin = _open_node(settings, files, debug_log, lock, port)
+            node, admin = _open_node(settings, files, debug_log, lock, port, member=member)
             addresses = [each.getsockname()[0] for each in sockets]
             node.notices["listen"] = machine.listen_alerts(files.server, settings.listen, addresses)
             node.notices["member"] = member_alerts
@@ -135,6 +143,7 @@ class Server:
                 upkeep = (node.events.keep(), admin.follow_others(), admin.watch_files())
                 tasks = [group.create_task(chore) for chore in (*chores, *upkeep)]
                 tasks.append(group.create_task(node.share_condition()))
+                tasks.append(group.create_task(admin.follow_keys()))
                 tasks.append(group.create_task(_listen_on_late_addresses(node, web, sockets)))
                 _announce(node, sockets)
                 self._on_ready()
@@ -164,15 +173,22 @@ async def _execute_locally(
 
 def read_site(settings: Settings, running: ServerLine | None = None) -> Files:
     """Return the files of a single server, or of one in a triad. Blocks. Raises ConfigError."""
-    if not settings.uses_etcd:
-        return read_files(settings, running)
-    from palserver.triad.configuration import read_triad_files
+    files = read_files(settings, running)
+    if not files.license.is_triad:
+        return files
+    from palserver.triad.configuration import with_etcd_files
 
-    return read_triad_files(settings, running)
+    return with_etcd_files(files)
 
 
 def _open_node(
-    settings: Settings, files: Files, debug_log: DebugLog, lock: LicenseLock, port: int
+    settings: Settings,
+    files: Files,
+    debug_log: DebugLog,
+    lock: LicenseLock,
+    port: int,
+    *,
+    member: OwnMember | None = None,
 ) -> tuple[Node, Administration]:
     if not files.license.is_triad:
         shrink(settings.state_dir)
@@ -183,7 +199,7 @@ def _open_node(
     from palserver.triad.node import TriadNode, open_store
 
     node = TriadNode(settings, files, open_store(settings, files), debug_log, port=port)
-    return node, TriadAdministration(node, lock)
+    return node, TriadAdministration(node, lock, member)
 
 
 async def _listen_on_late_addresses(

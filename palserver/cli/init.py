@@ -30,14 +30,14 @@ REQUEST_FILE = "request.json"
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add = parser.add_argument
-    meaning = f"for {KEY_FILE} and {settings_file.NAME}, which are kept, and {REQUEST_FILE}"
+    meaning = f"for {KEY_FILE} and {settings_file.NAME}, which are kept, and the request"
     add("folder", metavar="DIR", type=path, help=meaning)
     add("--name", metavar="HOST", help="by which clients reach it (default: this machine's name)")
     add("--port", type=int, default=DEFAULT_PORTS[0], help="of the server (default %(default)s)")
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Write the three files, and say what comes next."""
+    """Write the files, and say what comes next."""
     folder, hostid = arguments.folder, _find_hostid()
     name = socket.gethostname() if arguments.name is None else arguments.name
     try:
@@ -47,7 +47,7 @@ def execute(arguments: argparse.Namespace) -> None:
     try:
         _make_folder(folder)
         server = Server(name=name, hostid=hostid, port=arguments.port, key=_keep_key(folder))
-        (folder / REQUEST_FILE).write_bytes(server.as_request())
+        named = _write_request(folder, server)
         flags = _keep_settings(folder / settings_file.NAME, _find_listen(name))
     except OSError as error:
         raise ConfigError(
@@ -57,6 +57,7 @@ def execute(arguments: argparse.Namespace) -> None:
     address = f"{server.port}@{hide_secrets(name)}"
     print(f"Wrote {folder / REQUEST_FILE} for {address} with the host ID {hostid}.")
     print(f"Send it to the publisher, and save the license that you get in {folder}.")
+    print(f"For a triad, send its copy {hide_secrets(named.name)} with those of the other two.")
     print(f"Then start the server, as an administrator:\n\n    {_next_command(flags)}")
 
 
@@ -78,6 +79,14 @@ def _make_folder(folder: Path) -> None:
     if not folder.is_dir():
         folder.mkdir(parents=True)
         folder.chmod(0o755)  # whatever the umask, the account of a service must enter it
+
+
+def _write_request(folder: Path, server: Server) -> Path:
+    """Write the request twice, and return the copy that is called after the host."""
+    named = folder / f"request-{server.name.replace(':', '_')}.json"
+    for each in folder / REQUEST_FILE, named:
+        each.write_bytes(server.as_request())
+    return named
 
 
 def _keep_key(folder: Path) -> str:

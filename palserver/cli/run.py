@@ -101,7 +101,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _add_etcd_arguments(parser: argparse.ArgumentParser) -> None:
     group = parser.add_argument_group("with three SERVER lines")
     add = group.add_mutually_exclusive_group().add_argument
-    add("--with-etcd", action="store_true", help="also run this machine's member of etcd")
+    add(
+        "--with-etcd",
+        action="store_true",
+        help="also run this machine's member of etcd (the default without --etcd)",
+    )
     add("--etcd", metavar="URL,...", help="the members of an etcd that you run yourself")
     add = group.add_argument
     add(
@@ -114,7 +118,7 @@ def _add_etcd_arguments(parser: argparse.ArgumentParser) -> None:
     for flag, meaning in {
         "--etcd-program": "for --with-etcd (default: etcd beside palserver, or on the PATH)",
         "--etcd-ca": "the authority of etcd's certificates (default: etcd-ca.pem beside the"
-        " license, or else those of the system)",
+        " license; or else the keys of the SERVER lines, and with --etcd those of the system)",
         "--etcd-cert": "the client certificate (default: HOST-etcd.pem beside etcd-ca.pem)",
         "--etcd-key": "its private key, if that is in another file",
         "--etcd-login": "a file with NAME:PASSWORD, if etcd has users",
@@ -210,8 +214,10 @@ def _load(
         given = _outrank(given, further)
     in_file = _read_file(given)
     values = _outrank(in_file, given)
-    if "config" in given and "etcd_program" in given and not values.get("with_etcd"):
+    if "config" in given and "etcd_program" in given and values.get("etcd"):
         del values["etcd_program"]  # `service` has added the flag, and the file has changed since
+    if values.get("etcd"):
+        values.setdefault("with_etcd", False)
     if "license" not in values:
         if "config" in given:
             advice = "For the licenses in the folder of this file, add the line: license = ."

@@ -113,6 +113,7 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
     path = systemd.install(name, unit, lambda: _prepare_account(name, user, files, installed))
     print(f"Installed {path}.")
     print(f"`systemctl status {name}` shows whether it serves.")
+    print(*service_settings.describe_needs(files), sep="\n")
     service_settings.warn_of_files(files)
     if files.key_path and find_unreadable(user, [files.key_path]):
         service_settings.warn(
@@ -124,6 +125,8 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
 def _prepare_account(name: str, user: str, files: Files, installed: Installed | None) -> None:
     """Give the account its files. Raises PalError if the service could not start with it."""
     needed = [*map(Path, (*files.license_paths, *files.paths)), *files.settings.paths()]
+    if not files.license.is_triad:  # it starts without the etcd that the installer has found
+        needed = [each for each in needed if each != files.settings.etcd_program]
     key = [files.key_path] if files.key_path else []
     folders = {Path(each).parent for each in files.license_paths}
     if create_missing(user):
@@ -133,8 +136,9 @@ def _prepare_account(name: str, user: str, files: Files, installed: Installed | 
         print(f"{path} now belongs to {user}.")
     if systemd.has_added_rights(name):
         return
-    # A server starts without the key, but one that signs its answers today must go on signing.
-    if installed and not find_unreadable(installed.user, key):
+    # A server starts without the key, unless that opens etcd. But one that signs its answers today
+    # must go on signing.
+    if files.etcd_keys or (installed and not find_unreadable(installed.user, key)):
         needed += key
     if closed := find_unreadable(user, [Path(sys.executable), *needed]):
         raise PalError(

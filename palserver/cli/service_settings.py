@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,8 +14,11 @@ from palclient.secrecy import hide_secrets
 from palserver import clock
 from palserver.cli import run
 from palserver.install.program import Installed, find_etcd
+from palserver.install.systemd import SERVICE_PATH
+from palserver.model.addresses import DEFAULT_PORTS
 from palserver.site import machine
 from palserver.site.access_keys import read_access_keys
+from palserver.site.license_sources import read_servers
 from palserver.site.loaded_files import Files, with_defaults
 from palserver.site.settings import Settings, show_value
 from palserver.site.wording import fitting_errors, name_keys
@@ -85,10 +88,45 @@ def new_settings(
     if "state_dir" not in named:
         kept = old.state_dir if old and arguments.config else state_dir
         added["state_dir"] = kept or run.settings_of(arguments).state_dir
-    if named.get("with_etcd") and (arguments.etcd_program or "etcd_program" not in named):
+    if not named.get("etcd") and (arguments.etcd_program or "etcd_program" not in named):
         with suppress(ConfigError):  # the unit may be for another machine
-            added["etcd_program"] = find_etcd(arguments.etcd_program)
+            program = find_etcd(arguments.etcd_program)
+            if (
+                arguments.etcd_program
+                or named.get("with_etcd")
+                or _is_needed(program, named.get("license", ()))
+            ):
+                added["etcd_program"] = program
     return run.settings_of(argparse.Namespace(**vars(arguments) | added))
+
+
+def _is_needed(program: Path, licenses: Sequence[Path]) -> bool:
+    """Whether the service must be told where etcd is: a triad, or one server that may grow."""
+    with suppress(ConfigError):
+        if licenses and read_servers(licenses).is_triad:
+            return True
+    with suppress(ConfigError):
+        return find_etcd(None, SERVICE_PATH) != program
+    return True
+
+
+def describe_needs(files: Files) -> Iterator[str]:
+    """Say which ports to open for the new service, and for whom it waits."""
+    settings = files.settings
+    _, port = machine.find_place(files.server, settings.listen)
+    ports = f"port {port}" if port else f"ports {DEFAULT_PORTS[0]} to {DEFAULT_PORTS[-1]}"
+    others = [each.host for each in files.license.servers if each != files.server]
+    if not others:
+        yield f"Open TCP {ports} for the clients."
+        return
+    both = " and ".join(others)
+    yield f"Open TCP {ports} for the clients, and for {both}."
+    if settings.with_etcd:
+        from palserver.triad.configuration import find_members
+
+        own, _ = find_members(settings, files)
+        yield f"Open TCP ports {own.port} and {own.port + 1} for {both} only."
+    yield f"This server waits for {' or '.join(others)}: two of the three must run."
 
 
 def warn_of_losses(old: Settings | None, new: Settings) -> None:
@@ -97,6 +135,8 @@ def warn_of_losses(old: Settings | None, new: Settings) -> None:
         return
     gone, kept = [], new.values()
     for name, value in old.values().items():
+        if name == "with_etcd" and new.with_etcd is None and not new.etcd:
+            continue  # three SERVER lines mean it
         had = value if isinstance(value, tuple) else (value,)
         has = kept[name] if isinstance(kept[name], tuple) else (kept[name],)
         # Another value of a flag is meant, but another state folder lacks the seats.

@@ -145,6 +145,7 @@ def _install(name: str, arguments: argparse.Namespace, state_dir: Path) -> None:
     print(f"The service {name} runs as {account}, and starts at each boot. State folder: {folder}")
     if default_state_dir() != folder:
         print("Give the other commands of palserver that folder with --state-dir.")
+    print(*service_settings.describe_needs(files), sep="\n")
     service_settings.warn_of_files(files)
 
 

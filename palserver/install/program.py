@@ -39,20 +39,20 @@ def split_windows_command(command: str) -> list[str]:
     return [re.sub(r'(\\*)"', unquote, word) for word in words]
 
 
-def find_etcd(named: Path | None) -> Path:
-    """Return the program etcd: that of the flag, beside this one, or on the PATH.
+def find_etcd(named: Path | None, search: str | None = None) -> Path:
+    """Return the program etcd: that of the flag, beside this one, or on the PATH or ``search``.
 
     Raises:
         ConfigError: There is none.
     """
     folder = Path(sys.executable).parent
     names = [named] if named else [folder / "etcd", folder / "etcd.exe", "etcd"]
-    for found in filter(None, map(shutil.which, map(str, names))):
+    for found in filter(None, (shutil.which(str(name), path=search) for name in names)):
         return Path(found).absolute()
     if named:
         raise ConfigError(f"--etcd-program: {named} is not a program.", advice="Correct the path.")
     raise ConfigError(
-        f"--with-etcd needs the program etcd, which is neither in {folder} nor on the PATH.",
+        f"Three servers need the program etcd, which is neither in {folder} nor on the PATH.",
         advice="Copy it there from a release of etcd 3.5 or later, and make it executable. Or name"
-        " it: --etcd-program FILE",
+        " it with --etcd-program FILE, or an etcd of your own with --etcd URL,URL,URL.",
     )

@@ -18,6 +18,9 @@ from palserver.state.state_folder import SERVICE_FOLDER
 
 UNITS = Path("/etc/systemd/system")
 USUAL_LICENSE = Path("/etc/palserver/license.dat")
+SERVICE_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
+"""The PATH that systemd gives a service."""
+
 SYSTEMCTL_S = 120
 NOTIFY_S = 5.0
 

@@ -19,7 +19,7 @@ from palserver.serving.master import UNSTORED, Pending
 from palserver.serving.node import Node
 from palserver.serving.reread_warnings import RereadWarnings
 from palserver.site.access_keys import key_alerts
-from palserver.site.changes import FORCE, compare, count_held
+from palserver.site.changes import FORCE, Comparison, Served, compare, count_held
 from palserver.site.license_lock import LicenseLock
 from palserver.site.loaded_files import Files, read_files
 from palserver.site.machine import check_next_place
@@ -76,6 +76,20 @@ class Administration:
     async def follow_others(self) -> None:
         """Keep the other servers up to date, until cancelled. A single server has none."""
 
+    async def follow_keys(self) -> None:
+        """Let etcd trust the server keys of each new license, until cancelled. Only in a triad."""
+
+    async def _compare_keys(self, files: Files) -> Comparison:  # noqa: ARG002
+        """Say what the server keys of new files change for etcd. A single server has no etcd."""
+        return Comparison([], [])
+
+    async def _compare(self, plan: Plan, found: Served) -> Comparison:
+        """Say what a reread by this plan, which has ``found`` these files, would do."""
+        keys = await self._compare_keys(plan.reread)
+        held = count_held(self._node.held())
+        changes, harms = compare(self.disk.served, found, held, clock.wall_s())
+        return Comparison([*changes, *keys.changes, *_list_settings(plan)], [*harms, *keys.harms])
+
     async def _keep_password(self, password: Password) -> Mapping[str, object]:
         folder = self._node.settings.state_dir
         async with self._setting_password:
@@ -96,9 +110,7 @@ class Administration:
             node.debug_log.reopen()
             try:
                 files = await self.disk.read()
-                held = count_held(node.held())
-                changes, harms = compare(self.disk.served, self.disk.found, held, clock.wall_s())
-                changes += _list_settings(self.disk.plan)
+                changes, harms = await self._compare(self.disk.plan, self.disk.found)
                 denied = await self._reread_warnings.find_denied(files)
                 if preview:
                     late = self._reread_warnings.for_result(denied, self.disk.found.signers)
@@ -134,11 +146,9 @@ class Administration:
 
         The result is that of a preview. Raises PalError for files that cannot be used.
         """
-        node = self._node
         wall_s = clock.wall_s()
         plan, found, notes = await self.disk.try_flags(flags, read)
-        changes, harms = compare(self.disk.served, found, count_held(node.held()), wall_s)
-        changes += _list_settings(plan)
+        changes, harms = await self._compare(plan, found)
         files = plan.restart
         settings = plan.restart.settings
         notes += await self._foresee(plan)

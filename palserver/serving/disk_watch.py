@@ -72,6 +72,8 @@ class DiskWatch:
         """Note that the files of the last `read` are in force."""
         self._served = (files, self.found)
         self._coming_lines = files.coming_lines
+        # The member learns the hosts of new keys without a restart of the server.
+        self._etcd_member = {**files.etcd_member, **self._etcd_member}
         self._memory.note(files, forgets=is_forced)
         note_served(self._node.settings.state_dir, files.license_paths)
         self._lost = list(self._memory.alerts(files))
@@ -194,7 +196,7 @@ class DiskWatch:
                 " the server and move the folder before the next start. For a service, then repeat"
                 " `palserver service --install`."
             )
-        if plan.reread.etcd_member != self._etcd_member:
+        if any(self._etcd_member.get(k, v) != v for k, v in plan.reread.etcd_member.items()):
             texts.append(
                 "This server's member of etcd gets the new hosts or HEARTBEAT_INTERVAL of the"
                 " SERVER lines at a restart. When all three servers run, restart one at a time."
@@ -227,10 +229,21 @@ def _unfit(cause: str) -> Alert:
 
 
 def _check_place(old: Files, new: Files) -> None:
-    """Raise ConfigError for a change of the SERVER lines that a running server cannot follow."""
+    """Raise ConfigError for a change of the triad that a running server cannot follow."""
     has_moved = place_of(old.server) != place_of(new.server)
     if old.license.is_triad != new.license.is_triad or (has_moved and old.role != new.role):
         raise ConfigError(
             f"{new.license.path} changes the number of servers, or the line of this one.",
             advice="Restart the server for that.",
+        )
+    if old.etcd_keys and not new.etcd_keys:
+        raise ConfigError(
+            "There are certificate files for etcd now, but this server runs without them.",
+            advice="To use them, give each server its files, and restart all three.",
+        )
+    if new.etcd_keys and not old.etcd_keys:
+        raise ConfigError(
+            "The certificate files for etcd, with which this server runs, are missing.",
+            advice="Put them back. To do without them, remove them on all three servers, and"
+            " restart all three.",
         )

@@ -46,6 +46,7 @@ from palserver.model.timing import NEVER
 from palserver.site.access_keys import read_access_keys
 from palserver.site.client_text import write_client_text
 from palserver.site.coming_lines import ComingLines, find_coming_lines
+from palserver.site.etcd_choice import choose_etcd
 from palserver.site.license_memory import find_served
 from palserver.site.license_sources import Sources, read_sources, utc_day
 from palserver.site.machine import host_of, own_hostids, own_line, widen
@@ -86,6 +87,7 @@ class Files:
         certificates: By use: ``TLS`` describes ``tls``, and in a triad ``etcd`` describes
             ``etcd_tls``.
         etcd_member: With ``--with-etcd``, what the member takes from the license at its start.
+        etcd_keys: The keys of the SERVER lines, if the certificates for etcd are derived from them.
         access_keys: The digest of each access key; none if the server serves everybody.
         remarks: What in the files has no effect, or may be a mistake.
         alerts: What needs the administrator for as long as these files are in force.
@@ -107,7 +109,8 @@ class Files:
     tls: ssl.SSLContext | None
     key_path: Path | None = None
     etcd_tls: RenewableContext | None = None
-    etcd_member: tuple[object, ...] = ()
+    etcd_member: Mapping[str, object] = field(default_factory=dict)
+    etcd_keys: tuple[str, ...] = ()
     certificates: Mapping[str, Certificate] = field(default_factory=dict)
     access_keys: frozenset[bytes] = field(default=frozenset(), repr=False)
     remarks: tuple[str, ...] = ()
@@ -244,7 +247,7 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
     hostids = own_hostids(read)
     if refused := license_check.objection(read, hostids):
         raise LicenseFileError(str(refused), advice=_REMEDIES.get(refused.code, ""))
-    _check_etcd(read, settings)
+    settings = choose_etcd(settings, read)
     role, server = own_line(read, hostids, settings.node, running)
     tls, certificates = _read_certificate(settings.tls_cert, settings.tls_key)
     named, usual = list_options(licenses)
@@ -286,11 +289,10 @@ def with_defaults(settings: Settings, files: Files) -> Settings:
     loses it. Only a server with such a key or with ``--with-etcd`` listens on all addresses if its
     name leads to the loopback address (`widen`): older set-ups may rely on being unreachable.
     """
-    is_widened = not settings.listen and (
-        settings.with_etcd or files.key_path != settings.server_key
-    )
+    with_etcd = files.settings.with_etcd
+    is_widened = not settings.listen and (with_etcd or files.key_path != settings.server_key)
     listen = widen(files.server) if is_widened else settings.listen
-    return replace(settings, server_key=files.key_path, listen=listen)
+    return replace(settings, server_key=files.key_path, listen=listen, with_etcd=with_etcd)
 
 
 def _find_key(licenses: Sequence[LicenseFile], server: ServerLine) -> Path | None:
@@ -361,21 +363,6 @@ def _check_flags(settings: Settings, sources: Sources) -> Iterator[str]:
         )
     for flag, path in settings.overridden:
         yield explain_overridden(flag, path.name)
-
-
-def _check_etcd(read: LicenseFile, settings: Settings) -> None:
-    if not settings.with_etcd and (settings.etcd_port or settings.etcd_program):
-        raise ConfigError("--etcd-port and --etcd-program need --with-etcd.", advice="Add it.")
-    if read.is_triad and not settings.uses_etcd:
-        raise ConfigError(
-            f"{read.path} has three SERVER lines, and three servers need etcd.",
-            advice="Start or restart each server with --with-etcd. Or run etcd yourself, as"
-            " `palserver etcd-config` prints it, and name it with --etcd URL,URL,URL.",
-        )
-    if settings.uses_etcd and not read.is_triad:
-        flag = "--with-etcd" if settings.with_etcd else "--etcd"
-        advice = f"Leave out {flag}, or ask the publisher for a license for three servers."
-        raise ConfigError(f"{read.path} has one SERVER line.", advice=advice)
 
 
 def _read_signer(

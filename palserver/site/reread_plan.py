@@ -47,7 +47,7 @@ def make_plan(running: Files, read: Read, flags: Sequence[str] = ()) -> Plan:
             _check_edit(now, wanted, restart)
     next_settings = with_defaults(wanted, restart)
     # The license of a triad cannot be read with the settings of a single server, nor the reverse.
-    if live.uses_etcd != wanted.uses_etcd or not differences(live, next_settings):
+    if live.uses_etcd != next_settings.uses_etcd or not differences(live, next_settings):
         reread = restart
     elif now.tls_cert and not wanted.tls_cert:
         # TLS goes on until the restart, but the settings no longer name its files, which may be

@@ -46,6 +46,7 @@ class Settings:
     Attributes:
         license: A file or a folder; ``more_licenses`` are those of a repeated ``--license``.
         overridden: Each flag whose file does not count, because the flag was repeated.
+        with_etcd: None until the license has decided it, if no setting does; see `choose_etcd`.
     """
 
     config: Path | None = None
@@ -67,7 +68,7 @@ class Settings:
     alias: tuple[str, ...] = ()
     warn_days: int | None = None
     node: str | None = None
-    with_etcd: bool = False
+    with_etcd: bool | None = None
     etcd_program: Path | None = None
     etcd_port: int | None = None
     etcd: str | None = None
@@ -111,7 +112,7 @@ class Settings:
         """Return the value of each flag, under the name of its member."""
         values = {each.name: getattr(self, each.name) for each in fields(self)}
         del values["more_licenses"], values["overridden"], values["origin"]
-        return values | {"license": self.licenses}
+        return values | {"license": self.licenses, "with_etcd": bool(self.with_etcd)}
 
     def paths(self) -> list[Path]:
         """Return what the flags name for reading."""

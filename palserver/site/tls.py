@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import (
     BestAvailableEncryption,
     Encoding,
@@ -138,27 +139,37 @@ def load_certificate(
     """
     chain = read_chain(path)
     private = read_private_key(str(key or path), _FORMS)
-    # `ssl` loads only files, and only PEM. So the key is copied to a temporary file, encrypted with
-    # a password that never leaves this process.
-    password = secrets.token_hex(32).encode()
-    locked = BestAvailableEncryption(password)
-    content = b"".join(each.public_bytes(Encoding.PEM) for each in chain)
-    content += private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, locked)
     try:
-        with tempfile.TemporaryDirectory() as folder:
-            (copy := Path(folder, "identity.pem")).write_bytes(content)
-            context.load_cert_chain(copy, password=password)
+        use_chain(context, chain, private, str(path))
     except ssl.SSLError as error:
         raise ConfigError(
             f"TLS cannot use {path} and {key or 'the private key in it'}: {error}.",
             advice="The key must be that of the first certificate in the file.",
         ) from error
+    return chain
+
+
+def use_chain(
+    context: ssl.SSLContext, chain: Sequence[x509.Certificate], key: PrivateKeyTypes, name: str
+) -> None:
+    """Give ``context`` a chain with its key. Blocks. Raises SSLError or ConfigError."""
+    # `ssl` loads only files, and only PEM. So the key is copied to a temporary file, encrypted with
+    # a password that never leaves this process.
+    password = secrets.token_hex(32).encode()
+    locked = BestAvailableEncryption(password)
+    content = b"".join(each.public_bytes(Encoding.PEM) for each in chain)
+    content += key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, locked)
+    try:
+        with tempfile.TemporaryDirectory() as folder:
+            (copy := Path(folder, "identity.pem")).write_bytes(content)
+            context.load_cert_chain(copy, password=password)
+    except ssl.SSLError:
+        raise
     except OSError as error:
         raise ConfigError(
-            f"To load {path}, a temporary file is needed: {explain(error)}.",
+            f"To load {name}, a temporary file is needed: {explain(error)}.",
             advice="Set TMPDIR to a folder that this account can write to.",
         ) from error
-    return chain
 
 
 def read_chain(path: Path) -> list[x509.Certificate]:

@@ -55,5 +55,7 @@ Where to change what:
     administration    administration (commands), relay (to the other servers), password,
                       histories (usage reports), history_copies (their copies in etcd)
     etcd's client     etcd (requests, retries), gateway (HTTP), background_loop
-    etcd's members    own_member (``--with-etcd``), member_config, membership, certificates
+    etcd's members    own_member (``--with-etcd``), member_config, membership
+    whom they trust   key_certificates (from the license's keys), key_changes (a new license),
+                      certificates (files, as the alternative), handshakes (why one is refused)
 """

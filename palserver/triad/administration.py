@@ -15,10 +15,14 @@ from palserver.events.file import first_event_us
 from palserver.history.file import RETENTION
 from palserver.history.tally import local_day
 from palserver.serving.administration import Administration
+from palserver.site.changes import Comparison
 from palserver.site.license_lock import LicenseLock
+from palserver.site.loaded_files import Files
 from palserver.state.admin_channel import result_of
 from palserver.triad.configuration import read_triad_files
+from palserver.triad.key_changes import compare_keys, follow_keys, wait_for_restart
 from palserver.triad.node import TriadNode
+from palserver.triad.own_member import OwnMember
 from palserver.triad.password import spread_password
 from palserver.triad.relay import POLL_S, Relay
 
@@ -32,8 +36,10 @@ class TriadAdministration(Administration):
 
     _node: TriadNode
 
-    def __init__(self, node: TriadNode, lock: LicenseLock) -> None:
+    def __init__(self, node: TriadNode, lock: LicenseLock, member: OwnMember | None) -> None:
         super().__init__(node, lock, read_triad_files)
+        self._member = member
+        self._rereads = 0
         self._relay = Relay(node.store, self._execute_for_peer)
         node.store.on_read = self._relay.answer_new
 
@@ -46,10 +52,10 @@ class TriadAdministration(Administration):
                 advice = "`palclient status` shows whether the seat is free. If not, repeat this."
                 raise PalError("The master has not answered.", advice=advice)
             return result_of(outcomes[master])
-        own: dict[str, Any] = dict(await super().execute(command, arguments))
         # An earlier release would take a preview for a reread.
         if command == "reread" and not arguments.get("preview"):
-            return await self._reread_others(own, force=bool(arguments.get("force")))
+            return await self._reread_all(arguments)
+        own: dict[str, Any] = dict(await super().execute(command, arguments))
         if command == "history":
             return await self._add_histories(own, arguments)
         if command == "events":
@@ -63,6 +69,16 @@ class TriadAdministration(Administration):
     async def follow_others(self) -> None:
         """See `Administration`."""
         await spread_password(self._node, self._relay)
+
+    async def follow_keys(self) -> None:
+        """See `Administration`."""
+        if self._member and self._node.files.etcd_keys:
+            await follow_keys(
+                self._node, self._member, lambda: self._rereads > 0 or self._relay.is_answering
+            )
+
+    async def _compare_keys(self, files: Files) -> Comparison:
+        return await compare_keys(self._node, files)
 
     async def _add_events(
         self, own: dict[str, Any], arguments: Mapping[str, Any]
@@ -142,14 +158,22 @@ class TriadAdministration(Administration):
                 )
         return own
 
-    async def _reread_others(self, own: dict[str, Any], *, force: bool) -> Mapping[str, object]:
-        """Let the other servers reread too, and return ``own`` with the warnings that are left.
+    async def _reread_all(self, arguments: Mapping[str, Any]) -> Mapping[str, object]:
+        """Let all servers reread, and return this one's result with the warnings that are left.
 
         Raises PalError if a server refuses its files, or has run before and does not answer.
         """
         node = self._node
-        stale = {alert.text for alert in node.alerts()}
-        outcomes = await self._ask_others("reread", {"force": force})
+        self._rereads += 1
+        try:
+            own: dict[str, Any] = dict(await super().execute("reread", arguments))
+            stale = {alert.text for alert in node.alerts()}
+            # One that has never run, such as the successor of a dead machine, has no old files.
+            store = node.store
+            new = node.names.keys() - store.roster.joined if store.view().quorum else ()
+            outcomes = await self._ask_others("reread", {"force": bool(arguments.get("force"))})
+        finally:
+            self._rereads -= 1
         if refusals := [f"{name}: {o['error']}" for name, o in outcomes.items() if "error" in o]:
             advice = (
                 "That server keeps its old files. Correct them, and repeat this command; if a loss"
@@ -163,15 +187,14 @@ class TriadAdministration(Administration):
             async with asyncio.timeout(SETTLE_S):
                 while digests != {each.digests for each in node.store.roster.peers}:  # noqa: ASYNC110
                     await asyncio.sleep(POLL_S)
+        if self._member:
+            await wait_for_restart(node, self._member)
         warnings = [text for text in own["warnings"] if text not in stale]
         warnings += [alert.text for alert in node.alerts()]
         for name, outcome in outcomes.items():
             if waiting := outcome.get("result", {}).get("after_restart"):
                 keys = ", ".join(waiting)
                 warnings.append(f"On {name}, these settings wait for a restart: {keys}.")
-        # One that has never run, such as the successor of a dead machine, has no old files.
-        store = node.store
-        new = node.names.keys() - store.roster.joined if store.view().quorum else ()
         silent = [name for name, outcome in outcomes.items() if not outcome]
         if behind := [name for name in silent if name not in map(node.names.get, new)]:
             failures = [f"{name} does not answer, and has not reread." for name in behind]

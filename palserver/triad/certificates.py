@@ -13,6 +13,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from palclient.platforms.files import make_private_directory, open_private
@@ -31,7 +32,7 @@ def write_missing(folder: Path, members: Sequence[Member]) -> Iterator[Path]:
     make_private_directory(folder)
     if not (folder / CA_FILE).exists():
         key = ec.generate_private_key(ec.SECP256R1())
-        yield _write(folder / CA_KEY, _private(key))
+        yield _write(folder / CA_KEY, private_pem(key))
         yield _write(folder / CA_FILE, _authority(key))
     issuer = x509.load_pem_x509_certificate((folder / CA_FILE).read_bytes())
     signer = serialization.load_pem_private_key((folder / CA_KEY).read_bytes(), None)
@@ -44,26 +45,40 @@ def write_missing(folder: Path, members: Sequence[Member]) -> Iterator[Path]:
 
 
 def _authority(key: Key) -> bytes:
-    name = _name("palserver etcd authority")
-    # It signs only certificates and revocation lists.
-    usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
-    builder = _builder(name, key, name).add_extension(usage, critical=True)
-    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-    return builder.sign(key, hashes.SHA256()).public_bytes(PEM)
+    name = name_of("palserver etcd authority")
+    return for_authority(_builder(name, key, name)).sign(key, hashes.SHA256()).public_bytes(PEM)
 
 
 def _issue(host: str, issuer: x509.Name, signer: Key) -> bytes:
     key = ec.generate_private_key(ec.SECP256R1())
+    builder = _builder(name_of("palserver etcd member"), key, issuer)
+    builder = for_member(builder, host, signer.public_key())
+    return builder.sign(signer, hashes.SHA256()).public_bytes(PEM) + private_pem(key)
+
+
+def for_authority(builder: x509.CertificateBuilder) -> x509.CertificateBuilder:
+    """Add the extensions of an authority that signs the certificates of members."""
+    # It signs only certificates and revocation lists.
+    usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
+    builder = builder.add_extension(usage, critical=True)
+    return builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+
+
+def for_member(
+    builder: x509.CertificateBuilder,
+    host: str,
+    issuer: ec.EllipticCurvePublicKey | Ed25519PublicKey,
+) -> x509.CertificateBuilder:
+    """Add the extensions of the member on ``host``, which is both a server and a client."""
     # A member compares the source address of a peer with its certificate.
     hosts = dict.fromkeys([host, "127.0.0.1"] if is_loopback(host) else [host])
-    builder = _builder(_name("palserver etcd member"), key, issuer)
     for extension in (
         x509.SubjectAlternativeName(map(_alternative_name, hosts)),
         x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]),
-        x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()),
+        x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer),
     ):
         builder = builder.add_extension(extension, critical=False)
-    return builder.sign(signer, hashes.SHA256()).public_bytes(PEM) + _private(key)
+    return builder
 
 
 def _builder(subject: x509.Name, key: Key, issuer: x509.Name) -> x509.CertificateBuilder:
@@ -74,7 +89,8 @@ def _builder(subject: x509.Name, key: Key, issuer: x509.Name) -> x509.Certificat
     return builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
 
 
-def _name(text: str) -> x509.Name:
+def name_of(text: str) -> x509.Name:
+    """Return the subject of a certificate."""
     # No common name: with users enabled, etcd's gateway refuses a certificate that has one.
     return x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, text)])
 
@@ -86,7 +102,8 @@ def _alternative_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host.rstrip("."))
 
 
-def _private(key: Key) -> bytes:
+def private_pem(key: Key | Ed25519PrivateKey) -> bytes:
+    """Return a key as etcd reads it."""
     return key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 
 

@@ -23,15 +23,17 @@ from palserver.model import timing
 from palserver.model.addresses import is_loopback
 from palserver.site.loaded_files import Files, read_files
 from palserver.site.machine import host_of
-from palserver.site.settings import DEFAULT_TTL_S, Settings
+from palserver.site.settings import DEFAULT_TTL_S, KEY_FILE, Settings
 from palserver.site.tls import (
     RenewableContext,
     describe_chain,
     load_certificate,
     read_chain,
     trust_the_system,
+    use_chain,
 )
 from palserver.triad.etcd import Etcd
+from palserver.triad.key_certificates import Credentials, derive
 from palserver.triad.member_config import (
     CA_FILE,
     DEFAULT_PORT,
@@ -110,22 +112,73 @@ def presence_of(files: Files, name: str = "", digests: str = "") -> Presence:
 def read_triad_files(settings: Settings, running: ServerLine | None = None) -> Files:
     """Return what `read_files` does, and the certificates for etcd. Blocks. Raises ConfigError."""
     files = read_files(settings, running)
-    if not settings.uses_etcd:
-        return files
+    return with_etcd_files(files) if files.license.is_triad else files
+
+
+def with_etcd_files(files: Files) -> Files:
+    """Add to the files of a triad what it needs for etcd. Blocks. Raises ConfigError."""
+    settings = files.settings
     if settings.etcd_login:
         _read_login(settings.etcd_login)
     if settings.with_etcd:
         find_etcd(settings.etcd_program)
-        member = {*_read_urls(settings, files)}, election_ms(lease_s(files.license))
-        files = replace(files, etcd_member=member)
+        files = replace(files, etcd_keys=_find_keys(settings, files))
+        own, members = find_members(settings, files)
+        # A machine is known by its key. Without keys, each change of a host needs a restart.
+        hosts = {e.key: {m.url() for m in members if m.key == e.key} for e in members}
+        files = replace(
+            files, etcd_member={**hosts, "election_ms": election_ms(lease_s(files.license))}
+        )
+        if credentials := derive_credentials(files, own):
+            return replace(
+                files,
+                etcd_tls=_renewable(_tls_of(credentials)),
+                paths=(*files.paths, *map(str, _usual_files(settings, files))),
+            )
     if all(map(_is_plain, _read_urls(settings, files))):
         return files
     ca, cert, key = _certificates(settings, files)
-    context = RenewableContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.current = read_tls(ca, cert, key)
-    own = {"etcd": describe_chain(read_chain(cert))} if cert else {}
+    context = _renewable(read_tls(ca, cert, key))
+    chains = {"etcd": describe_chain(read_chain(cert))} if cert else {}
     paths = (*files.paths, *(str(each) for each in (ca, cert) if each))
-    return replace(files, etcd_tls=context, certificates={**files.certificates, **own}, paths=paths)
+    return replace(
+        files, etcd_tls=context, certificates={**files.certificates, **chains}, paths=paths
+    )
+
+
+def _renewable(current: ssl.SSLContext) -> RenewableContext:
+    context = RenewableContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.current = current
+    return context
+
+
+def _find_keys(settings: Settings, files: Files) -> tuple[str, ...]:
+    """Return the keys of the SERVER lines, unless one lacks its key or certificate files exist."""
+    is_named = settings.etcd_ca or settings.etcd_cert or settings.etcd_key
+    keys = tuple(each.key or "" for each in files.license.servers)
+    if is_named or any(map(os.path.lexists, _usual_files(settings, files))) or not all(keys):
+        return ()
+    if files.signer is None:
+        raise ConfigError(
+            f"etcd needs this server's key, but no {KEY_FILE} beside the license has the KEY of its"
+            " SERVER line, or it cannot be read.",
+            advice="Put it there, or name it with --server-key FILE. If the other servers have"
+            f" {CA_FILE}, this one needs its files of `palserver etcd-certificates` instead.",
+        )
+    return keys
+
+
+def derive_credentials(files: Files, own: Member) -> Credentials | None:
+    """Return what the ``own`` member shows and trusts; None if it has certificate files."""
+    if files.signer and files.etcd_keys:
+        return derive(files.signer.key, own.host, files.etcd_keys)
+    return None
+
+
+def _tls_of(credentials: Credentials) -> ssl.SSLContext:
+    context = ssl.create_default_context(cadata=credentials.anchors.decode("ascii"))
+    use_chain(context, credentials.chain, credentials.key, "the certificate for etcd")
+    return context
 
 
 def _is_plain(url: str) -> bool:
@@ -136,22 +189,30 @@ def find_members(settings: Settings, files: Files) -> tuple[Member, list[Member]
     """Return the etcd member of this machine, and all three. Raises ConfigError."""
     lines = files.license.servers
     members = members_of([each.host for each in lines], settings.etcd_port or DEFAULT_PORT)
+    if files.etcd_keys:
+        members = [replace(e, key=key) for e, key in zip(members, files.etcd_keys, strict=True)]
     return members[lines.index(files.server)], members
+
+
+def _usual_files(settings: Settings, files: Files) -> tuple[Path, Path]:
+    """Return where the authority and this machine's certificate are looked for."""
+    folder = find_certificates(files.license)
+    return folder / CA_FILE, folder / find_members(settings, files)[0].certificate_file
 
 
 def member_certificates(settings: Settings, files: Files) -> tuple[Path, Path, Path]:
     """Return the authority, certificate and key for ``--with-etcd``. Raises ConfigError."""
-    own = find_members(settings, files)[0]
-    folder = find_certificates(files.license)
-    ca = settings.etcd_ca or folder / CA_FILE
-    cert = settings.etcd_cert or folder / own.certificate_file
+    usual_ca, usual_cert = _usual_files(settings, files)
+    ca = settings.etcd_ca or usual_ca
+    cert = settings.etcd_cert or usual_cert
     for path in (ca, cert):
         if not os.path.exists(path):  # noqa: PTH110 - Path raises in a closed folder
             raise ConfigError(
-                f"--with-etcd needs {path}, which is missing.",
+                f"This server's member of etcd needs {path}, which is missing.",
                 path=str(path),
                 advice="Run `palserver etcd-certificates` once for all three machines, and put its"
-                " *.pem files beside the license on each.",
+                " *.pem files beside the license on each. Only a license with a KEY on each SERVER"
+                " line needs none of them.",
             )
     return ca, cert, settings.etcd_key or cert
 

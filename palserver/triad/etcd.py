@@ -97,6 +97,12 @@ class Etcd:
             login.cancel()
         await self.gateway.close()
 
+    def use(self, urls: Sequence[str]) -> None:
+        """Send further requests to these members."""
+        self.urls = tuple(urls)
+        if self.url not in self.urls:
+            self.url = self.urls[0]
+
     def below(self, prefix: str) -> Etcd:
         """Return a client for other keys, which shares the connections of this one."""
         other = copy.copy(self)
@@ -237,7 +243,8 @@ class Etcd:
                 for task in [each for each in asked if each in done]:
                     (url, asked_at), answer = asked.pop(task), task.result()
                     if not isinstance(answer, EtcdError):
-                        self.url = url
+                        if url in self.urls:  # `use` may have dropped it meanwhile
+                            self.url = url
                         self._last_took_s = loop.time() - asked_at
                         return answer
                     if _is_final(answer):

@@ -81,6 +81,7 @@ class Health:
 
     async def _note_versions(self) -> None:
         """Note the versions. A member that is down keeps its last one, which may be the cause."""
+        self._versions = {url: v for url, v in self._versions.items() if url in self._statuses}
         for url, status in self._statuses.items():
             if isinstance(status, dict):
                 said = status.get("version")
@@ -109,8 +110,9 @@ class Health:
         if now < self._check_at and not any(self.problems()):
             return
         self._check_at = now + CHECK_S
-        asked = [etcd.ask(url, "maintenance/status", {}, etcd.timeout_s) for url in etcd.urls]
-        self._statuses = dict(zip(etcd.urls, await asyncio.gather(*asked), strict=True))
+        urls = etcd.urls
+        asked = [etcd.ask(url, "maintenance/status", {}, etcd.timeout_s) for url in urls]
+        self._statuses = dict(zip(urls, await asyncio.gather(*asked), strict=True))
         await self._note_versions()
         alarms = [each.get("errors") for each in self._statuses.values() if isinstance(each, dict)]
         if self.is_full or "NOSPACE" in str(alarms):

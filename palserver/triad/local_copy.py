@@ -9,10 +9,11 @@ from pathlib import Path
 
 from palclient.platforms.files import create_private_database
 from palserver import clock
+from palserver.site.etcd_choice import SEATS_FILE
 from palserver.triad.lineage import LAST_WRITE, META, Lineage
 from palserver.triad.rows import Rows
 
-FILE = "triad.db"
+FILE = SEATS_FILE
 RETRY_S = 5.0
 UNSAVED_LIMIT = 500_000
 """With more unwritten rows than this in memory, the copy is given up until a restart."""

@@ -23,11 +23,15 @@ Configuration = Mapping[str, str | int | Mapping[str, str | bool]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One of the three etcd processes. It serves clients on ``port``, and peers on the next one."""
+    """One of the three etcd processes. It serves clients on ``port``, and peers on the next one.
+
+    ``key`` is that of its SERVER line, if the triad derives its certificates from these keys.
+    """
 
     name: str
     host: str
     port: int
+    key: str = ""
 
     @property
     def certificate_file(self) -> str:
@@ -54,6 +58,16 @@ def members_of(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[Member]:
         name = host.replace(":", "_") + (f"-{before + 1}" if before else "")
         members.append(Member(name=name, host=host, port=port + 2 * before))
     return members
+
+
+def follow_members(known: Sequence[Member], named: Sequence[Member]) -> list[Member]:
+    """Return the members that a new license has ``named``, for a server that goes on running.
+
+    A machine whose key stays keeps its ``known`` host: until its own restart, its certificate is
+    only for that name.
+    """
+    keys = [each.key for each in known]
+    return [known[keys.index(e.key)] if keys.count(e.key) == 1 else e for e in named]
 
 
 def listen_address(host: str) -> str:

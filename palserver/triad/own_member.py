@@ -3,6 +3,8 @@
 A member with data just starts. A member without data either *founds* the cluster together with the
 other two, or *joins* their running cluster in the place of a lost member. It asks the others which
 is the case. If they do not answer, it starts as a founder, and checks later that this was right.
+
+etcd reads the certificates that it trusts only at its start, so new server keys need a restart.
 """
 
 from __future__ import annotations
@@ -18,6 +20,8 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
 
 from palclient.errors import ConfigError, PalError, explain
 from palclient.platforms.files import make_private_directory, open_private
@@ -26,12 +30,20 @@ from palserver import clock
 from palserver.install.program import find_etcd
 from palserver.model.addresses import is_loopback
 from palserver.model.alerts import Alert, some_of
+from palserver.site.etcd_choice import MEMBER_FOLDER
 from palserver.site.loaded_files import Files
 from palserver.site.settings import Settings
 from palserver.triad import configuration, versions
 from palserver.triad.etcd import Etcd, EtcdError, Json
 from palserver.triad.gateway import end_task
-from palserver.triad.member_config import configuration_of, election_ms, listen_address
+from palserver.triad.handshakes import explain_distrust, shake_hands
+from palserver.triad.member_config import (
+    Member,
+    configuration_of,
+    election_ms,
+    follow_members,
+    listen_address,
+)
 from palserver.triad.membership import replace_lost_member
 
 ASK_S = 3.0
@@ -47,6 +59,9 @@ STOP_S = 3.0
 
 SETTLED_S = 10.0
 """A member that has run this long has started. It is also the longest pause between two starts."""
+
+HANDSHAKE_S = 5.0
+"""The pause between two tests of whether the other members trust this one."""
 
 LOG_LIMIT_BYTES = 10 << 20
 TAIL_BYTES = 1 << 16
@@ -84,6 +99,10 @@ class OwnMember:
 
     It keeps in the list ``alerts`` what is wrong with the process. Raises ConfigError if etcd
     cannot run here.
+
+    Attributes:
+        members: All three, with the keys that this one trusts, or will after a restart that is due.
+        trusted: The server keys with which the process was last started.
     """
 
     def __init__(self, settings: Settings, files: Files, alerts: list[Alert]) -> None:
@@ -91,13 +110,16 @@ class OwnMember:
         self._files = files
         self._alerts = alerts
         self._program = find_etcd(settings.etcd_program)
-        self._own, self._members = configuration.find_members(settings, files)
-        self._folder = settings.state_dir / "etcd"
+        self._faults: list[Alert] = []
+        self._distrust: list[Alert] = []
+        self._own, self.members = configuration.find_members(settings, files)
+        self._credentials = configuration.derive_credentials(files, self._own)
+        self.trusted = {*files.etcd_keys}
+        self._folder = settings.state_dir / MEMBER_FOLDER
         # Under another name the machine is a new member.
         self._data = self._folder / f"{self._own.name}-{self._own.port}"
         # This file exists from the member's start as a founder until it has been part of a quorum.
         self._founding_file = self._data.with_name(f"{self._data.name}.new")
-        self._others = [each.url() for each in self._members if each != self._own]
         self._log = settings.state_dir / "etcd.log"
         self._process: subprocess.Popen[bytes] | None = None
         self._is_outdated = False
@@ -105,15 +127,53 @@ class OwnMember:
         for port in (self._own.port, self._own.port + 1):
             _check_free(listen_address(self._own.host), port)
 
+    @property
+    def urls(self) -> list[str]:
+        """The URLs of all members for clients, first that of this one."""
+        return [self._own.url(), *self._others]
+
+    @property
+    def _peers(self) -> list[Member]:
+        return [each for each in self.members if each != self._own]
+
+    @property
+    def _others(self) -> list[str]:
+        return [each.url() for each in self._peers]
+
+    def admit(self, files: Files) -> None:
+        """Restart the member so that it trusts the server keys of ``files``, and no others."""
+        own, named = configuration.find_members(self._settings, files)
+        self._own = replace(self._own, key=own.key)
+        members = follow_members(self.members, named)
+        members[named.index(own)] = self._own
+        self.members = members
+        self._credentials = configuration.derive_credentials(files, self._own)
+
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Start it, start it again whenever it ends, and stop it when the block is left."""
         keeper = asyncio.create_task(self._keep_running())
+        tester = asyncio.create_task(self._watch_trust())
         try:
             yield
         finally:
+            await end_task(tester)
             await end_task(keeper)
             await self._stop()
+
+    async def _watch_trust(self) -> None:
+        """Warn while this member and another one refuse each other's certificates."""
+        while tls := self._files.etcd_tls:
+            own, peers = self._own, self._peers
+            outcomes = await asyncio.gather(*(shake_hands(each, tls.current) for each in peers))
+            texts = [explain_distrust(own, *each) for each in zip(peers, outcomes, strict=True)]
+            self._distrust = [Alert(kind="etcd", text=text) for text in texts if text]
+            self._warn(self._faults)
+            await asyncio.sleep(HANDSHAKE_S)
+
+    def _warn(self, faults: list[Alert]) -> None:
+        self._faults = faults
+        self._alerts[:] = [*self._distrust, *faults]
 
     async def _keep_running(self) -> None:
         """Start the member again whenever it ends, with growing pauses, and warn of the cause."""
@@ -126,28 +186,34 @@ class OwnMember:
                 cause = f"cannot join the others: {error.message} {error.advice}"
             except OSError as error:
                 cause = f"cannot be started: {explain(error)}."
+            if not cause:
+                continue
             text = f"The etcd member of {self._own.host} {cause.strip()} It is started again."
             # Every client can read the status, so it has no paths.
-            self._alerts[:] = [Alert(kind="etcd", text=re.sub(r"(?<=\s)/\S*/", "", text))]
+            self._warn([Alert(kind="etcd", text=re.sub(r"(?<=\s)/\S*/", "", text))])
             has_settled = clock.elapsed_s() - began > SETTLED_S
             pause_s = POLL_S if has_settled else min(SETTLED_S, 2 * pause_s)
             await asyncio.sleep(pause_s)
 
     async def _run_once(self) -> str:
-        """Run the member until it ends, and return why it has ended, in words."""
+        """Run the member until it ends, and return why; nothing if `admit` has ended it."""
         await self._check_version()
         command = self._configure(joins=await self._prepare_join())
+        credentials = self._credentials
+        self.trusted = {each.key for each in self.members if each.key}
         process, offset = self._start(command)
         log.info("Started %s as process %d. Its log: %s", self._program, process.pid, self._log)
         look_at = clock.elapsed_s() + SETTLED_S
         looked_to = offset
         checking = asyncio.create_task(self._check_founding())
         try:
-            while process.poll() is None and not self._is_stray:
+            while (
+                process.poll() is None and not self._is_stray and credentials is self._credentials
+            ):
                 await asyncio.sleep(POLL_S)
                 if clock.elapsed_s() > look_at:
                     look_at = clock.elapsed_s() + SETTLED_S
-                    self._alerts[:] = _refusal_alerts(self._own.host, self._read_log(looked_to))
+                    self._warn(_refusal_alerts(self._own.host, self._read_log(looked_to)))
                     with suppress(OSError):
                         looked_to = self._log.stat().st_size
                         if looked_to > LOG_LIMIT_BYTES:
@@ -156,6 +222,11 @@ class OwnMember:
                             looked_to = 0
         finally:
             await end_task(checking)
+        if credentials is not self._credentials:
+            log.info("Restarting the etcd member for the new keys of the SERVER lines.")
+            process.kill()  # the other member restarts too, so nobody could take its leadership
+            await self._stop()
+            return ""
         await self._stop()
         if self._is_stray:
             return "had begun a new cluster, but the others already have one."
@@ -166,11 +237,10 @@ class OwnMember:
 
     async def _check_version(self) -> None:
         """Raise PalError for a program that the others would refuse, or that would crash them."""
-        if tls := self._files.etcd_tls:
-            others = [each for each in self._members if each != self._own]
-            if running := await versions.ask_peers(others, tls):
-                own = await asyncio.to_thread(versions.program_version, self._program)
-                versions.check_fit(own, running)
+        tls = self._files.etcd_tls
+        if tls and (running := await versions.ask_peers(self._peers, tls)):
+            own = await asyncio.to_thread(versions.program_version, self._program)
+            versions.check_fit(own, running)
 
     async def _check_founding(self) -> None:
         """Find out whether this member was right to start as a founder.
@@ -227,7 +297,7 @@ class OwnMember:
                     make_private_directory(self._folder)
                     self._founding_file.touch()
                 return False
-            await replace_lost_member(etcd, self._own, self._members, log.info)
+            await replace_lost_member(etcd, self._own, self.members, log.info)
         except ConfigError:
             raise
         except PalError as error:
@@ -240,10 +310,16 @@ class OwnMember:
 
     def _configure(self, *, joins: bool) -> list[str]:
         """Write etcd's file, and return its command."""
-        ca, cert, key = configuration.member_certificates(self._settings, self._files)
+        make_private_directory(self._folder)
+        if self._credentials:
+            ca = _write_changed(self._folder / "anchors.pem", self._credentials.anchors)
+            cert = _write_changed(self._folder / "member.pem", self._credentials.identity)
+            key = cert
+        else:
+            ca, cert, key = configuration.member_certificates(self._settings, self._files)
         settings = configuration_of(
             self._own,
-            self._members,
+            self.members,
             data_dir=self._data,
             ca=ca,
             cert=cert,
@@ -251,12 +327,9 @@ class OwnMember:
             joins=joins,
             timeout_ms=election_ms(configuration.lease_s(self._files.license)),
         )
-        make_private_directory(self._folder)
-        # JSON is YAML. An unchanged file is not written, so that a full disk does not matter here.
-        file = self._folder / "etcd.yaml"
+        # JSON is YAML.
         text = json.dumps({**settings, "logger": "zap"}, indent=2, ensure_ascii=False).encode()
-        if not file.exists() or file.read_bytes() != text:
-            file.write_bytes(text)
+        file = _write_changed(self._folder / "etcd.yaml", text)
         command = [str(self._program), "--config-file", str(file)]
         return (
             command
@@ -294,6 +367,14 @@ class OwnMember:
             file.seek(max(offset, file.seek(0, os.SEEK_END) - TAIL_BYTES))
             return file.read().decode(errors="replace")
         return ""
+
+
+def _write_changed(path: Path, content: bytes) -> Path:
+    """Write a private file unless it has this content, so that a full disk stops no restart."""
+    if not path.exists() or path.read_bytes() != content:
+        with open(path, "wb", opener=open_private) as file:
+            file.write(content)
+    return path
 
 
 async def _list_members(etcd: Etcd, url: str) -> list[Json]:

@@ -39,6 +39,11 @@ class Relay:
         self._execute = execute
         self._answering: dict[str, asyncio.Task[None]] = {}
 
+    @property
+    def is_answering(self) -> bool:
+        """Whether another server still waits for an answer of this one, or is fetching it."""
+        return bool(self._answering) and self._store.view().quorum
+
     async def ask(
         self, servers: Sequence[str], command: str, arguments: Mapping[str, object]
     ) -> dict[str, dict[str, Any]]:

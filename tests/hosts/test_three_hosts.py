@@ -20,6 +20,7 @@ from tools.markdown import ROOT, blocks
 PAGES = ROOT / "docs" / "howto"
 BLOCKS = [*blocks(PAGES / "three-hosts.md"), *blocks(PAGES / "own-etcd.md")]
 OLD, NEW = ("lic1", "lic2", "lic3"), ("lic2", "lic3", "lic4")
+SERVICE = "service --install"
 COMMAND_LIMIT_S = 90.0
 
 APPLICATION = """
@@ -87,11 +88,11 @@ class Host:
         self.programs[name].restart()
 
     def set_up(self, certificates, commands):
-        """Take its files, and start both programs."""
+        """Start it; with an etcd of its own after it has taken the ``certificates``."""
         for path in certificates.glob("*.pem"):
             shutil.copy(path, self.folder)
         for line in commands.text.replace("\\\n", "").splitlines():
-            if "etcd-config" in line or line.startswith("echo"):
+            if "etcd-config" in line:
                 self.run(line.replace(" > ", " --data-dir data > "))
             else:
                 self.launch(line)
@@ -108,15 +109,18 @@ class Host:
             act(program)
 
 
-def issue(hosts, names):
-    """Write the license and the certificates on the client; return the folder of these."""
+def issue(hosts, names, start):
+    """Write the license on the client; return the folder of the certificates, if any are needed."""
     text, client = block("license new").text, hosts["pc1"]
     for name, file in zip(names, OLD, strict=True):
         hosts[name].run(block("palserver init").text.replace("lic1", name))
-        shutil.copy(hosts[name].folder / "request.json", client.folder / f"{file}.json")
+        shutil.copy(
+            hosts[name].folder / f"request-{name}.json", client.folder / f"request-{file}.json"
+        )
     (client.folder / "license.dat").unlink(missing_ok=True)
     client.run(text)
-    client.run(block("etcd-certificates").text)
+    if start != SERVICE:
+        client.run(block("etcd-certificates").text)
     for name in names:
         shutil.copy(client.folder / "license.dat", hosts[name].folder)
     return client.folder / "certificates"
@@ -125,7 +129,7 @@ def issue(hosts, names):
 @pytest.fixture
 def start():
     """Words of the commands that start a machine."""
-    return "with-etcd"
+    return SERVICE
 
 
 @pytest.fixture
@@ -142,7 +146,7 @@ def hosts(tmp_path, start):
             # As on Debian, a machine's own name is a loopback address.
             others = [each for each in made.addresses() if each[1] != name]
             machine.write_hosts([("127.0.1.1", name), *others])
-        certificates = issue(hosts, OLD)
+        certificates = issue(hosts, OLD, start)
         for name in reversed(OLD):
             hosts[name].set_up(certificates, block(start))
         yield hosts
@@ -188,8 +192,8 @@ def test_the_loss_of_any_machine_loses_no_seat(hosts):
                 wait_until_served(program, "lic1", lic2="standby", lic3="standby")
 
 
-@pytest.mark.parametrize("start, joins", [("with-etcd",) * 2, ("etcd-config", "--join")])
-def test_a_dead_machine_is_replaced(hosts, joins):
+@pytest.mark.parametrize("start, joins", [(SERVICE, SERVICE), ("etcd-config", "--join")])
+def test_a_dead_machine_is_replaced(hosts, start, joins):
     """A program that knows only the old names keeps its seat, also if another machine is lost."""
     join = block(joins)
     with application(hosts) as before:
@@ -197,13 +201,13 @@ def test_a_dead_machine_is_replaced(hosts, joins):
         hosts["lic1"].each(Program.kill)
         hosts["lic1"].machine.set_link("down")
         wait_until_served(before, "lic2")
-        certificates = issue(hosts, NEW)
+        certificates = issue(hosts, NEW, start)
         hosts["lic3"].run("palserver reread")
         hosts["lic4"].set_up(certificates, join)
-        if joins == "with-etcd":  # a member needs both others to take its place
+        if start == SERVICE:  # a member needs both others to take its place
             new = hosts["lic4"].programs["palserver"]
             wait_until(lambda: "etcd as process" in new.said, "its member", COMMAND_LIMIT_S)
-        for name in "lic2", "lic3":
+        for name in () if start == SERVICE else ("lic2", "lic3"):
             hosts[name].launch(join.text.replace("\\\n", "").splitlines()[-1])
             wait_until_served(before, "lic2", lic3="standby")
         hosts["pc1"].run(block("palclient redirect").text)

@@ -1,18 +1,22 @@
 """Kill, freeze and cut off license servers and etcd members, under the clients of the chaos tests.
 
 python -m tests.triad.chaos --episodes 200 --seed 7
+python -m tests.triad.chaos --server-keys  # each server runs its member, as in the guide
 python -m tests.triad.chaos --episodes 6 --kinds cut_master freeze_master --without-fencing  # fails
 """
 
 import argparse
+import os
 import shutil
+import signal
 import sys
 import tempfile
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
 
+from palclient.issuing import Feature
 from palserver.triad.configuration import DEFAULT_LEASE_S
 from tests.children import wait_until
 from tests.proof.chaos.__main__ import describe_violations
@@ -20,12 +24,15 @@ from tests.proof.chaos.controller import Run, deck
 from tests.proof.chaos.habits import FEATURES
 from tests.proof.simulation.prove import at_least
 from tests.triad import witness
+from tests.triad.keyed import KeyTriad
 from tests.triad.members import Cluster
 from tests.triad.relays import Relays
 from tests.triad.servers import LIMIT_S, Triad
+from tests.triad.test_with_etcd import members, processes_of, wait_until_whole
 
 TTL_S = 16
 PATIENT_S = 15
+POOLS = {**FEATURES, witness.FEATURE: witness.SEATS}
 VICTIMS = (
     "master standby leader master_and_leader master_and_follower two_servers two_members".split()
 )
@@ -54,12 +61,15 @@ class ChaosTriad(Triad):
     journal = None
 
     def __enter__(self):
-        pools = {**FEATURES, witness.FEATURE: witness.SEATS}
-        lines = {name: f"permanent {seats} BORROW" for name, seats in pools.items()}
-        self.write_license("PRIMARY_IS_MASTER", **lines)
+        self.prepare()
         self.start()
         self.journal = witness.Witness(self.nodes)
         return self
+
+    def prepare(self):
+        """Write the files."""
+        lines = {name: f"permanent {seats} BORROW" for name, seats in POOLS.items()}
+        self.write_license("PRIMARY_IS_MASTER", **lines)
 
     def close(self):
         """Kill the servers."""
@@ -73,6 +83,62 @@ class ChaosTriad(Triad):
             node.resume() if node.is_running else node.restart()
         self.etcd.heal()
         wait_until(lambda: self.wait_until_serving() is self.primary, "the primary serves", LIMIT_S)
+
+
+class OwnMember:
+    """The etcd process that a server has last started."""
+
+    def __init__(self, node):
+        self.kill, self.pause, self.resume = (
+            partial(self._signal, node, each)
+            for each in (signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT)
+        )
+
+    @staticmethod
+    def _signal(node, number):
+        with suppress(ProcessLookupError):
+            os.kill(members(node)[-1], number)
+
+
+class OwnMembers:
+    """What the episodes need of a `Cluster`, for the members that the servers run."""
+
+    def __init__(self, triad):
+        self._triad = triad
+        self.members = [OwnMember(node) for node in triad.nodes]
+
+    def leader(self):
+        """Return the number of the leader."""
+        found = []
+
+        def is_found():
+            for number, node in enumerate(self._triad.nodes):
+                status = self._triad.ask_member(node, "maintenance/status")
+                if "leader" in status and status["leader"] == status["header"]["member_id"]:
+                    found.append(number)
+            return bool(found)
+
+        wait_until(is_found, "etcd has a leader", LIMIT_S)
+        return found[0]
+
+    def heal(self):
+        """End all faults. The servers start killed members again."""
+        for member in self.members:
+            member.resume()
+        wait_until_whole(self._triad)
+
+
+class KeyChaosTriad(ChaosTriad, KeyTriad):
+    """A triad whose license is all that its etcd needs."""
+
+    features = tuple(Feature(name, seats=seats, borrow_hours=720) for name, seats in POOLS.items())
+    first_line = " PRIMARY_IS_MASTER"
+
+    def prepare(self):
+        """See `ChaosTriad`."""
+        self.etcd = OwnMembers(self)
+        for node in self.nodes:
+            node.command += ["--ttl", TTL_S]
 
 
 def _victims(setup, whom):
@@ -99,8 +165,10 @@ def lose(how, whom, setup):
     victims = _victims(setup, whom)
     setup.note = " ".join(victims)
     for name, program in victims.items():
-        cut = partial(setup.triad.etcd.relays.cut.add, name)
-        setup.inject({"kill": program.kill, "freeze": program.pause, "cut": cut}[how])
+        if how == "cut":
+            setup.inject(partial(setup.triad.etcd.relays.cut.add, name))
+        else:
+            setup.inject(program.kill if how == "kill" else program.pause)
     if whom.startswith("two"):
         setup.let(0.5 * setup.election_s, 1.4 * setup.election_s)
     else:
@@ -114,23 +182,47 @@ def stop_master(setup):
     setup.triad.wait_for_master()
 
 
+def replace_machine(setup):
+    """Lose the tertiary with its key, so that the other two must restart their members."""
+    triad, lost = setup.triad, setup.triad.nodes[2]
+    setup.inject(lost.kill)
+    wait_until(lambda: not processes_of(lost), "its member ends", LIMIT_S)
+    shutil.rmtree(lost.state)
+    (lost.folder / "server.pem").unlink()
+    triad.init(lost)
+    triad.write_license()
+    done = triad.primary.administer("reread")
+    assert "A new key" in triad.primary.said, done.stderr
+
+
 KINDS = {
     f"{how}_{whom}": partial(lose, how, whom)
     for how in ("kill", "freeze", "cut")
     for whom in VICTIMS
 } | {"stop_master": stop_master}
 
+# There are no relays between these machines; tests/hosts cuts their links. A server takes its
+# member with it, so the master and another member would be two of the three.
+KEY_KINDS = {
+    name: kind for name, kind in KINDS.items() if "cut" not in name and "_and_" not in name
+} | {"replace_machine": replace_machine}
 
-def play(folder, seed, kinds, *, is_fenced=True):
+
+def play(folder, seed, kinds, *, is_fenced=True, has_keys=False):
     """Yield the outcome of each episode, until one gets stuck."""
     program = ("-m", "palserver") if is_fenced else ("-c", WITHOUT_FENCING)
-    with closing(Relays()) as relays, Cluster(folder, relays=relays) as etcd:
-        triad = ChaosTriad(folder, etcd, "--ttl", TTL_S, program=program)
+    with ExitStack() as stack:
+        if has_keys:
+            triad = KeyChaosTriad(folder, program=program)
+        else:
+            relays = stack.enter_context(closing(Relays()))
+            etcd = stack.enter_context(Cluster(folder, relays=relays))
+            triad = ChaosTriad(folder, etcd, "--ttl", TTL_S, program=program)
         run = Run(
             seed,
             folder,
             triad,
-            KINDS,
+            KINDS | KEY_KINDS,
             heartbeat_s=DEFAULT_LEASE_S / 3.95,
             through=["env", f"CHAOS_PATIENT_S={PATIENT_S}"],
         )
@@ -152,13 +244,18 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.triad.chaos")
     parser.add_argument("--episodes", type=at_least(1), default=len(KINDS))
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS), metavar="KIND")
+    parser.add_argument("--kinds", nargs="+", choices=KINDS | KEY_KINDS, metavar="KIND")
+    parser.add_argument("--server-keys", action="store_true")
     parser.add_argument("--without-fencing", action="store_true")
     options = parser.parse_args()
     folder, outcomes = Path(tempfile.mkdtemp(prefix="palserver-chaos-")), []
-    kinds = islice(deck(options.seed, options.kinds), options.episodes)
+    possible = KEY_KINDS if options.server_keys else KINDS
+    if unfit := {*(options.kinds or ())} - {*possible}:
+        parser.error(f"this triad cannot play {', '.join(sorted(unfit))}; see --server-keys")
+    kinds = islice(deck(options.seed, options.kinds or list(possible)), options.episodes)
+    how = {"is_fenced": not options.without_fencing, "has_keys": options.server_keys}
     say = partial(print, flush=True)
-    for outcome in play(folder, options.seed, kinds, is_fenced=not options.without_fencing):
+    for outcome in play(folder, options.seed, kinds, **how):
         outcomes.append(outcome)
         say(f"{outcome.number:4} {outcome.kind:28} {outcome.note:20} {outcome.checkouts} checkouts")
         for line in describe_violations([outcome], ()):

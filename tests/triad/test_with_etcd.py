@@ -14,6 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from palclient import ConfigError
 from palserver.cli import main
 from palserver.model.roles import ROLES
 from palserver.triad.configuration import read_tls
@@ -30,12 +31,12 @@ pytestmark = needs_linux("several loopback addresses, and /proc")
 class OwnTriad(Triad):
     """The same files on each machine."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, **how):
         # A network of its own keeps the ports of etcd apart from those of other tests.
         self._network = "127.{}.{}".format(*uuid.uuid4().bytes[:2])
         self.etcd_port = free_port()
         free_port()  # the member's second port
-        super().__init__(folder, None, "--with-etcd", "--etcd-port", self.etcd_port)
+        super().__init__(folder, None, "--with-etcd", "--etcd-port", self.etcd_port, **how)
 
     def close(self):
         """Also wait for the members, which write to the state folders for a moment longer."""
@@ -92,9 +93,12 @@ def wait_until_whole(triad):
 
     def has_run(node):
         time.sleep(0.2)
-        tls = read_tls(node.folder / "etcd-ca.pem", node.folder / f"{node.host}-etcd.pem", None)
+        ca, own = node.folder / "etcd-ca.pem", node.folder / f"{node.host}-etcd.pem"
+        if not ca.exists():
+            ca, own = node.state / "etcd" / "anchors.pem", node.state / "etcd" / "member.pem"
         url = f"https://{node.host}:{triad.etcd_port}/v3/kv/range"
-        with suppress(httpx.HTTPError):
+        with suppress(httpx.HTTPError, OSError, ConfigError):
+            tls = read_tls(ca, own, None)
             return httpx.post(url, json={"key": "AA=="}, verify=tls, trust_env=False).is_success
 
     for node in triad.nodes:

@@ -31,7 +31,7 @@ def license_of(folder, *hosts):
 @pytest.mark.parametrize(
     "servers, flags, said",
     [
-        (3, "", "--etcd URL,URL,URL"),
+        (3, "--etcd-program missing", "is not a program"),
         (1, "--etcd http://HERE", "Leave out --etcd"),
         (3, "--etcd HERE", "Write it as https://"),
         (3, "--etcd http://HERE --etcd-ca missing.pem", "Write https://"),

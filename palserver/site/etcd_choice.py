@@ -1,0 +1,85 @@
+"""Decide whether a server runs its own member of etcd, and remember that in ``etcd.json``.
+
+Three SERVER lines without a setting mean ``--with-etcd``. But a server that has only lost its
+setting ``etcd`` would then begin an empty cluster, away from the other two. All calls block.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from palclient.errors import ConfigError
+from palclient.licenses.file.model import LicenseFile
+from palserver.site.settings import Settings
+from palserver.state.json_file import read_json, write_json
+
+NAME = "etcd.json"
+VERSION = 1
+
+MEMBER_FOLDER = "etcd"
+SEATS_FILE = "triad.db"
+
+
+def choose_etcd(settings: Settings, read: LicenseFile) -> Settings:
+    """Return the settings, with ``with_etcd`` if the license implies it. Raises ConfigError."""
+    if not read.is_triad:
+        if settings.uses_etcd:
+            flag = "--with-etcd" if settings.with_etcd else "--etcd"
+            advice = f"Leave out {flag}, or ask the publisher for a license for three servers."
+            raise ConfigError(f"{read.path} has one SERVER line.", advice=advice)
+    elif not settings.uses_etcd:
+        if settings.with_etcd is False:
+            raise ConfigError(
+                f"{read.path} has three SERVER lines, and three servers need etcd.",
+                advice="Remove the line with-etcd = no. Or run etcd yourself, as"
+                " `palserver etcd-config` prints it, and name it with --etcd URL,URL,URL.",
+            )
+        _check_past(settings.state_dir)
+        return replace(settings, with_etcd=True)
+    elif settings.etcd and (settings.etcd_port or settings.etcd_program):
+        raise ConfigError(
+            "--etcd-port and --etcd-program are only for a server's own member of etcd.",
+            advice="Leave them out, or leave out --etcd.",
+        )
+    return settings
+
+
+def note_choice(settings: Settings) -> None:
+    """Store which etcd a server of a triad starts with, if the disk allows it."""
+    if _read(settings.state_dir) is not bool(settings.with_etcd):
+        with suppress(OSError):
+            members = {"version": VERSION, "with_etcd": bool(settings.with_etcd)}
+            write_json(settings.state_dir / NAME, members)
+
+
+def _check_past(folder: Path) -> None:
+    """Raise ConfigError if the state folder has served with an etcd that it does not run itself."""
+    had_own = _read(folder)
+    if had_own is None:  # a new folder, or one from before 0.5.0
+        had_own = not _has_seats(folder) or _has_member(folder)
+    if not had_own:
+        raise ConfigError(
+            f"The state folder {folder} has served with another etcd, but --etcd is missing.",
+            advice="Name that etcd again with --etcd URL,URL,URL. To let the servers run etcd"
+            " themselves instead, stop all three, and give each --with-etcd.",
+        )
+
+
+def _has_seats(folder: Path) -> bool:
+    with suppress(OSError):
+        return (folder / SEATS_FILE).stat().st_size > 0
+    return False
+
+
+def _has_member(folder: Path) -> bool:
+    return any(map(os.path.isdir, (folder / MEMBER_FOLDER).glob("*/member")))
+
+
+def _read(folder: Path) -> bool | None:
+    with suppress(OSError, ValueError, LookupError, TypeError):
+        if isinstance(with_etcd := read_json(folder / NAME)["with_etcd"], bool):
+            return with_etcd
+    return None

@@ -1,0 +1,118 @@
+"""Follow a license with other server keys, in a triad whose keys open etcd.
+
+A member that loses a key refuses that machine. If a license drops the wrong key while one machine
+is dead, the two that are left refuse each other, and nobody serves. So a reread that drops the key
+of a running server needs ``--force``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from palserver import clock
+from palserver.site.changes import Comparison
+from palserver.site.loaded_files import Files
+from palserver.triad.configuration import find_members
+from palserver.triad.etcd import EtcdError
+from palserver.triad.handshakes import Outcome, shake_hands
+from palserver.triad.lineage import LAST_WRITE
+from palserver.triad.member_config import Member
+from palserver.triad.node import TriadNode
+from palserver.triad.own_member import POLL_S, OwnMember
+from palserver.triad.relay import ANSWER_S
+
+QUIET_S = 1.0
+"""How long no command must have passed through etcd before the member is restarted."""
+
+LEAVE_LIMIT_S = 15.0
+"""How long a reread waits for the lease of a dead server to end. Less than `ANSWER_S`."""
+
+RESTART_LIMIT_S = 20.0
+"""How long a reread waits for the triad to serve again after the members' restart."""
+
+
+async def compare_keys(node: TriadNode, files: Files) -> Comparison:
+    """Name each key that ``files`` add or drop. To drop that of a running server is a harm."""
+    known = node.files
+    if not (known.etcd_keys and files.etcd_keys):
+        return Comparison([], [])
+    _, old = find_members(known.settings, known)
+    _, new = find_members(known.settings, files)
+    added = [each for each in new if each.key not in known.etcd_keys]
+    dropped = [each for each in old if each.key not in files.etcd_keys]
+    changes = [f"The key of {each.host} no longer opens etcd: {each.key}." for each in dropped]
+    changes += [f"A new key of {each.host} opens etcd: {each.key}." for each in added]
+    runs = await asyncio.gather(*(_runs(node, each, old.index(each)) for each in dropped))
+    harms = [
+        f"{each.host} runs, and would be locked out of etcd: the new license lacks its key"
+        f" {each.key}. Is it the license for the right machines? To replace {each.host}, stop it"
+        " first."
+        for each, is_running in zip(dropped, runs, strict=True)
+        if is_running
+    ]
+    return Comparison(changes, harms)
+
+
+async def _runs(node: TriadNode, member: Member, line: int) -> bool:
+    """Return whether the server of a SERVER line runs with the key of that line."""
+    store, tls = node.store, node.files.etcd_tls
+    server = store.own.servers[line]
+    if server == store.own.server:
+        return True
+    outcome = await shake_hands(member, tls.current) if tls else Outcome.UNKNOWN
+    if outcome is not Outcome.UNKNOWN:
+        return outcome in {Outcome.TRUSTED, Outcome.REFUSES}
+    # Its member may only be restarting. A server that has died is present until its lease ends.
+    deadline = clock.elapsed_s() + min(LEAVE_LIMIT_S, store.view().failover_s)
+    while server in store.roster.others and store.view().quorum:
+        if clock.elapsed_s() > deadline:
+            return True
+        await asyncio.sleep(POLL_S)
+    return False
+
+
+async def follow_keys(node: TriadNode, member: OwnMember, is_busy: Callable[[], bool]) -> None:
+    """Give the member the keys of each new license, until cancelled.
+
+    The member must restart for that, which costs the quorum while a machine is dead. The reread
+    travels to the other server through etcd, so the restart waits while a command ``is_busy``.
+    """
+    while True:
+        await asyncio.sleep(POLL_S)
+        if {*node.files.etcd_keys} == {each.key for each in member.members}:
+            continue
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ANSWER_S):
+                await _wait_until_quiet(is_busy)
+        member.admit(node.files)
+        node.store.etcd.use(member.urls)
+
+
+async def wait_for_restart(node: TriadNode, member: OwnMember) -> None:
+    """If new keys restart the member, wait for a master. The next command would find no etcd."""
+    keys = {*node.files.etcd_keys}
+    if not keys or member.trusted == keys:
+        return
+    store = node.store
+    with suppress(TimeoutError):
+        async with asyncio.timeout(RESTART_LIMIT_S):
+            # The view lags behind the loss of the quorum, so etcd is asked too.
+            while member.trusted != keys or not await _has_quorum(node) or not store.view().master:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)
+
+
+async def _has_quorum(node: TriadNode) -> bool:
+    etcd = node.store.etcd
+    with suppress(EtcdError):
+        return bool(await etcd.read(etcd.keys(LAST_WRITE)))
+    return False
+
+
+async def _wait_until_quiet(is_busy: Callable[[], bool]) -> None:
+    quiet_since = clock.elapsed_s()
+    while clock.elapsed_s() < quiet_since + QUIET_S:
+        await asyncio.sleep(POLL_S)
+        if is_busy():
+            quiet_since = clock.elapsed_s()
