@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(__file__).with_name("programs")
 STORED = Path(__file__).with_name("stored")
 
-RELEASES = ("87c3004", "e0d88e9", "4e4238f4", "3c9e8fe3")
+RELEASES = ("87c3004", "e0d88e9", "4e4238f4", "3c9e8fe3", "a2207699")
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
 SERVER_RELEASES = RELEASES[2:]
@@ -27,6 +27,9 @@ SERVER_RELEASES = RELEASES[2:]
 
 DESKTOP_RELEASES = RELEASES[3:]
 """Those with the dialog, local licenses, the console and access keys."""
+
+SITE_RELEASES = RELEASES[4:]
+"""Those with ``palserver.ini``, the use by group, shared loans and ``computer_id()``."""
 
 
 @dataclass(frozen=True)
@@ -67,22 +70,32 @@ TODAY = Source(ROOT)
 @cache
 def released(commit):
     """Return the source of a release. Without its commit, fail in CI and skip elsewhere."""
-    folder = ROOT / "build" / "releases" / commit
-    if not folder.exists():
-        archive = zipfile.ZipFile(io.BytesIO(_archive(commit)))
-        folder.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=folder.parent) as scratch:
-            archive.extractall(Path(scratch, commit))
-            with suppress(OSError):  # another worker was faster
-                Path(scratch, commit).rename(folder)
+    packages = ["palclient", "fakeserver"] + ["palserver"] * (commit in SERVER_RELEASES)
+    folder = _unpack(commit, packages, commit)
     # Otherwise Python would find today's packages, and compare them with themselves.
     assert (folder / "palclient" / "__init__.py").exists()
     return Source(folder)
 
 
-def _archive(commit):
-    command = ["git", "archive", "--format=zip", commit, "palclient", "fakeserver"]
-    command += ["palserver"] * (commit in SERVER_RELEASES)
+def manual(commit):
+    """Return the folder ``docs`` of a release."""
+    return _unpack(commit, ["docs"], f"{commit}-manual") / "docs"
+
+
+def _unpack(commit, paths, name):
+    folder = ROOT / "build" / "releases" / name
+    if not folder.exists():
+        archive = zipfile.ZipFile(io.BytesIO(_archive(commit, paths)))
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=folder.parent) as scratch:
+            archive.extractall(Path(scratch, commit))
+            with suppress(OSError):  # another worker was faster
+                Path(scratch, commit).rename(folder)
+    return folder
+
+
+def _archive(commit, paths):
+    command = ["git", "archive", "--format=zip", commit, *paths]
     try:
         return subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):

@@ -11,7 +11,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from palserver.history.denials import UNLICENSED
-from tests.compat.releases import DESKTOP_RELEASES, SERVER_RELEASES, TODAY, released
+from tests.compat.releases import DESKTOP_RELEASES, SERVER_RELEASES, SITE_RELEASES, TODAY, released
 from tests.compat.servers import (
     FEATURES,
     Single,
@@ -30,7 +30,7 @@ from tests.servers import new_id
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 
 COUNTS = "total in_use queued position count limit peak checkouts denials no_seat".split()
-FIXED = {*COUNTS, "type", "code", "exit_code", "feature", "user", "state", "role", "protocol"}
+FIXED = {*COUNTS, *"type kind code exit_code feature user state role protocol idle_s".split()}
 """Members whose values the uses determine."""
 
 
@@ -80,7 +80,7 @@ def of_table(text):
 
 def routes(server):
     """Each route, and each usual refusal."""
-    seat, borrowed, facts = new_id(), new_id(), fill(server)
+    seat, borrowed, idle, facts = new_id(), new_id(), new_id(), fill(server)
     return {
         "checkout": server.take(seat),
         "checkout again": server.take(seat),
@@ -91,6 +91,8 @@ def routes(server):
         "later version": server.take(version="2.0"),
         "return": server.give_back(seat),
         "returned": server.take(seat),
+        "checkout to be idle": server.take(idle),
+        "return when idle": server.ask("POST", "/v1/returns", {"ids": [idle], "idle": [idle]}),
         "borrow": server.take(borrowed, for_s=3600),
         "return borrowed": server.ask("DELETE", f"/v1/borrows/{borrowed}"),
         "not to be borrowed": server.take(feature="G", for_s=3600),
@@ -138,6 +140,8 @@ def pages_of(source):
 def observe_single(source, folder, pages):
     """Return the facts of each use of a single server."""
     with Single(folder, source, "--ttl=600") as server:
+        if pages:  # 0.2.0 only warns of this line
+            (folder / f"{server.vendor}.opt").write_text("TIMEOUTALL 900\n")
         seen = {use: of_answer(answer) for use, answer in routes(server.start()).items()}
         seen["metrics"] = set(of_metrics(server))
         if pages:
@@ -210,17 +214,27 @@ def assert_none_is_gone(old, new):
     assert not gone, "\n".join(gone)
 
 
+@pytest.fixture(scope="module")
+def today(tmp_path_factory):
+    """What today's single server gives, also at each page that a release has had."""
+    pages = sorted({page for commit in SERVER_RELEASES for page in pages_of(released(commit))})
+    return observe_single(TODAY, tmp_path_factory.mktemp("today"), pages)
+
+
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
-def test_the_outputs_of_a_single_server_are_kept(commit, tmp_path):
+def test_the_outputs_of_a_single_server_are_kept(commit, today, tmp_path):
     """Members, series and last columns may be added."""
     pages = pages_of(released(commit))
     assert ("/console/events" in pages) == (commit in DESKTOP_RELEASES)
     old = observe_single(released(commit), tmp_path / "old", pages)
     assert "gauge palserver_seats_queued {'feature': 'G'} 2.0" in old["metrics"]
     assert "column 5: peak" in old["csv"]
+    if commit in SITE_RELEASES:
+        assert {".events[].kind = loan", ".events[].kind = idle"} <= old["events"]
+        assert any(fact.startswith(".idle_s = 900") for fact in old["checkout"])
     for use in ("csv", "report"):
         old[use] = set(with_one_unlicensed_row(old[use]))
-    assert_none_is_gone(old, observe_single(TODAY, tmp_path / "new", pages))
+    assert_none_is_gone(old, today)
 
 
 @pytest.mark.parametrize("commit", SERVER_RELEASES)

@@ -8,9 +8,8 @@ import pytest
 
 import palclient
 from palclient.cli import main
-from palclient.client import borrowed_files, borrowing
-from palclient.core.borrowing import Owner
 from palclient.platforms import registry
+from tests.compat.insides import be_borrower, set_clock
 from tests.compat.releases import RELEASES, STORED, home, released
 from tests.palclient.cli.test_redirect_registry import StandIn
 
@@ -112,13 +111,13 @@ def borrower(request):
 
 
 @pytest.fixture
-def seat_file(borrower, monkeypatch):
+def seat_file(borrower, tmp_path, monkeypatch):
     """The borrowed seat of a release, on its owner's computer, an hour after it was borrowed."""
     content = (borrower / "borrowed.json").read_bytes()
     members = json.loads(content)
-    monkeypatch.setattr(borrowing, "get_owner", lambda *_: Owner(machine="machine", user="user"))
-    monkeypatch.setattr(borrowing, "read_clock", lambda: members["used_at"] + 3600)
-    path = borrowed_files.get_directory() / f"{members['id']}.json"
+    be_borrower(monkeypatch)
+    set_clock(monkeypatch, members["used_at"] + 3600)
+    path = tmp_path / "palclient" / "borrowed" / f"{members['id']}.json"
     path.parent.mkdir(parents=True)
     path.write_bytes(content)
     return path

@@ -9,24 +9,33 @@ from pathlib import Path
 import pytest
 
 import palclient
-from palclient.client import borrowing
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
-from tests.compat.releases import DESKTOP_RELEASES, STORED, home, released
+from palclient.licenses.file.signing import new_key
+from tests.compat.insides import find, replace, set_clock
+from tests.compat.releases import DESKTOP_RELEASES, SITE_RELEASES, STORED, TODAY, home, released
+from tests.licenses import signed
 from tests.servers import DAY_S
+
+since_0_4_0 = pytest.mark.parametrize("facts", SITE_RELEASES, indirect=True)
 
 
 @pytest.fixture(params=DESKTOP_RELEASES)
-def start(request, tmp_path, monkeypatch):
-    """Become the user of the stored files. Return a function that checks out some days later."""
+def facts(request, tmp_path, monkeypatch):
+    """Become the user of the stored files. Return what the release has noted about them."""
     monkeypatch.chdir(shutil.copytree(STORED / request.param / "user", tmp_path / "user"))
     for name, value in home(Path("home").resolve()).items():
         monkeypatch.setenv(name, value)
     monkeypatch.setattr("socket.gethostname", lambda: "pc1")
-    facts = json.loads(Path("facts.json").read_text())
+    return json.loads(Path("facts.json").read_text())
+
+
+@pytest.fixture
+def start(facts, monkeypatch):
+    """Return a function that checks out some days later."""
     keys = [facts["publisher_key"]]
 
-    def checkout(feature, name, days):
-        monkeypatch.setattr(borrowing, "read_clock", lambda: facts["wall_s"] + days * DAY_S)
+    def checkout(feature, name, days, keys=keys):
+        set_clock(monkeypatch, facts["wall_s"] + days * DAY_S)
         search = {"ini_names": ["none.ini"], "timeout": 0}
         with palclient.Client(license_file=name, publisher_keys=keys, **search) as client:
             lease = client.checkout(feature)
@@ -43,6 +52,84 @@ def test_a_trial_keeps_its_first_day(start):
         start("T", "trial.lic", days=31)
 
 
+@since_0_4_0
+def test_a_trial_with_an_id_keeps_a_first_day_of_its_own(start):
+    """It began ten days after the other trial of this feature."""
+    start("T", "second-trial.lic", days=35)
+    with pytest.raises(palclient.PalError, match="trial has ended"):
+        start("T", "second-trial.lic", days=41)
+
+
+@since_0_4_0
+def test_a_trial_keeps_its_first_day_under_a_new_key(start):
+    """Only the record in ``local/trials`` is found without the former key."""
+    key = new_key()
+    line = Path("trial.lic").read_text().partition("SIGN=")[0].rstrip("\\\n ")
+    Path("trial.lic").write_text(signed(key, "", line))
+    start("T", "trial.lic", days=20, keys=[key.public.hex()])
+
+
+@since_0_4_0
+def test_the_day_of_issue_shows_that_the_clock_is_behind(start):
+    """No use is recorded, so only ISSUED tells."""
+    shutil.rmtree("home")
+    with pytest.raises(palclient.PalError) as refused:
+        start("T", "trial.lic", days=-3)
+    assert refused.value.local_license.cause == "clock"
+
+
+@since_0_4_0
+def test_a_reminder_is_not_repeated_within_a_day(facts, monkeypatch):
+    """The release has reminded this user."""
+    for days, is_due in ((0.5, False), (1.5, True)):
+        set_clock(monkeypatch, facts["wall_s"] + days * DAY_S)
+        assert find("claim_reminder")("Sketch") == is_due
+
+
+def be_computer(monkeypatch, computer):
+    """Have the UUID and the machine id of a computer, and no network adapter."""
+    replace(monkeypatch, "read_firmware_uuid", lambda: computer["uuid"])
+    replace(monkeypatch, "read_machine_id", lambda: computer["machine_id"])
+    replace(monkeypatch, "machine_ids", tuple)
+
+
+@since_0_4_0
+def test_a_computer_keeps_its_id(facts, monkeypatch):
+    """From the host name, the machine id, and the firmware. Sold licenses name it."""
+    assert len({computer["id"] for computer in facts["computers"]}) == 3
+    for computer in facts["computers"]:
+        be_computer(monkeypatch, computer)
+        assert palclient.computer_id() == computer["id"]
+
+
+@since_0_4_0
+def test_installed_licenses_serve_their_computer_beside_a_further_one(facts, monkeypatch):
+    """The release has installed A and B for a ``computer_id()``."""
+    be_computer(monkeypatch, facts["computers"][-1])
+    set_clock(monkeypatch, facts["wall_s"] + DAY_S)
+    key = new_key()
+    keys = [facts["publisher_key"], key.public.hex()]
+    text = signed(key, "", 'FEATURE C stored 1.0 permanent uncounted HOSTID=ANY VENDOR_STRING="c"')
+    palclient.install_license(text, license_file="installed.lic", publisher_keys=keys)
+    search = {"ini_names": ["none.ini"], "timeout": 0}
+    with palclient.Client(license_file="installed.lic", publisher_keys=keys, **search) as client:
+        for name, text in (("A", "Köln"), ("B", "b"), ("C", "c")):
+            with client.checkout(name) as lease:
+                assert lease.vendor_string == text
+
+
+@since_0_4_0
+@pytest.mark.usefixtures("facts")
+def test_a_saved_server_has_the_users_own_settings_and_the_others_of_the_site(monkeypatch):
+    """The user has typed TLS and an access key; the proxy is the site's."""
+    for name in ("XDG_CONFIG_DIRS", "WIN_PD_OVERRIDE_COMMON_APPDATA"):
+        monkeypatch.setenv(name, str(Path("site").resolve()))
+    found = palclient.find_servername(app="draft")
+    assert (str(found.servername), found.tls.wanted) == ("1@own", True)
+    assert found.access_key.source.startswith(found.path)
+    assert "proxy:3128" in str(found.proxy.choice)
+
+
 def test_a_local_license_is_used_and_remembers_the_clock(start):
     """The release has noted a use, so an earlier day shows that the clock was set back."""
     with pytest.raises(palclient.PalError, match="clock was set back"):
@@ -50,7 +137,7 @@ def test_a_local_license_is_used_and_remembers_the_clock(start):
     assert start("L", "local.lic", days=400) == "Köln"
 
 
-@pytest.mark.usefixtures("start")
+@pytest.mark.usefixtures("facts")
 def test_a_saved_server_is_found_and_replaced():
     """In the same file."""
     found = palclient.find_servername(app="sketch")
@@ -72,7 +159,7 @@ def test_a_request_gets_its_license(commit):
 def test_a_released_program_uses_what_is_issued_and_installed_today(
     commit, local_license, tmp_path
 ):
-    """Only the line with a ``trial_id`` is refused, and it costs none of the others."""
+    """0.3.0 refuses the line with a ``trial_id``, which costs none of the others."""
     last_day = datetime.now(UTC).date() + timedelta(days=5)
     for name, hostid, terms in (
         ("SOLD", f"HOSTNAME={socket.gethostname()}", {}),
@@ -84,4 +171,27 @@ def test_a_released_program_uses_what_is_issued_and_installed_today(
         palclient.install_license(text, **local_license.arguments)
     arguments = (local_license.path, local_license.key.public, "SOLD", "TRIAL", "MORE")
     said = released(commit).run("local_licenses", *arguments, cwd=tmp_path, **home(tmp_path))
-    assert said.split() == [str(last_day), str(last_day), "not-local"]
+    more = str(last_day) if commit in SITE_RELEASES else "not-local"
+    assert said.split() == [str(last_day), str(last_day), more]
+
+
+@pytest.mark.parametrize("commit", DESKTOP_RELEASES)
+def test_a_license_is_refused_for_the_cause_that_a_release_names(commit, tmp_path):
+    """Programs choose their next step by ``cause``."""
+    key, terms = new_key(), "v 1.0 permanent uncounted HOSTID="
+    lines = [
+        signed(key, "", f"FEATURE A {terms}0200DEADBEEF"),
+        signed(key, "", f"FEATURE B {terms}ANY START=1-jan-2999"),
+        signed(key, "", f"FEATURE C {terms}ANY".replace("permanent", "1-jan-2020")),
+        signed(key, "", f"FEATURE D {terms}ANY").replace("v 1.0", "v 2.0"),
+        signed(key, "", f"FEATURE E {terms}ANY PLATFORMS=x"),
+        signed(new_key(), "", f"FEATURE F {terms}ANY"),
+    ]
+    (tmp_path / "a.lic").write_text("\n".join(lines))
+    asked = "a.lic", key.public.hex(), *"ABCDEFG"
+    old, new = (
+        source.run("local_licenses", *asked, cwd=tmp_path, **home(tmp_path))
+        for source in (released(commit), TODAY)
+    )
+    assert len(set(old.split())) == 7
+    assert new == old

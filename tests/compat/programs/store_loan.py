@@ -1,0 +1,17 @@
+"""Borrow F at the server in the argument, and die when the answer to an extension arrives."""
+
+import os
+import sys
+
+import palclient
+from palclient.client import borrowed_files
+from palclient.core.borrowing import SeatFile
+
+borrowed_files.read_machine_id = lambda: "machine"
+borrowed_files.read_user_id = lambda: "user"
+client = palclient.Client(sys.argv[1], holder=palclient.Holder(user="usér", host="pc1"))
+lease = client.checkout("F")
+lease.borrow(for_s=86_400)
+SeatFile.extended = lambda *_, **__: os._exit(0)
+lease.borrow(for_s=3 * 86_400)
+sys.exit("The extension was stored.")

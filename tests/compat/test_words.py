@@ -1,0 +1,76 @@
+"""The words of a release keep their spelling, even if this whole project agrees on another.
+
+Users' programs compare the kinds of events and the causes of errors, other clients read the members
+on the wire, INI files have their keys, and translations their message ids. No list here names them:
+a word counts if a release's manual sets it as code, and the source has it as a string.
+"""
+
+import shutil
+
+import pytest
+
+from tests.compat.releases import DESKTOP_RELEASES, RELEASES, ROOT, TODAY, Source, released
+from tests.compat.words import PACKAGES, documented, message_ids, texts_in
+
+INCIDENTAL = {package: set() for package in PACKAGES}
+"""Strings that only happen to be spelled like a word of the manual: no user could see or type them.
+
+Add a string here only if that is so, or if the package still gives or reads it in another way.
+"""
+
+
+def lost_words(source, package):
+    """Return the words of the latest release that a package lacks.
+
+    That release has kept the words of the earlier ones, of which only their manuals may tell.
+    """
+    words = set().union(*map(documented, RELEASES)) & texts_in(released(RELEASES[-1]), package)
+    return words - texts_in(source, package) - INCIDENTAL[package]
+
+
+def lost_messages(source, commit, upgrade_page):
+    """Return the message ids of a release that are gone, and not in backticks on the page."""
+    page = " ".join(upgrade_page.replace("\\|", "|").split())
+    kept = message_ids(source) & texts_in(source, "palclient")
+    gone = message_ids(released(commit)) - kept
+    return {text for text in gone if f"`{' '.join(text.split())}`" not in page}
+
+
+@pytest.mark.parametrize("package", PACKAGES)
+def test_the_words_of_the_releases_are_kept(package):
+    """Each package on its own: a client and a server that rename a member still fit each other."""
+    assert not sorted(lost_words(TODAY, package))
+
+
+@pytest.mark.parametrize("commit", DESKTOP_RELEASES)
+def test_a_message_id_goes_only_if_the_upgrade_page_names_it(commit):
+    """A publisher's translation of it is no longer used, and nothing else would tell them."""
+    assert "Try again" in message_ids(released(commit))
+    lost = lost_messages(TODAY, commit, (ROOT / "docs/upgrade.md").read_text("utf-8"))
+    assert not lost, "\n".join(f"`{text}`" for text in sorted(lost))
+
+
+@pytest.fixture(scope="module")
+def renamed(tmp_path_factory):
+    """The latest release, with another spelling for a word of each kind."""
+    folder = tmp_path_factory.mktemp("renamed")
+    old, ignore = released(RELEASES[-1]).folder, shutil.ignore_patterns("__pycache__")
+    shutil.copytree(old, folder, ignore=ignore, dirs_exist_ok=True)
+    for path in [*folder.rglob("*.py"), *folder.rglob("*.pot")]:
+        code = path.read_bytes()
+        for word in (b"Try again", b"loan", b"other-machine", b"idle_s", b"LICENSE_SITE_SETTINGS"):
+            code = code.replace(b'"%s"' % word, b'"%s2"' % word)
+        path.write_bytes(code)
+    return Source(folder)
+
+
+def test_a_renamed_word_is_found(renamed):
+    """The guard itself."""
+    assert lost_words(renamed, "palserver") == {"loan", "idle_s"}
+    assert lost_words(renamed, "palclient") >= {"other-machine", "idle_s", "LICENSE_SITE_SETTINGS"}
+
+
+def test_a_changed_message_id_is_found_unless_it_is_named(renamed):
+    """The guard itself."""
+    assert lost_messages(renamed, RELEASES[-1], "Try again later.") == {"Try again"}
+    assert not lost_messages(renamed, RELEASES[-1], "The button `Try\nagain` has a new text.")

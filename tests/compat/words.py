@@ -1,0 +1,49 @@
+"""The words that programs, files and translations match, as each version spells them."""
+
+import ast
+import re
+from functools import cache
+
+from tests.compat.releases import manual
+
+PACKAGES = ("palclient", "palserver", "fakeserver")
+WORD = r"[A-Za-z][A-Za-z0-9_.-]*[A-Za-z0-9]"
+
+
+@cache
+def texts_in_code(code):
+    """Return the string constants of a module; of ``"a b".split()`` also the words."""
+    texts = set()
+    for node in ast.walk(ast.parse(code)):
+        match node:
+            case ast.Constant(str(text)):
+                texts.add(text)
+            case ast.Attribute(ast.Constant(str(text)), "split"):
+                texts.update(text.split())
+    return texts
+
+
+@cache
+def texts_in(source, package):
+    """Return the string constants of a package, in whichever module they are."""
+    paths = (source.folder / package).rglob("*.py")
+    return set().union(*(texts_in_code(path.read_bytes()) for path in paths))
+
+
+@cache
+def documented(commit):
+    """Return the words that a release's manual sets as code, and those of its OpenAPI file."""
+    folder = manual(commit)
+    code = [path.read_text("utf-8") for path in folder.rglob("*.yaml")]
+    for path in folder.rglob("*.md"):
+        code += re.findall(r"(?s)```.*?```|`[^`]+`", path.read_text("utf-8"))
+    return set(re.findall(WORD, " ".join(code)))
+
+
+def message_ids(source):
+    """Return the texts in the template for translators; none before there was one."""
+    ids = set()
+    for path in source.folder.glob("palclient/locale/*.pot"):
+        for lines in re.findall(r'(?m)^msgid ((?:".*"\n)+)', path.read_text("utf-8")):
+            ids.add(ast.literal_eval(f"({lines})"))
+    return ids - {""}
