@@ -7,7 +7,7 @@ program leaves out ``servers``, and has its publisher's key as a constant.
 import sys
 from pathlib import Path
 
-from activation import activate
+from activation import activate, deactivate
 from platformdirs import user_data_path
 from PySide6.QtCore import QEvent, QObject
 from PySide6.QtWidgets import QApplication, QMainWindow, QPlainTextEdit
@@ -20,6 +20,9 @@ SKETCH = Product(
     buy_url="https://shop.example/buy?computer={computer_id}",
     support="help@shop.example",
     activate=activate,
+    deactivate=deactivate,
+    renews=True,
+    icon=Path(__file__).with_name("sketch.png"),
 )
 
 

@@ -4,12 +4,13 @@ Run it as ``python examples/tk.py [SERVERNAME [PUBLISHER_KEY]]``, with "" for no
 program leaves out ``servers``, and has its publisher's key as a constant.
 """
 
+import ctypes
 import sys
 import tkinter as tk
 from pathlib import Path
 from tkinter import ttk
 
-from activation import activate
+from activation import activate, deactivate
 from platformdirs import user_data_path
 
 from palclient import Product, install_signal_handlers
@@ -20,12 +21,18 @@ SKETCH = Product(
     buy_url="https://shop.example/buy?computer={computer_id}",
     support="help@shop.example",
     activate=activate,
+    deactivate=deactivate,
+    renews=True,
+    icon=Path(__file__).with_name("sketch.png"),
 )
 
 
 def main(servers: str = "", *keys: str) -> None:
     """Run until the window is closed."""
     install_signal_handlers()
+    if sys.platform == "win32":
+        # Before the first window. Otherwise Windows enlarges it as a picture on a scaled screen.
+        ctypes.windll.shcore.SetProcessDpiAwareness(1)
     root = tk.Tk()
     if sys.platform == "linux":
         ttk.Style().theme_use("clam")

@@ -20,6 +20,8 @@ from palclient.user_messages import (
     LOCAL_REFUSALS,
     LOCAL_REFUSED,
     LOSSES,
+    UNKNOWN_ISSUER,
+    UNKNOWN_ISSUER_DETAIL,
     UNUSABLE,
     WAS_IDLE,
 )
@@ -278,7 +280,11 @@ class NoServerReachable(TriadUnavailable):
     @property
     def user_message(self) -> str:
         """See `PalError`."""
-        causes = (UNUSABLE[each.outcome] for each in self.probes if each.outcome in UNUSABLE)
+        causes = (
+            UNKNOWN_ISSUER if UNKNOWN_ISSUER_DETAIL in each.detail else UNUSABLE[each.outcome]
+            for each in self.probes
+            if each.outcome in UNUSABLE
+        )
         return translate(next(causes, self._for_user))
 
 

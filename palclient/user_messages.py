@@ -78,6 +78,12 @@ UNUSABLE = {
     ),
     "no TLS": NO_TLS,
 }
+# For a probe that is "not trusted", and has these words in its detail.
+UNKNOWN_ISSUER_DETAIL = "its certificate has an unknown issuer"
+UNKNOWN_ISSUER = mark(
+    "The certificate of the license server is from an authority that this computer does not know."
+    " Ask your administrator to make it trusted."
+)
 
 WAS_IDLE = mark("The license was given back, because the program was not used for a while.")
 LOSSES = {
@@ -120,7 +126,10 @@ LOCAL_REFUSALS = {
     "other-machine": mark(
         "The license file is for another computer. Send the ID of this computer to your supplier."
     ),
-    "version": DENIALS["version-not-covered"],
+    "version": mark(
+        "Your license covers only older versions of {feature}. Ask the publisher of {feature} for"
+        " an upgrade."
+    ),
     "state": mark(
         "The trial cannot be recorded on this computer. Ask your administrator to check your"
         " settings folder."

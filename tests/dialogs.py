@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 from palclient.dialog import states
-from palclient.dialog.states import Acquisition
+from palclient.dialog.states import Acquisition, Action, State
 from palclient.environment import Environment
 from palclient.folders import SITE_DIRECTORY, USER_DIRECTORY
 from palclient.issuing import PublisherKey, Server, issue_license
@@ -75,8 +75,27 @@ def reach(dialog, state, words=""):
 
 
 def finish(dialog):
-    wait_until(lambda: not dialog.advance() and dialog.is_done, "the lease")
+    """Return the lease of `acquire`. The user goes on from the page that thanks."""
+
+    def has_ended():
+        if (page := dialog.advance()) and page.state is State.THANKS:
+            dialog.press(page.default)
+        return dialog.is_done
+
+    wait_until(has_ended, "the lease")
     return dialog.take_lease()
+
+
+def find_purchase(page):
+    """Return the button or link of a page that opens the shop, or None."""
+    return next((a for a in page.buttons if a in (Action.BUY, Action.RENEW, Action.UPGRADE)), None)
+
+
+def open_help(dialog, words=""):
+    """Return the page of help, which the present page has to offer."""
+    wait_until(lambda: (page := dialog.advance()) and Action.HELP in page.buttons, "the link")
+    dialog.press(Action.HELP)
+    return reach(dialog, State.HELP, words)
 
 
 def set_site(tmp_path, servername, more=""):

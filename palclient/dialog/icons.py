@@ -1,54 +1,109 @@
-"""The icons of the dialog in Tk, whose own have 32 pixels on every screen."""
+"""The pictures of the license dialog as PNG data: its icons, and the publisher's logo.
+
+The icons are drawn for each size, since those of Tk have 32 pixels on every screen.
+"""
 
 from __future__ import annotations
 
+import struct
+import warnings
+import zlib
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from math import hypot
 
-Color = tuple[int, ...]
+from palclient import logs
+from palclient.dialog.colors import mix, read_color
+from palclient.errors import explain
+
+PNG_START = b"\x89PNG\r\n\x1a\n"
 # A line with round ends from (x, y) to (x, y), and half its width, in a square of size 1.
 Stroke = tuple[float, float, float, float, float]
 
-_DISK: Stroke = (0.5, 0.5, 0.5, 0.5, 0.47)
-_WHITE, _DARK = (255, 255, 255), (48, 40, 16)
+_WHITE = "#ffffff"
 # The color of the disk, that of the sign, and the strokes of the sign.
-_ICONS: dict[str, tuple[Color, Color, tuple[Stroke, ...]]] = {
+_ICONS: dict[str, tuple[str, str, tuple[Stroke, ...]]] = {
     "information": (
-        (30, 120, 205),
+        "#1d70d6",
         _WHITE,
-        ((0.5, 0.28, 0.5, 0.28, 0.07), (0.5, 0.47, 0.5, 0.73, 0.06)),
+        (
+            (0.61, 0.39, 0.61, 0.39, 0.145),
+            (0.58, 0.42, 0.31, 0.69, 0.042),
+            (0.33, 0.67, 0.39, 0.73, 0.036),
+            (0.42, 0.58, 0.47, 0.63, 0.036),
+        ),
     ),
-    "warning": (
-        (250, 190, 40),
-        _DARK,
-        ((0.5, 0.27, 0.5, 0.53, 0.06), (0.5, 0.72, 0.5, 0.72, 0.07)),
+    "success": (
+        "#1a8a4a",
+        _WHITE,
+        ((0.31, 0.52, 0.44, 0.65, 0.048), (0.44, 0.65, 0.7, 0.37, 0.048)),
     ),
+    "warning": ("#f7b928", "#33280a", ((0.5, 0.29, 0.5, 0.53, 0.05), (0.5, 0.7, 0.5, 0.7, 0.06))),
     "error": (
-        (210, 45, 45),
+        "#d13438",
         _WHITE,
-        ((0.35, 0.35, 0.65, 0.65, 0.055), (0.35, 0.65, 0.65, 0.35, 0.055)),
+        ((0.37, 0.37, 0.63, 0.63, 0.048), (0.37, 0.63, 0.63, 0.37, 0.048)),
     ),
 }
+_KEY_HOLE: Stroke = (0.635, 0.365, 0.635, 0.365, 0.048)
 
 
-@lru_cache(maxsize=8)
-def draw_icon(name: str, size: int, background: Color) -> str:
-    """Return an icon as the rows of colors that a photo image of Tk takes."""
+@lru_cache(maxsize=16)
+def draw_icon(name: str, size: int, background: str) -> bytes:
+    """Return a round icon. Its rim has the color ``background``, to set it off from a logo."""
     disk, sign, strokes = _ICONS[name]
-    layers = ((disk, _DISK), *((sign, each) for each in strokes))
+    layers = [(disk, (0.5, 0.5, 0.5, 0.5, 0.44)), *((sign, each) for each in strokes)]
+    if name == "information":
+        layers.append((disk, _KEY_HOLE))
+    return _draw(size, background, layers, (0.5, 0.5, 0.5, 0.5, 0.5))
 
-    def paint(column: int, row: int) -> str:
-        color = background
-        for ink, stroke in layers:
-            # The share of the pixel that the stroke covers; shares between 0 and 1 smooth its edge.
-            share = 0.5 - size * _measure((column + 0.5) / size, (row + 0.5) / size, stroke)
-            if share > 0:
-                mixed = zip(color, ink, strict=True)
-                color = tuple(round(old + (new - old) * min(1, share)) for old, new in mixed)
-        return f"#{bytes(color).hex()}"
 
-    rows = (" ".join(paint(column, row) for column in range(size)) for row in range(size))
-    return " ".join(f"{{{row}}}" for row in rows)
+def draw_arrow(size: int, color: str, background: str) -> bytes:
+    """Return the arrow of a list that drops down."""
+    strokes = ((0.3, 0.42, 0.5, 0.62, 0.045), (0.5, 0.62, 0.7, 0.42, 0.045))
+    return _draw(size, background, [(color, each) for each in strokes], (0.5, 0.5, 0.5, 0.5, 1))
+
+
+def _draw(size: int, color: str, layers: Sequence[tuple[str, Stroke]], outline: Stroke) -> bytes:
+    def paint(column: int, row: int) -> bytes:
+        x, y = (column + 0.5) / size, (row + 0.5) / size
+        distances = ((ink, size * _measure(x, y, stroke)) for ink, stroke in layers)
+        opacity = round(255 * _cover(size * _measure(x, y, outline)))
+        return _paint(color, distances) + bytes([opacity])
+
+    return _encode([b"".join(paint(column, row) for column in range(size)) for row in range(size)])
+
+
+def draw_box(radius: int, background: str, layers: Sequence[tuple[str, int]]) -> bytes:
+    """Return a box with round corners, whose middle Tk repeats to fill a widget.
+
+    Each layer is a color and its distance from the edge in pixels.
+    """
+
+    def paint(column: int, row: int) -> bytes:
+        across, down = max(0, radius - column - 0.5), max(0, radius - row - 0.5)
+        distances = ((ink, hypot(across, down) - radius + inset) for ink, inset in layers)
+        return _paint(background, distances) + b"\xff"
+
+    def mirror(make: Callable[[int], bytes], repeats: int) -> list[bytes]:
+        corner = [make(each) for each in range(radius)]
+        return [*corner, *[make(radius)] * repeats, *reversed(corner)]
+
+    # Tk draws each repetition by itself, so a small middle would make it slow.
+    return _encode(mirror(lambda row: b"".join(mirror(lambda at: paint(at, row), 96)), 32))
+
+
+def _paint(color: str, distances: Iterable[tuple[str, float]]) -> bytes:
+    """Return the color of a pixel that lies so many pixels outside the shape of each ink."""
+    for ink, distance in distances:
+        if share := _cover(distance):
+            color = ink if share == 1 else mix(color, ink, share)
+    return read_color(color)
+
+
+def _cover(distance: float) -> float:
+    """Return the share of a pixel that a shape covers; shares between 0 and 1 smooth its edge."""
+    return min(1, max(0, 0.5 - distance))
 
 
 def _measure(x: float, y: float, stroke: Stroke) -> float:
@@ -58,3 +113,54 @@ def _measure(x: float, y: float, stroke: Stroke) -> float:
     along = ((x - left) * across + (y - top) * down) / ((across**2 + down**2) or 1)
     along = min(1, max(0, along))
     return hypot(x - left - along * across, y - top - along * down) - radius
+
+
+def _encode(rows: Sequence[bytes]) -> bytes:
+    """Return the PNG of rows that have four bytes for each pixel."""
+    header = struct.pack(">IIBBBBB", len(rows[0]) // 4, len(rows), 8, 6, 0, 0, 0)
+    pixels = zlib.compress(b"".join(b"\0" + row for row in rows))
+    return PNG_START + b"".join(
+        struct.pack(">I", len(chunk) - 4) + chunk + struct.pack(">I", zlib.crc32(chunk))
+        for chunk in (b"IHDR" + header, b"IDAT" + pixels, b"IEND")
+    )
+
+
+def shrink(pixels: bytes, width: int, size: int) -> bytes:
+    """Return the PNG of a picture, reduced to fit a square. ``pixels`` has three bytes for each.
+
+    Tk can only leave out pixels, which makes a logo jagged. This takes their average.
+    """
+    height = len(pixels) // 3 // width
+    factor = max(1, max(width, height) / size)
+
+    def divide(length: int) -> list[tuple[int, int]]:
+        count = max(1, round(length / factor))
+        return [(each * length // count, (each + 1) * length // count) for each in range(count)]
+
+    columns, rows = divide(width), []
+    for top, bottom in divide(height):
+        lines = (pixels[each * width * 3 : (each + 1) * width * 3] for each in range(top, bottom))
+        sums = list(map(sum, zip(*lines, strict=True)))
+        row = bytearray()
+        for left, right in columns:
+            count = (right - left) * (bottom - top)
+            row += bytes(sum(sums[left * 3 + at : right * 3 : 3]) // count for at in range(3))
+            row.append(255)
+        rows.append(bytes(row))
+    return _encode(rows)
+
+
+def load_logo(path: str, decode: Callable[[bytes], bool]) -> bool:
+    """Pass a PNG file to a toolkit's ``decode``; return whether that worked, and warn if not."""
+    try:
+        with open(path, "rb") as file:
+            start = file.read(len(PNG_START))
+            if start == PNG_START and decode(start + file.read()):
+                return True
+        why = "it is damaged" if start == PNG_START else "it is not a PNG file"
+    except (OSError, ValueError) as error:
+        why = explain(error)
+    warning = f"The icon {path} of the Product is left out: {why}."
+    if not logs.write("warning", "%s", warning):
+        warnings.warn(warning, RuntimeWarning, stacklevel=1)
+    return False

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from copy import copy
 from datetime import date, timedelta
 
 from palclient.client import borrowing
 from palclient.client.first_and_last_use import FirstAndLastUse
-from palclient.client.local_license import check_installable, find_license, read_today
+from palclient.client.local_license import (
+    check_installable,
+    explain_damage,
+    find_license,
+    read_today,
+)
 from palclient.dialog.standing import DAY_S
-from palclient.errors import ConfigError, PalError
+from palclient.errors import ConfigError, LocalLicenseRefused, PalError
 from palclient.licenses.computer import is_this_computer
 from palclient.licenses.file.feature_lines import FeatureLine, parse_date
 from palclient.licenses.file.model import LicenseFile
@@ -51,7 +57,36 @@ def read_terms(
     return LocalTerms(licensee=licensee, last_day=last_day)
 
 
-def find_first_gain(old: LicenseFile, new: LicenseFile, feature: str) -> date | None:
+def find_refusal(
+    path: str, feature: str, version: str, keys: tuple[bytes, ...]
+) -> LocalLicenseRefused | None:
+    """Return why the file has no bought license that can be used now. Blocks for reading it."""
+    try:
+        find_license(path, feature, version, keys, only="bought")
+    except LocalLicenseRefused as refusal:
+        # The traceback would keep the frames of the caller, and with them a dropped lease.
+        return copy(refusal)
+    return None
+
+
+class Gain(Value):
+    """What an installed license has brought.
+
+    Attributes:
+        first_day: From when it gives more than the file did; None if it never does.
+        damage: Which of its lines were left out, for the user; empty if none was.
+    """
+
+    first_day: date | None
+    damage: str
+
+
+def judge_gain(old: LicenseFile, new: LicenseFile, feature: str) -> Gain:
+    """Compare a license with what ``license_file`` had before it was installed."""
+    return Gain(first_day=_find_first_gain(old, new, feature), damage=explain_damage(new))
+
+
+def _find_first_gain(old: LicenseFile, new: LicenseFile, feature: str) -> date | None:
     """Return the first day, from today, on which ``new`` gives this computer more than ``old``.
 
     None if it never does. Trials of ``feature`` do not count: only the lease knows what they add.

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
+import sys
 from enum import Enum, auto
 
 from palclient.translation import mark, translate
 from palclient.values import Value
-
-# The contrast that the guidelines for accessible web content ask of text.
-MIN_CONTRAST = 4.5
-_REDS = ((0xB0, 0x00, 0x20), (0xFF, 0x9E, 0x96))
 
 
 class State(Enum):
@@ -17,7 +14,7 @@ class State(Enum):
 
     CONNECTING = auto()
     SERVER = auto()  #: the form for the name of the server
-    OWN_LICENSE = auto()  #: the ways to enter a local license, for a user who has a server
+    OWN_LICENSE = auto()  #: the ways to enter a local license
     NO_LICENSE = auto()  #: ``license_file`` is not usable, and no server is set
     NO_ANSWER = auto()  #: the attempts go on
     QUEUED = auto()
@@ -25,6 +22,10 @@ class State(Enum):
     REFUSED = auto()
     NOT_SAVED = auto()  #: the seat is held, but the typed server will be forgotten
     LEASE = auto()  #: the license of a running program, valid or not
+    PURCHASE = auto()  #: the shop has been opened
+    THANKS = auto()  #: a license has been entered
+    DEACTIVATION = auto()  #: the question before a license is taken off this computer
+    HELP = auto()  #: lies over another page, whose attempts go on
 
 
 class Action(Enum):
@@ -36,18 +37,25 @@ class Action(Enum):
     WAIT = mark("Wait for a license")
     CHANGE_SERVER = mark("Change server...")
     USE_SERVER = mark("Use a server...")
+    USE_SITE_SERVER = mark("Use this server")
     ENTER_LICENSE = mark("Enter a license...")
+    OTHER_WAYS = mark("Other ways to get a license...")
     CHOOSE_FILE = mark("Choose license file...")
     PASTE = mark("Paste license")
     ACTIVATE = mark("Activate")
+    DEACTIVATE = mark("Deactivate...")
+    CONFIRM_DEACTIVATION = mark("Deactivate")
     BUY = mark("Buy...")
     RENEW = mark("Renew...")
+    UPGRADE = mark("Upgrade...")
     BORROW = mark("Borrow")
     EXTEND = mark("Extend")
     RETURN = mark("Return now")
     CONTACT = mark("Contact...")
     COPY_DETAILS = mark("Copy details")
     COPY_ID = mark("Copy ID")
+    COPY_ADDRESS = mark("Copy address")
+    HELP = mark("Help")
     BACK = mark("Back")
     CONTINUE = mark("Continue")
     CLOSE = mark("Close")
@@ -60,7 +68,7 @@ class Action(Enum):
 
 
 class Row(Value):
-    """A fact with its label, and perhaps a button beside it."""
+    """A fact with its label, and perhaps a link beside it."""
 
     label: str
     value: str
@@ -83,40 +91,46 @@ class Field(Value):
 class Page(Value):
     """All that a view draws, from the top down. It leaves out what is empty or None.
 
+    A page has at most one main button, ``default``. All other ways are links, which the user
+    presses like buttons.
+
     Attributes:
-        icon: ``information``, ``warning`` or ``error``.
+        icon: ``information``, ``success``, ``warning`` or ``error``.
+        logo: The path of the publisher's PNG file.
+        text: The cause of the page, in a sentence.
+        note: Why a better license is not in use, or another warning.
         facts: What the user has.
-        offers: A row of buttons for other ways to a license.
         holders: The rows of a table with the headings ``columns``.
-        is_busy: Whether a progress bar moves above ``status``.
-        note: Why the license file of this computer is not used, or another warning.
         problem: What is wrong with the user's last input.
-        contacts: Below a line: facts of this computer such as its ID, and whom to ask.
-        aids: The buttons on the left.
-        purchase: The button that opens the shop; on the right.
-        default: The button that Enter presses; on the right, unless it is beside the field.
-        cancel: The button that Escape and closing the window press; on the right.
+        is_busy: Whether a progress bar moves above ``status``.
+        offers: Links to the other ways to a license.
+        contacts: On a card: facts to pass on, such as the ID of this computer, and whom to ask.
+        aids: The links at the bottom left.
+        default: The main button, which Enter presses.
+        cancel: The button that ends the dialog. Closing the window presses it.
+        goes_back: Whether "Back" stands in the place of ``cancel``.
         turn: Changes when the field and the focus are to be set anew.
     """
 
     state: State
     icon: str = "information"
+    logo: str = ""
     heading: str
     text: str = ""
+    note: str = ""
     facts: tuple[Row, ...] = ()
-    field: Field | None = None
-    offers: tuple[Action, ...] = ()
     columns: tuple[str, ...] = ()
     holders: tuple[tuple[str, ...], ...] = ()
+    field: Field | None = None
+    problem: str = ""
     is_busy: bool = False
     status: str = ""
-    note: str = ""
-    problem: str = ""
+    offers: tuple[Action, ...] = ()
     contacts: tuple[Row, ...] = ()
     aids: tuple[Action, ...] = ()
-    purchase: Action | None = None
     default: Action | None = None
     cancel: Action = Action.CANCEL
+    goes_back: bool = False
     turn: object = None
 
     @property
@@ -125,15 +139,20 @@ class Page(Value):
         return self.field.text if self.field and self.state is State.SERVER else None
 
     @property
+    def escape(self) -> Action:
+        """The button that Escape presses."""
+        return Action.BACK if self.goes_back else self.cancel
+
+    @property
     def answers(self) -> tuple[Action, ...]:
-        """The buttons on the right."""
-        beside = self.field and self.field.action
-        every = dict.fromkeys((self.purchase, self.default, self.cancel))
-        return tuple(each for each in every if each is not None and each is not beside)
+        """The buttons at the bottom right, in the order that is usual on this system."""
+        is_main_first = sys.platform == "win32"
+        both = (self.default, self.escape) if is_main_first else (self.escape, self.default)
+        return tuple(filter(None, dict.fromkeys(both)))
 
     @property
     def buttons(self) -> tuple[Action, ...]:
-        """All buttons, in the order of the Tab key."""
+        """All buttons and links, in the order of the Tab key."""
         beside = self.field.action if self.field else None
         in_rows = (row.action for row in self.contacts)
         return tuple(filter(None, (beside, *self.offers, *in_rows, *self.aids, *self.answers)))
@@ -143,6 +162,13 @@ class Page(Value):
         """Whether the user is expected to type."""
         return self.field is not None and not self.field.choices
 
+    def has_buttons_of(self, old: Page) -> bool:
+        """Return whether a view can keep the buttons that it has made for ``old``."""
+        return all(
+            getattr(self, part) == getattr(old, part)
+            for part in ("turn", "buttons", "default", "offers", "contacts")
+        )
+
     def keeps_focus(self, old: Page | None, focused: Action) -> bool:
         """Return whether the focus stays on a button to which the user has moved it on ``old``.
 
@@ -151,18 +177,3 @@ class Page(Value):
         """
         has_moved = old is not None and old.turn == self.turn and focused is not old.default
         return has_moved and focused in self.buttons
-
-
-def choose_problem_color(background: tuple[int, ...]) -> str:
-    """Return a red that can be read on this color, of three values up to 255; else nothing."""
-    for red in _REDS:
-        darker, lighter = sorted(map(_find_luminance, (red, background)))
-        if (lighter + 0.05) / (darker + 0.05) >= MIN_CONTRAST:
-            return f"#{bytes(red).hex()}"
-    return ""
-
-
-def _find_luminance(color: tuple[int, ...]) -> float:
-    shares = (value / 255 for value in color)
-    red, green, blue = (x / 12.92 if x <= 0.04045 else ((x + 0.055) / 1.055) ** 2.4 for x in shares)
-    return float(0.2126 * red + 0.7152 * green + 0.0722 * blue)

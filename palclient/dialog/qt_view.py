@@ -9,14 +9,17 @@ from __future__ import annotations
 import sys
 from collections import deque
 from contextlib import suppress
+from importlib import import_module
 from itertools import pairwise
 from typing import Any
 
-from palclient.dialog.page import Action, Page, choose_problem_color
+from palclient.dialog.colors import choose_colors
+from palclient.dialog.icons import draw_icon, load_logo
+from palclient.dialog.page import Action, Page
+from palclient.dialog.qt_style import write_style_sheet
 from palclient.errors import ConfigError
 
-WIDTH_CHARS, TABLE_ROWS = 58, 5
-_ICONS = {"information": "Information", "warning": "Warning", "error": "Critical"}
+WIDTH_CHARS, TABLE_ROWS = 54, 5
 _applications: list[object] = []
 # PySide6 refuses a second application with "Please destroy the ... singleton", and names the class
 # of the first. That one has to stay, since a program may go on to use it.
@@ -74,6 +77,7 @@ class QtView:
         if self._window is None:
             self._window = _Window(self._core, self._widgets, self._parent, self.pressed)
             self._window.dialog.setWindowTitle(title)
+            self._window.set_logo(page.logo)
         self._window.draw(page)
 
     def read_field(self) -> str:
@@ -116,6 +120,7 @@ class _Window:
 
     def __init__(self, core: Any, widgets: Any, parent: Any, pressed: deque[Action]) -> None:
         self._qt, self._widgets, self._pressed = core.Qt, widgets, pressed
+        self._gui = import_module(widgets.__name__.replace("QtWidgets", "QtGui"))
         self._page: Page | None = None
         self.dialog = dialog = widgets.QDialog(parent)
         dialog.setModal(True)
@@ -123,93 +128,137 @@ class _Window:
         dialog.setAttribute(self._qt.WidgetAttribute.WA_QuitOnClose, False)
         dialog.setFocusPolicy(self._qt.FocusPolicy.ClickFocus)
         dialog.rejected.connect(self._cancel)
+        self._gui.QShortcut(self._gui.QKeySequence("Esc"), dialog).activated.connect(self._escape)
+        # A style sheet of the program changes the font and the palette only then.
+        dialog.ensurePolished()
         metrics = dialog.fontMetrics()
-        self._width, gap = metrics.horizontalAdvance("0") * WIDTH_CHARS, metrics.height() * 2 // 3
-        grid = widgets.QGridLayout(dialog)
-        grid.setSizeConstraint(widgets.QLayout.SizeConstraint.SetFixedSize)
-        grid.setContentsMargins(*[gap * 3 // 2] * 4)
-        grid.setSpacing(gap * 3 // 2)
-        self._icon = widgets.QLabel()
-        grid.addWidget(self._icon, 0, 0, self._qt.AlignmentFlag.AlignTop)
-        body = widgets.QVBoxLayout()
-        body.setSpacing(gap)
-        self._gap = gap
-        grid.addLayout(body, 0, 1)
-        self._add_parts(body)
-        self._footer = widgets.QHBoxLayout()
-        self._footer.setSpacing(gap // 2)
-        self._footer.setContentsMargins(0, gap // 2, 0, 0)
-        grid.addLayout(self._footer, 1, 0, 1, 2)
-        self._footer.addStretch()
+        self._width, self._line = metrics.horizontalAdvance("0") * WIDTH_CHARS, metrics.height()
+        self._colors = choose_colors(dialog.palette().window().color().name())
+        line = self._line
+        body = self._make_box("QHBoxLayout", "body", *[line * 3 // 2] * 4)
+        body.layout().setSpacing(line * 3 // 4)
+        self._picture, self._logo = self._make_label(wraps=False), self._gui.QPixmap()
+        self._picture.setFixedSize(line * 31 // 8, line * 35 // 8)
+        self._picture.setAlignment(self._qt.AlignmentFlag.AlignTop)
+        self._badge = self._make_label(wraps=False)
+        self._badge.setParent(self._picture)
+        body.layout().addWidget(self._picture, 0, self._qt.AlignmentFlag.AlignTop)
+        column = widgets.QVBoxLayout()
+        body.layout().addLayout(column)
+        self._add_parts(column)
+        margins = (line, line * 7 // 8, line * 2, line * 7 // 8)
+        self._footer = self._make_box("QHBoxLayout", "footer", *margins)
+        self._footer.layout().addStretch()
+        self._footer.layout().setSpacing(line // 3)
+        whole = widgets.QVBoxLayout(dialog)
+        whole.setSizeConstraint(widgets.QLayout.SizeConstraint.SetFixedSize)
+        whole.setContentsMargins(0, 0, 0, 0)
+        whole.setSpacing(0)
+        for part in (body, self._footer):
+            # Not on the dialog itself: the window for choosing a file would inherit it.
+            part.setStyleSheet(write_style_sheet(self._colors, line))
+            whole.addWidget(part)
         self._buttons: dict[Action, Any] = {}
         self._in_rows: list[Any] = []
 
-    def _add_parts(self, body: Any) -> None:
-        widgets = self._widgets
+    def _add_parts(self, column: Any) -> None:
+        widgets, line = self._widgets, self._line
         self._heading, self._text = self._make_label(), self._make_label()
-        self._status, self._note, self._problem = (self._make_label() for _ in range(3))
-        large = self._heading.font()
-        large.setBold(True)
-        if large.pointSizeF() > 0:
-            large.setPointSizeF(large.pointSizeF() * 1.2)
-        self._heading.setFont(large)
-        if color := choose_problem_color(self.dialog.palette().window().color().getRgb()[:3]):
-            self._problem.setStyleSheet(f"color: {color}")
-        self._field_label = self._make_label(wraps=False)
-        self._entry, self._choice = widgets.QLineEdit(), widgets.QComboBox()
-        self._form = self._make_row(self._field_label, self._entry, self._choice)
-        self._form.layout().setStretchFactor(self._choice, 1)
-        self._offers = self._make_row()
-        self._offers.layout().addStretch()
-        self._facts, self._contacts = self._make_grid(), self._make_grid()
-        self._line = widgets.QFrame()
-        self._line.setFrameShape(widgets.QFrame.Shape.HLine)
-        self._line.setFrameShadow(widgets.QFrame.Shadow.Sunken)
+        self._status, self._note, self._problem = map(
+            self._make_label, ("muted", "note", "problem")
+        )
+        font = self.dialog.font()
+        size = f"{font.pointSizeF() * 1.4}pt" if font.pixelSize() < 0 else f"{line * 6 // 5}px"
+        self._heading.setStyleSheet(f"font-size: {size}; font-weight: bold")
+        self._facts = self._make_box("QGridLayout")
+        self._contacts = self._make_box("QGridLayout", "card", line * 2 // 3, *[line // 3] * 3)
+        for rows in (self._facts.layout(), self._contacts.layout()):
+            rows.setHorizontalSpacing(line)
+            rows.setVerticalSpacing(line // 4)
+            rows.setColumnStretch(1, 1)
         self._table = table = widgets.QTreeWidget()
         table.setColumnCount(3)
         table.setRootIsDecorated(False)
-        table.setFixedHeight((table.fontMetrics().height() + 3) * (TABLE_ROWS + 1) + 6)
-        for column in (0, 1):
-            table.setColumnWidth(column, int(self._width * 0.27))
+        for number in (0, 1):
+            table.setColumnWidth(number, self._width // 4)
+        self._add_form()
         self._bar = widgets.QProgressBar()
         self._bar.setRange(0, 0)
         self._bar.setTextVisible(False)
-        self._bar.setFixedHeight(self.dialog.fontMetrics().height() * 2 // 3)
-        parts = (self._heading, self._text, self._facts, self._form, self._offers, table, self._bar)
-        for part in (*parts, self._status, self._note, self._problem, self._line, self._contacts):
-            body.addWidget(part)
+        self._bar.setFixedHeight(3)
+        self._offers = self._make_box("QGridLayout", "part", 0, line // 2, 0, 0)
+        self._offers.layout().setAlignment(self._qt.AlignmentFlag.AlignLeft)
+        # Each part is in a frame, which has the gap above it and is hidden with it.
+        self._frames = {self._offers: self._offers}
+        column.setSpacing(0)
+        gaps = dict.fromkeys((self._text, self._problem, self._status), line // 2)
+        gaps[self._heading] = 0
+        parts = (self._heading, self._text, self._note, self._facts, table, self._form)
+        for part in (*parts, self._problem, self._bar, self._status, self._offers, self._contacts):
+            if part is not self._offers:
+                margins = (line // 2, gaps.get(part, line * 7 // 8), line // 2, 0)
+                self._frames[part] = self._make_box("QVBoxLayout", "part", *margins)
+                self._frames[part].layout().addWidget(part)
+                part.setFixedWidth(self._width)
+            column.addWidget(self._frames[part])
+        column.addStretch()
 
-    def _make_grid(self) -> Any:
-        rows = self._widgets.QWidget()
-        grid = self._widgets.QGridLayout(rows)
-        grid.setContentsMargins(0, 0, 0, 0)
-        grid.setHorizontalSpacing(self._gap)
-        grid.setVerticalSpacing(self._gap // 2)
-        grid.setColumnStretch(1, 1)
-        return rows
+    def _add_form(self) -> None:
+        self._field_label = self._make_label("muted", wraps=False)
+        self._entry, self._choice = self._widgets.QLineEdit(), self._widgets.QComboBox()
+        self._choice.setMinimumHeight(self._line * 2)
+        self._form = self._make_box("QGridLayout")
+        grid = self._form.layout()
+        grid.setSpacing(self._line // 3)
+        grid.setColumnStretch(0, 1)
+        grid.addWidget(self._field_label, 0, 0)
+        grid.addWidget(self._entry, 1, 0, 1, 2)
+        grid.addWidget(self._choice, 1, 0)
 
-    def _make_label(self, *, wraps: bool = True) -> Any:
+    def _make_box(self, kind: str, name: str = "part", *margins: int) -> Any:
+        """Return a frame with a layout of this kind, and with a name for the style sheet."""
+        box = self._widgets.QFrame()
+        box.setObjectName(name)
+        layout = getattr(self._widgets, kind)(box)
+        layout.setContentsMargins(*(margins or (0, 0, 0, 0)))
+        layout.setSpacing(0)
+        return box
+
+    def _make_label(self, name: str = "", *, wraps: bool = True) -> Any:
         label = self._widgets.QLabel()
+        label.setObjectName(name)
         label.setTextFormat(self._qt.TextFormat.PlainText)
         label.setWordWrap(wraps)
-        if wraps:
-            label.setMinimumWidth(self._width)
+        label.setIndent(0)
         return label
 
-    def _make_row(self, *parts: Any) -> Any:
-        row = self._widgets.QWidget()
-        layout = self._widgets.QHBoxLayout(row)
-        layout.setContentsMargins(0, 0, 0, 0)
-        layout.setSpacing(self._gap // 2)
-        for part in parts:
-            layout.addWidget(part)
-        return row
+    def set_logo(self, path: str) -> None:
+        if path and load_logo(path, self._logo.loadFromData):
+            self.dialog.setWindowIcon(self._gui.QIcon(self._logo))
+
+    def _draw_icon(self, icon: str) -> None:
+        """Show the publisher's logo with a small icon, or else a large icon."""
+        size, ratio = self._line * 7 // 2, self.dialog.devicePixelRatioF()
+        has_logo, picture = not self._logo.isNull(), self._gui.QPixmap()
+        side = size // 2 if has_logo else size
+        picture.loadFromData(draw_icon(icon, round(side * ratio), self._colors.surface))
+        picture.setDevicePixelRatio(ratio)
+        self._badge.setVisible(has_logo and icon != "information")
+        if has_logo:
+            self._badge.setPixmap(picture)
+            self._badge.setGeometry(*[size - side * 3 // 4] * 2, side, side)
+            picture = self._logo.scaled(
+                *[round(size * ratio)] * 2,
+                self._qt.AspectRatioMode.KeepAspectRatio,
+                self._qt.TransformationMode.SmoothTransformation,
+            )
+            picture.setDevicePixelRatio(ratio)
+        self._picture.setPixmap(picture)
 
     def draw(self, page: Page) -> None:
         old, self._page = self._page, page
-        style = self.dialog.style()
-        icon = getattr(self._widgets.QStyle.StandardPixmap, f"SP_MessageBox{_ICONS[page.icon]}")
-        self._icon.setPixmap(style.standardIcon(icon).pixmap(36, 36))
+        if old is None or old.icon != page.icon:
+            self._draw_icon(page.icon)
         for label, text in (
             (self._heading, page.heading),
             (self._text, page.text),
@@ -218,24 +267,23 @@ class _Window:
             (self._problem, page.problem),
         ):
             label.setText(text)
-            label.setVisible(bool(text))
+            self._frames[label].setVisible(bool(text))
         for part, content in (
             (self._facts, page.facts),
             (self._form, page.field),
             (self._offers, page.offers),
             (self._table, page.holders),
             (self._bar, page.is_busy),
-            (self._line, page.contacts),
             (self._contacts, page.contacts),
         ):
-            part.setVisible(bool(content))
+            self._frames[part].setVisible(bool(content))
         if old is None or old.holders != page.holders:
             self._fill_table(page)
         if old is None or (old.facts, old.contacts) != (page.facts, page.contacts):
             self._fill_rows(page)
         if old is None or (old.turn, old.field) != (page.turn, page.field):
             self._fill_field(page, is_new=old is None or old.turn != page.turn)
-        if old is None or (old.turn, old.buttons) != (page.turn, page.buttons):
+        if old is None or not page.has_buttons_of(old):
             last = self.dialog.focusWidget()
             focused = next((key for key, each in self._buttons.items() if each is last), None)
             self._make_buttons(page)
@@ -257,13 +305,16 @@ class _Window:
             _remove(self._in_rows.pop())
         for part, rows in ((self._facts, page.facts), (self._contacts, page.contacts)):
             for number, row in enumerate(rows):
-                label, value = self._make_label(wraps=False), self._make_label(wraps=False)
+                label, value = self._make_label("muted", wraps=False), self._make_label()
                 label.setText(row.label)
                 value.setText(row.value)
-                value.setWordWrap(True)
+                # Without this a long word, such as an address, would cover its link.
+                value.setMinimumWidth(1)
                 value.setTextInteractionFlags(self._qt.TextInteractionFlag.TextSelectableByMouse)
                 part.layout().addWidget(label, number, 0)
                 part.layout().addWidget(value, number, 1)
+                label.show()
+                value.show()
                 self._in_rows += label, value
 
     def _fill_field(self, page: Page, *, is_new: bool) -> None:
@@ -289,38 +340,51 @@ class _Window:
         self._table.setHeaderLabels(list(page.columns))
         for row in page.holders:
             self._widgets.QTreeWidgetItem(self._table, list(row))
+        rows = min(len(page.holders), TABLE_ROWS)
+        self._table.setFixedHeight(self._line * 3 // 2 * (rows + 1) + self._line)
         bar.setValue(scrolled)
 
     def _make_buttons(self, page: Page) -> None:
         for button in self._buttons.values():
             _remove(button)
-        self._buttons = {action: self._make_button(action) for action in page.buttons}
+        self._buttons = {action: self._make_button(action, page) for action in page.buttons}
         if page.field is not None and page.field.action is not None:
-            self._form.layout().addWidget(self._buttons[page.field.action])
-        for action in reversed(page.offers):
-            self._offers.layout().insertWidget(0, self._buttons[action])
+            self._form.layout().addWidget(self._buttons[page.field.action], 1, 1)
+        metrics = self.dialog.fontMetrics()
+        widths = (metrics.horizontalAdvance(each.label) + self._line for each in page.offers)
+        is_one_line = sum(widths) <= self._width + self._line
+        sides = self._qt.AlignmentFlag
+        for number, action in enumerate(page.offers):
+            place = (0, number) if is_one_line else (number, 0)
+            self._offers.layout().addWidget(self._buttons[action], *place, sides.AlignLeft)
         for number, row in enumerate(page.contacts):
             if row.action is not None:
-                self._contacts.layout().addWidget(self._buttons[row.action], number, 2)
+                link = self._buttons[row.action]
+                self._contacts.layout().addWidget(link, number, 2, sides.AlignRight)
         for action in reversed(page.aids):
-            self._footer.insertWidget(0, self._buttons[action])
+            self._footer.layout().insertWidget(0, self._buttons[action])
         for action in page.answers:
-            self._footer.addWidget(self._buttons[action])
+            self._footer.layout().addWidget(self._buttons[action])
 
     def _show_buttons(self, page: Page) -> None:
         # A layout would show them a moment later, and until then they could not take the focus.
-        for widget in (*self._buttons.values(), *self._in_rows):
-            widget.show()
-        inputs = (self._entry, self._choice, self._table)
+        for button in self._buttons.values():
+            button.show()
+        inputs = (self._table, self._entry, self._choice)
         for first, second in pairwise((*inputs, *self._buttons.values())):
             self.dialog.setTabOrder(first, second)
         if page.default is not None:
             self._buttons[page.default].setDefault(True)
 
-    def _make_button(self, action: Action) -> Any:
+    def _make_button(self, action: Action, page: Page) -> Any:
         button, pressed = self._widgets.QPushButton(action.label.replace("&", "&&")), self._pressed
         # On a page without a default, Qt would make the first button that of Enter.
-        button.setAutoDefault(self._page is not None and self._page.default is not None)
+        button.setAutoDefault(page.default is not None)
+        if action in page.answers or (page.field and action is page.field.action):
+            button.setObjectName("main" if action is page.default else "other")
+        else:
+            button.setObjectName("link")
+            button.setCursor(self._qt.CursorShape.PointingHandCursor)
         button.clicked.connect(lambda *_: pressed.append(action))
         return button
 
@@ -330,6 +394,10 @@ class _Window:
             self._entry.setFocus()
         else:
             (self.dialog if page.default is None else self._buttons[page.default]).setFocus()
+
+    def _escape(self) -> None:
+        assert self._page is not None
+        self._pressed.append(self._page.escape)
 
     def _cancel(self) -> None:
         assert self._page is not None

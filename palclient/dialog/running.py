@@ -10,6 +10,7 @@ from typing import Any
 from palclient.client.lease import Lease
 from palclient.client.origin import Origin
 from palclient.config import TypedServers
+from palclient.errors import PalError
 from palclient.events import Event, Waiting
 from palclient.runtime.threads import run
 
@@ -51,6 +52,11 @@ def name_servers(lease: Lease) -> str:
     """Return the SERVERNAME of the servers that gave the seat; empty if none is set any more."""
     session = lease._session
     return "" if session.config_error else str(session.config.servername)
+
+
+def recall_denial(lease: Lease) -> PalError | None:
+    """Return why the servers gave no seat to a lease that runs on a trial."""
+    return lease._record.error if lease.is_trial else None
 
 
 def is_claimed(lease: Lease, *, is_idle: bool) -> bool:

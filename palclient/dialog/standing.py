@@ -8,10 +8,12 @@ from enum import Enum, auto
 from math import ceil
 
 from palclient.client.lease import Lease
-from palclient.dialog.running import is_claimed
-from palclient.errors import CheckoutDenied, LeaseLost, PalError
+from palclient.core.source_choice import Answer, read_answer
+from palclient.dialog.running import is_claimed, recall_denial
+from palclient.errors import CheckoutDenied, LeaseLost, NoServerReachable, PalError
 from palclient.models import IDLE_REASON, LeaseState
 from palclient.translation import mark, translate
+from palclient.user_messages import UNUSABLE
 from palclient.values import Value
 
 DAY_S = 86_400
@@ -45,6 +47,9 @@ class Standing(Value):
     Attributes:
         days_left: Of a trial or a local license that ends; a day that has begun counts.
         last_day: Of the license; None if it is permanent.
+        answer: For a trial, what the servers made of the last request for a seat.
+        denial: The same for the user; empty if no server is set.
+        is_unanswered: No server was reached then.
         is_suspect: A renewal of the seat is late.
         loan_ends: The ends that a loan may be given, the earliest first.
         loss: Why the seat is lost, for the user.
@@ -56,6 +61,9 @@ class Standing(Value):
     kind: Kind
     days_left: int | None = None
     last_day: date | None = None
+    answer: Answer | None = None
+    denial: str = ""
+    is_unanswered: bool = False
     is_suspect: bool = False
     borrowed_until: datetime | None = None
     loan_ends: tuple[datetime, ...] = ()
@@ -82,10 +90,16 @@ def read_standing(lease: Lease, name: str) -> Standing:
             is_claimed=is_claimed(lease, is_idle=is_idle),
         )
     if lease.is_local:
+        denial = recall_denial(lease)
+        answer = read_answer(denial)
         return Standing(
             kind=Kind.TRIAL if lease.is_trial else Kind.LOCAL,
             days_left=None if last_day is None else max(1, ceil(lease.expires_in() / DAY_S)),
             last_day=last_day,
+            answer=answer,
+            denial="" if denial is None or answer is Answer.UNSET else tell(denial, name),
+            is_unanswered=isinstance(denial, NoServerReachable)
+            and not any(probe.outcome in UNUSABLE for probe in denial.probes),
         )
     until, now = lease.borrowed_until, datetime.now(UTC)
     return Standing(

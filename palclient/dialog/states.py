@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import date, datetime
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -18,13 +18,18 @@ from palclient.client.lease import Lease
 from palclient.client.local_license import read_today
 from palclient.config import TypedServers
 from palclient.dialog import desktop, running
+from palclient.dialog.compose import compose
+from palclient.dialog.lease_pages import tell_deactivation
+from palclient.dialog.local_terms import Gain
 from palclient.dialog.page import Action as Action
 from palclient.dialog.page import Page as Page
 from palclient.dialog.page import State as State
-from palclient.dialog.pages import Situation, compose, wants_access_key
 from palclient.dialog.server_field import Finding, read_key, read_typed, tidy
+from palclient.dialog.shop import ShopUnreachable
+from palclient.dialog.situation import Situation
 from palclient.dialog.standing import Kind, Standing, format_end, read_standing, tell
-from palclient.dialog.work import ShopUnreachable, Surroundings, Work
+from palclient.dialog.start_pages import wants_access_key
+from palclient.dialog.work import Surroundings, Work
 from palclient.errors import (
     CheckoutDenied,
     ClientClosed,
@@ -59,7 +64,23 @@ NEVER = float("inf")
 
 Result = TypeVar("Result")
 # What the user can do while a task runs.
-_ALWAYS = (Action.CANCEL, Action.CLOSE, Action.CONTINUE, Action.COPY_DETAILS, Action.COPY_ID)
+_ALWAYS = (
+    Action.CANCEL,
+    Action.CLOSE,
+    Action.CONTINUE,
+    Action.HELP,
+    Action.CONTACT,
+    Action.COPY_DETAILS,
+    Action.COPY_ID,
+    Action.COPY_ADDRESS,
+)
+_SIDE_PAGES = {
+    Action.CHANGE_SERVER: State.SERVER,
+    Action.USE_SERVER: State.SERVER,
+    Action.ENTER_LICENSE: State.OWN_LICENSE,
+    Action.OTHER_WAYS: State.OWN_LICENSE,
+    Action.DEACTIVATE: State.DEACTIVATION,
+}
 
 
 class Acquisition:
@@ -82,7 +103,7 @@ class Acquisition:
     ) -> None:
         if not isinstance(given := product, Product | None):
             raise ConfigError(f"product must be a Product, not {type(given).__name__}.")
-        self._work = Work(feature, arguments)
+        self._work = Work(feature, arguments, product)
         self._product = product or Product(feature, remind_days=0)
         usual_title = translate("License") if product is None else product.name
         self.title = usual_title if title is None else title
@@ -93,7 +114,14 @@ class Acquisition:
         self._lease, self._owns_lease = lease, lease is None
         self._standing: Standing | None = None
         self._may_remind = self._product.remind_days > 0
-        self._can_go_back = self._has_installed = False
+        self._can_go_back = self._is_deactivated = False
+        # The help lies over the page, which then gets back the text that its field had at a turn.
+        self._shows_help = False
+        self._left_field = (-1, "")
+        # What an entered license has brought, until the user is thanked for it.
+        self._gain: Gain | None = None
+        self._kept_key = self._work.kept_key
+        self._damage = self._shop_address = self._support_address = ""
         # Why there is no seat, and why the user's last request failed.
         self._error: PalError | None = None
         self._task_error: PalError | None = None
@@ -151,7 +179,7 @@ class Acquisition:
                 self._end_call(purpose, call, take)
         if now >= self._give_up_at:
             self._cancel("task")
-            self._fail_task(ShopUnreachable(f"activate has not returned in {ACTIVATION_S:g} s."))
+            self._fail_task(ShopUnreachable(f"The shop has not answered in {ACTIVATION_S:g} s."))
         if now >= self._retry_at:
             self._try()
         if now >= self._list_at:
@@ -174,51 +202,65 @@ class Acquisition:
 
         ``text`` is the content of the field, the path of the chosen file, or the pasted text.
         """
+        if action is Action.BACK and self._shows_help:
+            self._shows_help, self._notice, self._problem = False, "", ""
+            return ""
         if "task" in self._calls and action not in _ALWAYS:
             return ""
-        # A quick shop answers between the two clicks of a double click, and the field is emptied.
-        if action is Action.ACTIVATE and self._has_installed and not text:
+        # A quick shop answers between the two clicks of a double click.
+        if action is Action.ACTIVATE and self._state is State.THANKS:
             return ""
         self._problem = self._notice = ""
         match action:
             case Action.CANCEL | Action.CLOSE | Action.CONTINUE:
                 self.is_done = True
-            case Action.COPY_DETAILS:
-                return self._tell_details()
-            case Action.COPY_ID:
-                self._notice = translate("The ID is copied. Paste it into your order.")
-                return self._seen.computer_id
-            case Action.BUY | Action.RENEW:
-                own = self._seen.computer_id or computer_id()
-                self._open((self._product.buy_url or "").replace("{computer_id}", own))
-            case Action.CONTACT:
-                self._open(find_support_link(self._product))
+            case Action.COPY_DETAILS | Action.COPY_ID | Action.COPY_ADDRESS:
+                return self._copy(action)
+            case Action.HELP | Action.CONTACT | Action.BUY | Action.RENEW | Action.UPGRADE:
+                self._refer(action, text)
             case Action.CHOOSE_FILE | Action.PASTE | Action.ACTIVATE:
                 self._enter_license(action, text)
+            case Action.CONFIRM_DEACTIVATION:
+                self._ask_shop(
+                    partial(self._work.deactivate, self._lease), self._confirm_deactivation
+                )
             case Action.BORROW | Action.EXTEND | Action.RETURN:
                 self._change_loan(action, text)
             case _:
                 self._steer(action, text)
         return ""
 
+    def _go_back(self) -> None:
+        if self._standing is not None:
+            self._show_lease()
+            return
+        if self._state is State.SERVER:
+            self._typed = self._draft = None
+        self._start_again()
+
+    def _step_aside(self, state: State) -> None:
+        """Stop the attempts for a page that takes an input."""
+        self._stop()
+        self._enter(state)
+        self._can_go_back, self._offered = True, self._typed
+
     def _steer(self, action: Action, text: str) -> None:
         """Handle the buttons that lead to another page."""
         match action:
-            case Action.CHANGE_SERVER | Action.USE_SERVER | Action.ENTER_LICENSE:
-                self._stop()
-                self._enter(State.OWN_LICENSE if action is Action.ENTER_LICENSE else State.SERVER)
-                self._can_go_back, self._offered = True, self._typed
+            case _ if action in _SIDE_PAGES:
+                self._step_aside(_SIDE_PAGES[action])
             case Action.CONNECT:
                 self._connect(text)
+            case Action.USE_SITE_SERVER if self._seen.site_servers:
+                # The administrator has chosen this name, also if it is one server of three.
+                self._triads_told.add(parse_servername(self._seen.site_servers))
+                self._connect(self._seen.site_servers)
             case Action.USE_ACCESS_KEY:
                 self._use_access_key(text)
-            case Action.BACK if self._standing is not None:
-                self._show_lease()
             case Action.BACK:
-                if self._state is State.SERVER:
-                    self._typed = self._draft = None
-                self._start_again()
+                self._go_back()
             case Action.RETRY:
+                self._work.repeat_with_key()
                 self._start_again()
             case Action.WAIT:
                 self._join_queue(self._work.wait_s or NEVER)
@@ -286,7 +328,8 @@ class Acquisition:
     def _enter(self, state: State) -> None:
         if state is not self._state:
             self._state, self._turn, self._notice = state, self._turn + 1, ""
-        self._can_go_back = self._standing is not None and state is not State.LEASE
+        is_aside = state not in (State.LEASE, State.THANKS)
+        self._can_go_back = self._standing is not None and is_aside
 
     def _stop(self) -> None:
         if self._attempt is not None:
@@ -343,6 +386,8 @@ class Acquisition:
         elif unsaved is not None:
             self._error, self._problem = unsaved, ""
             self._enter(State.NOT_SAVED)
+        elif self._gain is not None:
+            self._thank(self._gain)
         elif self._may_remind and lease.is_local:
             is_due = partial(self._work.is_reminder_due, lease, self._product)
             self._start_task("", is_due, self._remind)
@@ -356,7 +401,8 @@ class Acquisition:
             self.is_done = True
 
     def _fail(self, error: PalError) -> None:
-        self._error = error
+        # The site's file may have got another server since the last look.
+        self._error, self._gain, self._look_at = error, None, 0.0
         if isinstance(error, SeatsTaken):
             self._cancel("site")
             self._site_has_feature = True
@@ -492,34 +538,56 @@ class Acquisition:
             if len(key) >= SECRET_CHARACTERS:
                 self._work.secrets.append(key)
             activate = partial(self._work.activate, self._product, key)
-            self._start_task(translate("Asking your supplier"), activate, self._use_installed)
-            self._give_up_at = monotonic() + ACTIVATION_S
+            self._ask_shop(activate, partial(self._use_installed, is_activation=True))
         else:
             self._problem = translate("Enter the key that you got from your supplier.")
 
-    def _use_installed(self, gain_from: date | None) -> None:
-        self._may_remind, self._has_installed, self._typed = False, True, None
-        if self._lease is None:
-            self._start_again()
-        elif self._standing is not None:
-            confirm = partial(self._confirm_license, self._standing, gain_from)
-            self._show_lease()
-            # It is told also if the lease cannot move to it yet.
-            self._notice = translate("The license is installed.")
-            refresh = partial(self._work.refresh, self._lease, None, 0.0)
-            self._start_task(translate("Checking the license"), refresh, confirm)
+    def _ask_shop(self, call: Callable[[], Result], take: Callable[[Result], None]) -> None:
+        self._start_task(translate("Asking your supplier"), call, take)
+        self._give_up_at = monotonic() + ACTIVATION_S
 
-    def _confirm_license(self, old: Standing, gain_from: date | None, _: Lease) -> None:
-        """Tell what an entered license has changed since ``old``, or when it will."""
+    def _use_installed(self, gain: Gain, *, is_activation: bool = False) -> None:
+        self._may_remind, self._is_deactivated, self._typed = False, False, None
+        self._damage = gain.damage
+        if (lease := self._lease) is None:
+            self._gain = gain
+            self._start_again()
+            return
+        old = self._standing
+
+        def refresh() -> PalError | None:
+            try:
+                self._work.refresh(lease, None, 0.0)
+            except PalError as error:
+                return error
+            return None
+
+        def confirm(error: PalError | None) -> None:
+            new = read_standing(lease, self._product.name)
+            is_same = old is not None and (old.kind, old.last_day) == (new.kind, new.last_day)
+            if is_same and gain.first_day is None and not (is_activation or gain.damage):
+                self._show_lease()
+                self._notice = translate("You already have this license or a better one.")
+            else:
+                self._thank(gain)
+            # The license is installed also if the lease cannot move to it yet.
+            if error is not None:
+                self._fail_task(error)
+
+        self._start_task(translate("Checking the license"), refresh, confirm)
+
+    def _thank(self, gain: Gain) -> None:
         self._show_lease()
-        assert self._standing is not None
-        is_same = (old.kind, old.last_day) == (self._standing.kind, self._standing.last_day)
-        if is_same and gain_from is None:
-            self._notice = translate("You already have this license or a better one.")
-        elif is_same and gain_from is not None and gain_from > read_today():
-            self._notice = translate("The license is installed. It starts on {day}.", day=gain_from)
-        else:
-            self._notice = translate("The license is installed.")
+        self._enter(State.THANKS)
+        self._gain, self._shows_help = None, False
+        if gain.first_day is not None and gain.first_day > read_today():
+            self._notice = translate(
+                "The license is installed. It starts on {day}.", day=gain.first_day
+            )
+
+    def _confirm_deactivation(self, _: None) -> None:
+        self._show_lease()
+        self._is_deactivated, self._notice = True, tell_deactivation(self._product.name)
 
     def _change_loan(self, action: Action, text: str) -> None:
         if (lease := self._lease) is None or self._standing is None:
@@ -559,12 +627,42 @@ class Acquisition:
         if (old.kind, old.last_day) == (new.kind, new.last_day):
             return
         self._look_at = 0.0
+        self._is_deactivated = False
         if self._state is State.LEASE:
             self._notice = ""
         elif old.kind is Kind.LOST and self._typed is None and not self._compose().starts_in_field:
             self._show_lease()
 
     # -------------------------------------------------------------------- links, details and pages
+
+    def _refer(self, action: Action, text: str) -> None:
+        """Lead the user to the help, to the publisher's support, or to the shop."""
+        if action is Action.HELP:
+            if not self._shows_help:
+                self._shows_help, self._left_field = True, (self._turn, text)
+        elif action is Action.CONTACT:
+            self._support_address = find_support_link(self._product)
+            self._open(self._support_address)
+        else:
+            own = self._seen.computer_id or computer_id()
+            self._shop_address = (self._product.buy_url or "").replace("{computer_id}", own)
+            self._step_aside(State.PURCHASE)
+            self._open(self._shop_address)
+
+    @property
+    def _address(self) -> str:
+        if self._shows_help:
+            return self._support_address
+        return self._shop_address if self._state is State.PURCHASE else ""
+
+    def _copy(self, action: Action) -> str:
+        if action is Action.COPY_DETAILS:
+            return self._tell_details()
+        if action is Action.COPY_ADDRESS:
+            self._notice = translate("The address is copied.")
+            return self._address
+        self._notice = translate("The ID is copied. Paste it into your order.")
+        return self._seen.computer_id
 
     def _open(self, link: str) -> None:
         def tell_result(is_open: bool) -> None:  # noqa: FBT001 - the result of a call
@@ -583,8 +681,11 @@ class Acquisition:
 
     def _compose(self) -> Page:
         cancel = Action.CANCEL if self._lease is None else Action.CONTINUE
+        # An activation keeps its key before it ends, and the page would change under its task.
+        if not self._task:
+            self._kept_key = self._work.kept_key
         situation = Situation(
-            state=self._state,
+            state=State.HELP if self._shows_help else self._state,
             product=self._product,
             has_file=self._work.license_file is not None,
             seen=self._seen,
@@ -595,13 +696,21 @@ class Acquisition:
             holders=self._holders,
             standing=self._standing,
             site_has_feature=self._site_has_feature,
+            kept_key=self._kept_key,
+            is_asking_shop=self._work.is_asking_shop,
+            is_deactivated=self._is_deactivated,
             can_go_back=self._can_go_back,
             cancel=cancel if self._owns_lease else Action.CLOSE,
             task=self._task,
             notice=self._notice,
             problem=self._problem,
-            turn=self._turn,
+            damage=self._damage,
+            address=self._address,
+            turn=State.HELP if self._shows_help else self._turn,
         )
         if self._composed is None or self._composed[0] != situation:
-            self._composed = situation, compose(situation)
+            page, (turn, text) = compose(situation), self._left_field
+            if page.field is not None and turn == self._turn:
+                page = replace(page, field=replace(page.field, text=text))
+            self._composed = situation, page
         return self._composed[1]

@@ -11,12 +11,12 @@ import tkinter as tk
 from collections import deque
 from contextlib import suppress
 from functools import partial
-from tkinter import filedialog, font, ttk
+from tkinter import filedialog, ttk
 
-from palclient.dialog.icons import draw_icon
-from palclient.dialog.page import Action, Page, Row, choose_problem_color
+from palclient.dialog.page import Action, Page
+from palclient.dialog.tk_style import Emblem, Look
 
-WIDTH_CHARS, TABLE_ROWS = 58, 5
+WIDTH_CHARS, TABLE_ROWS = 54, 5
 # Tcl aborts the process if an interpreter is freed on another thread, as the garbage collector may
 # do. So those that were made here stay until the end.
 _interpreters: list[object] = []
@@ -63,7 +63,7 @@ class TkView:
     def draw(self, title: str, page: Page) -> None:
         """See ``View``."""
         if self._window is None:
-            self._window = _Window(self._owner, title, self.pressed)
+            self._window = _Window(self._owner, title, page.logo, self.pressed)
         self._window.draw(page)
 
     def read_field(self) -> str:
@@ -114,7 +114,9 @@ def _make_root() -> tk.Tk:
 class _Window:
     """The widgets of all pages; `draw` hides those that a page does not need."""
 
-    def __init__(self, owner: tk.Tk | tk.Toplevel, title: str, pressed: deque[Action]) -> None:
+    def __init__(
+        self, owner: tk.Tk | tk.Toplevel, title: str, logo: str, pressed: deque[Action]
+    ) -> None:
         self._owner, self._pressed = owner, pressed
         self._page: Page | None = None
         self._old_grab = owner.tk.call("grab", "current", owner)
@@ -128,99 +130,125 @@ class _Window:
         if owner.winfo_viewable():
             top.transient(owner)
         top.protocol("WM_DELETE_WINDOW", self._cancel)
-        top.bind("<Escape>", lambda _: self._cancel())
+        top.bind("<Escape>", lambda _: self._escape())
         for key in ("<Return>", "<KP_Enter>"):
             top.bind(key, self._enter)
-        usual = font.nametofont("TkDefaultFont", top)
-        self._width, self._gap = (
-            usual.measure("0") * WIDTH_CHARS,
-            usual.metrics("linespace") * 2 // 3,
-        )
-        frame = ttk.Frame(top, padding=self._gap * 3 // 2)
-        frame.pack(fill="both", expand=True)
-        frame.columnconfigure(1, weight=1, minsize=self._width)
-        self._icon = ttk.Label(frame)
-        self._image = f"palclient{id(self)}"
-        background = ttk.Style(frame).lookup("TLabel", "background") or top["background"]
-        self._shade = tuple(value >> 8 for value in frame.winfo_rgb(background))
-        self._icon.grid(row=0, column=0, rowspan=9, sticky="n", padx=(0, self._gap * 3 // 2))
-        large = (usual.actual("family"), round(usual.actual("size") * 1.2), "bold")
-        self._heading = ttk.Label(frame, font=large, wraplength=self._width)
-        self._heading.grid(row=0, column=1, sticky="ew")
-        self._add_parts(frame)
-        self._footer = ttk.Frame(frame)
-        self._footer.grid(row=99, column=0, columnspan=2, sticky="ew", pady=(self._gap * 2, 0))
+        self._look = look = Look(top)
+        self._emblem, line = Emblem(top, look, logo), look.line
+        self._width = look.font.measure("0") * WIDTH_CHARS
+        top.configure(background=look.colors.surface)
+        body = self._make_frame(top)
+        body.pack(fill="both", padx=(line * 3 // 2, line * 3 // 2), pady=line * 3 // 2)
+        picture = self._make_label(body, wraps=False)
+        picture.configure(image=self._emblem.image)
+        picture.grid(row=0, column=0, sticky="nw")
+        body.columnconfigure(0, minsize=self._emblem.size + line * 3 // 4)
+        body.columnconfigure(1, minsize=self._width + 2 * look.inset)
+        body.rowconfigure(0, minsize=self._emblem.size * 5 // 4)
+        column = self._make_frame(body)
+        column.grid(row=0, column=1, sticky="new")
+        column.columnconfigure(0, weight=1)
+        self._add_parts(column)
+        tk.Frame(top, background=look.colors.line, height=look.pixel).pack(fill="x")
+        self._footer = tk.Frame(top, background=look.colors.band, padx=line, pady=line * 3 // 4)
+        self._footer.pack(fill="both", expand=True)
         self._buttons: dict[Action, ttk.Button] = {}
         self._in_rows: list[ttk.Label] = []
 
-    def _add_parts(self, frame: ttk.Frame) -> None:
-        """Create what lies between the heading and the buttons, in the order of the Tab key."""
-        self._text = ttk.Label(frame, wraplength=self._width)
-        self._facts = ttk.Frame(frame)
-        self._form = ttk.Frame(frame)
-        self._form.columnconfigure(1, weight=1)
-        self._field_label = ttk.Label(self._form)
-        self._field_label.grid(row=0, column=0, padx=(0, self._gap))
-        self._entry, self._choice = (
-            ttk.Entry(self._form),
-            ttk.Combobox(self._form, state="readonly"),
+    def _make_frame(self, parent: tk.Misc) -> tk.Frame:
+        return tk.Frame(parent, background=self._look.colors.surface)
+
+    def _make_label(
+        self, parent: tk.Misc, color: str = "", behind: str = "", *, wraps: bool = True
+    ) -> ttk.Label:
+        colors = self._look.colors
+        return ttk.Label(
+            parent,
+            foreground=color or colors.text,
+            background=behind or colors.surface,
+            wraplength=self._width if wraps else 0,
         )
-        for each in (self._entry, self._choice):
-            each.grid(row=0, column=1, sticky="ew", ipady=self._gap // 4)
-        # The arrow of Tk 8.6 does not grow with the font.
-        ttk.Style(frame).configure("Palclient.TCombobox", arrowsize=self._gap * 4 // 3)
-        self._choice.configure(style="Palclient.TCombobox")
-        self.field = self._entry
-        self._offers = ttk.Frame(frame)
-        self._list = ttk.Frame(frame)
-        self._table = ttk.Treeview(
-            self._list, columns=(0, 1, 2), show="headings", height=TABLE_ROWS
+
+    def _add_parts(self, column: tk.Frame) -> None:
+        """Create what lies between the picture and the buttons, in the order of the Tab key."""
+        look, colors, line = self._look, self._look.colors, self._look.line
+        self._heading, self._text = self._make_label(column), self._make_label(column)
+        self._heading.configure(font=look.large)
+        self._banner = ttk.Frame(column, style=look.name("Note", "TFrame"), padding=line * 2 // 3)
+        self._note = self._make_label(self._banner, behind=colors.caution)
+        self._note.configure(wraplength=self._width - line * 3 // 2)
+        self._note.pack(fill="x")
+        self._facts = self._make_frame(column)
+        self._add_table(column)
+        self._add_form(column)
+        self._problem = self._make_label(column, colors.problem)
+        self._track = tk.Frame(column, background=colors.line, height=3 * look.pixel)
+        self._bar, self._ticks = tk.Frame(self._track, background=colors.accent), 0
+        self._status = self._make_label(column, colors.muted)
+        self._offers = self._make_frame(column)
+        self._contacts = ttk.Frame(
+            column, style=look.name("Card", "TFrame"), padding=(line * 2 // 3, line // 3, line // 3)
         )
-        # The rows of Tk 8.6 do not grow with the font.
-        ttk.Style(frame).configure("Palclient.Treeview", rowheight=self._gap * 2)
-        self._table.configure(style="Palclient.Treeview")
-        bar = ttk.Scrollbar(self._list, command=self._table.yview, takefocus=False)
-        self._table.configure(yscrollcommand=bar.set)
-        for column, share in enumerate((0.27, 0.27, 0.4)):
-            self._table.column(column, width=int(self._width * share))
-        bar.pack(side="right", fill="y")
-        self._table.pack(fill="both", expand=True)
-        self._bar = ttk.Progressbar(frame, mode="indeterminate")
-        self._status = ttk.Label(frame, wraplength=self._width)
-        self._note = ttk.Label(frame, wraplength=self._width)
-        self._problem = ttk.Label(frame, wraplength=self._width)
-        self._problem.configure(foreground=choose_problem_color(self._shade))
-        self._line, self._contacts = ttk.Separator(frame), ttk.Frame(frame)
         for rows in (self._facts, self._contacts):
             rows.columnconfigure(1, weight=1)
-        parts = (self._text, self._facts, self._form, self._offers, self._list, self._bar)
-        below = (self._status, self._note, self._problem, self._line, self._contacts)
-        for row, part in enumerate((*parts, *below), start=1):
-            part.grid(row=row, column=1, sticky="new", pady=(self._gap, 0))
+        parts = (self._heading, self._text, self._banner, self._facts, self._list, self._form)
+        below = (self._problem, self._track, self._status, self._offers, self._contacts)
+        gaps: dict[tk.Misc, int] = {self._heading: 0}
+        gaps |= dict.fromkeys((self._text, self._problem, self._status, self._offers), line // 2)
+        for row, part in enumerate((*parts, *below)):
+            inset = 0 if part is self._offers else look.inset
+            part.grid(row=row, sticky="ew", padx=inset, pady=(gaps.get(part, line * 7 // 8), 0))
+
+    def _add_form(self, column: tk.Frame) -> None:
+        look = self._look
+        self._form = self._make_frame(column)
+        self._form.columnconfigure(0, weight=1)
+        self._field_label = self._make_label(self._form, look.colors.muted)
+        self._field_label.grid(row=0, columnspan=2, sticky="w", pady=(0, look.line // 5))
+        self._entry = ttk.Entry(self._form, style=look.name("Field", "TEntry"))
+        self._choice = ttk.Combobox(
+            self._form, state="readonly", style=look.name("Field", "TCombobox")
+        )
+        for each in (self._entry, self._choice):
+            each.grid(row=1, column=0, sticky="nsew")
+        self.field = self._entry
+
+    def _add_table(self, column: tk.Frame) -> None:
+        self._list = self._make_frame(column)
+        self._list.columnconfigure(0, weight=1)
+        self._table = table = ttk.Treeview(
+            self._list,
+            columns=(0, 1, 2),
+            show="headings",
+            style=self._look.name("Table", "Treeview"),
+        )
+        self._scrollbar = ttk.Scrollbar(self._list, command=table.yview, takefocus=False)
+        table.configure(yscrollcommand=self._scrollbar.set)
+        for number, share in enumerate((0.24, 0.26, 0.42)):
+            table.column(number, width=int(self._width * share))
+        table.grid(row=0, column=0, sticky="ew")
+        self._scrollbar.grid(row=0, column=1, sticky="ns")
 
     def draw(self, page: Page) -> None:
         old, self._page = self._page, page
         if old is None or old.icon != page.icon:
-            self.top.tk.call("image", "create", "photo", self._image)
-            pixels = draw_icon(page.icon, self._gap * 10 // 3, self._shade)
-            self.top.tk.call(self._image, "put", pixels)
-            self._icon.configure(image=self._image)
-        self._heading.configure(text=page.heading)
+            self._emblem.draw(page.icon)
         for label, text in (
+            (self._heading, page.heading),
             (self._text, page.text),
             (self._status, page.status),
-            (self._note, page.note),
             (self._problem, page.problem),
         ):
             label.configure(text=text)
             _show(label, is_shown=bool(text))
+        self._note.configure(text=page.note)
         for part, content in (
+            (self._banner, page.note),
             (self._facts, page.facts),
             (self._form, page.field),
             (self._offers, page.offers),
             (self._list, page.holders),
-            (self._bar, page.is_busy),
-            (self._line, page.contacts),
+            (self._track, page.is_busy),
             (self._contacts, page.contacts),
         ):
             _show(part, is_shown=bool(content))
@@ -230,7 +258,7 @@ class _Window:
             self._fill_rows(page)
         if old is None or (old.turn, old.field) != (page.turn, page.field):
             self._fill_field(page, is_new=old is None or old.turn != page.turn)
-        if old is None or (old.turn, old.buttons) != (page.turn, page.buttons):
+        if old is None or not page.has_buttons_of(old):
             last = str(self.top.tk.call("focus", "-lastfor", self.top))
             focused = next((key for key, each in self._buttons.items() if str(each) == last), None)
             self._make_buttons(page)
@@ -246,19 +274,22 @@ class _Window:
     def _fill_rows(self, page: Page) -> None:
         while self._in_rows:
             self._in_rows.pop().destroy()
-        for frame, rows in ((self._facts, page.facts), (self._contacts, page.contacts)):
+        colors, line = self._look.colors, self._look.line
+        for frame, rows, behind in (
+            (self._facts, page.facts, colors.surface),
+            (self._contacts, page.contacts, colors.band),
+        ):
             for number, row in enumerate(rows):
-                self._add_row(frame, number, row)
-
-    def _add_row(self, frame: ttk.Frame, number: int, row: Row) -> None:
-        label = ttk.Label(frame, text=row.label)
-        value = ttk.Label(
-            frame, text=row.value, wraplength=self._width * (5 if row.action else 7) // 10
-        )
-        top = "" if row.action else "n"
-        label.grid(row=number, column=0, sticky=f"{top}w", padx=(0, self._gap), pady=self._gap // 5)
-        value.grid(row=number, column=1, sticky="w", pady=self._gap // 5)
-        self._in_rows += label, value
+                label = self._make_label(frame, colors.muted, behind)
+                value = self._make_label(frame, behind=behind)
+                label.configure(text=row.label)
+                value.configure(
+                    text=row.value, wraplength=self._width * (4 if row.action else 6) // 9
+                )
+                gap = line // 3 if frame is self._contacts else line // 8
+                label.grid(row=number, column=0, sticky="nw", padx=(0, line), pady=gap)
+                value.grid(row=number, column=1, sticky="nw", pady=gap)
+                self._in_rows += label, value
 
     def _fill_field(self, page: Page, *, is_new: bool) -> None:
         if (field := page.field) is None:
@@ -287,6 +318,8 @@ class _Window:
         for row in page.holders:
             # Not ``insert``: some Pythons quote its values as a script, which changes backslashes.
             self.top.tk.call(self._table, "insert", "", "end", "-values", row)
+        self._table.configure(height=min(len(page.holders), TABLE_ROWS))
+        _show(self._scrollbar, is_shown=len(page.holders) > TABLE_ROWS)
         if page.holders:
             self._table.focus(self._table.get_children()[0])
         self._table.yview_moveto(scrolled)
@@ -294,29 +327,35 @@ class _Window:
     def _make_buttons(self, page: Page) -> None:
         for button in self._buttons.values():
             button.destroy()
-        self._buttons, half = {}, self._gap // 2
+        self._buttons = {}
+        gap = self._look.line // 4
 
-        def add(frame: ttk.Frame, action: Action) -> ttk.Button:
+        def add(frame: tk.Misc, action: Action, kind: str) -> ttk.Button:
             self._buttons[action] = ttk.Button(
                 frame,
                 text=action.label,
+                style=self._look.name("Main" if action is page.default else kind, "TButton"),
+                cursor="hand2" if kind.endswith("Link") else "",
                 default="active" if action is page.default else "normal",
                 command=partial(self._pressed.append, action),
             )
             return self._buttons[action]
 
         if page.field is not None and page.field.action is not None:
-            add(self._form, page.field.action).grid(row=0, column=2, padx=(half, 0))
-        for action in page.offers:
-            add(self._offers, action).pack(side="left", padx=(0, half))
+            add(self._form, page.field.action, "Beside").grid(row=1, column=1, padx=(gap, 0))
+        links = [add(self._offers, action, "Link") for action in page.offers]
+        is_one_line = sum(each.winfo_reqwidth() for each in links) <= self._width + 4 * gap
+        for link in links:
+            link.pack(side="left" if is_one_line else "top", anchor="w")
         for number, row in enumerate(page.contacts):
             if row.action is not None:
-                add(self._contacts, row.action).grid(row=number, column=2, sticky="ew", pady=1)
+                add(self._contacts, row.action, "BandLink").grid(row=number, column=2, sticky="ne")
         for action in page.aids:
-            add(self._footer, action).pack(side="left", padx=(0, half))
+            add(self._footer, action, "BandLink").pack(side="left")
         # Created from left to right for the Tab key, and packed from the right edge.
-        for button in reversed([add(self._footer, action) for action in page.answers]):
-            button.pack(side="right", padx=(half, 0))
+        answers = [add(self._footer, action, "Other") for action in page.answers]
+        for button in reversed(answers):
+            button.pack(side="right", padx=(gap, 3 * gap if button is answers[-1] else 0))
 
     def _find_focus(self) -> tk.Misc:
         """Return the widget that a page starts on. Never Cancel: the user may be typing."""
@@ -341,8 +380,9 @@ class _Window:
         """Move the bar, and take the input once on the screen; return whether the window exists."""
         if not self.top.winfo_exists():
             return False
-        # Not ``start``: its timer prints an error if the application is destroyed.
-        self._bar.step(1.5)
+        if self._page is not None and self._page.is_busy:
+            self._ticks += 1
+            self._bar.place(relx=(self._ticks / 70 + 0.6) % 1.3 - 0.3, relwidth=0.3, relheight=1)
         if not self._is_modal and self.top.winfo_viewable():
             self._is_modal = True
             # The window may have had the keyboard for a moment, and a Tab has moved the focus.
@@ -356,6 +396,10 @@ class _Window:
         assert self._page is not None
         self._pressed.append(self._page.cancel)
 
+    def _escape(self) -> None:
+        assert self._page is not None
+        self._pressed.append(self._page.escape)
+
     def _enter(self, event: tk.Event[tk.Misc]) -> None:
         assert self._page is not None
         if isinstance(event.widget, ttk.Button):
@@ -367,14 +411,14 @@ class _Window:
 
     def close(self) -> None:
         self.top.destroy()
-        self._owner.tk.call("image", "delete", self._image)
+        self._emblem.close()
         if self._old_focus:
             self._owner.tk.call("focus", self._old_focus)
         if self._old_grab:
             self._owner.tk.call("grab", "set", self._old_grab)
 
 
-def _show(widget: ttk.Widget, *, is_shown: bool) -> None:
+def _show(widget: tk.Widget, *, is_shown: bool) -> None:
     if is_shown:
         widget.grid()
     else:

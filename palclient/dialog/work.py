@@ -8,7 +8,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, date, datetime
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -25,17 +25,30 @@ from palclient.client.arguments import (
 )
 from palclient.client.client import default_client
 from palclient.client.lease import Lease
-from palclient.config import Config, TypedServers, check_search, find_servername
+from palclient.config import Config, TypedServers, check_search, find_servername, find_site_config
 from palclient.core.retry import RetryPolicy
 from palclient.dialog import running
 from palclient.dialog.kept_keys import KeptKey
-from palclient.dialog.local_terms import LocalTerms, claim_reminder, find_first_gain, read_terms
+from palclient.dialog.local_terms import (
+    Gain,
+    LocalTerms,
+    claim_reminder,
+    find_refusal,
+    judge_gain,
+    read_terms,
+)
 from palclient.dialog.renewal import DailyRenewal, leave_removed_license, try_kept_key
 from palclient.dialog.server_field import Finding, examine
 from palclient.dialog.shop import Shop, hide_key
-from palclient.dialog.shop import ShopUnreachable as ShopUnreachable
 from palclient.dialog.standing import DAY_S
-from palclient.errors import CheckoutDenied, ClientClosed, ConfigError, PalError, SeatsTaken
+from palclient.errors import (
+    CheckoutDenied,
+    ClientClosed,
+    ConfigError,
+    LocalLicenseRefused,
+    PalError,
+    SeatsTaken,
+)
 from palclient.events import Event, Waiting
 from palclient.formats.access_key import ACCESS_KEY_VARIABLE, hide_access_key, parse_access_key
 from palclient.licenses.versions import version_key
@@ -58,21 +71,25 @@ class Surroundings(Value):
     Attributes:
         servers: The SERVERNAME in force; empty if there is none.
         source: The place that sets it.
+        site_servers: Another SERVERNAME of the site, which the user's own file hides.
         lease_servers: The servers that the seat of the running lease is from.
         has_no_server: Nothing sets a SERVERNAME, not even a wrong one.
         can_save: A server that the user types will also count at the next start.
         is_id_weak: ``computer_id`` may change.
         terms: Those of the running lease, if that is local.
+        refusal: Why the running lease has no bought local license.
     """
 
     servers: str = ""
     source: str = ""
+    site_servers: str = ""
     lease_servers: str = ""
     has_no_server: bool = False
     can_save: bool = True
     computer_id: str = ""
     is_id_weak: bool = False
     terms: LocalTerms | None = None
+    refusal: LocalLicenseRefused | None = None
 
 
 class Work:
@@ -225,11 +242,8 @@ class Work:
 
     # --------------------------------------------------------------------- local licenses and loans
 
-    def install_license(self, source: Path | str | bytes) -> date | None:
-        """Check a file or a text, and add it to ``license_file``. Raises PalError.
-
-        Returns the first day on which it gives more than the file did; None if it never does.
-        """
+    def install_license(self, source: Path | str | bytes) -> Gain:
+        """Check a file or a text, and add it to ``license_file``. Raises PalError."""
         from palclient.client.install import install_for
 
         assert self.license_file is not None
@@ -237,13 +251,13 @@ class Work:
             source = source.encode(errors="replace")
         version = self._arguments["version"]
         old, new = install_for(source, self.license_file, self._keys, self.feature, version)
-        return find_first_gain(old, new, self.feature)
+        return judge_gain(old, new, self.feature)
 
-    def activate(self, product: Product, key: str) -> date | None:
+    def activate(self, product: Product, key: str) -> Gain:
         """Get the license of a key from the publisher's shop, and pass it to `install_license`."""
         shop = self._shop or self._find_shop(product)
         assert shop is not None
-        return find_first_gain(*shop.activate(key), self.feature)
+        return judge_gain(*shop.activate(key), self.feature)
 
     def borrow(self, lease: Lease, until: datetime) -> datetime:
         """Borrow the seat of a lease, or extend its loan; return the end. Raises PalError."""
@@ -335,6 +349,9 @@ class Work:
             terms=self._read_terms(lease),
             can_save=False,
         )
+        if lease is not None and self.license_file is not None:
+            wanted = (self.feature, self._arguments["version"], self._keys)
+            seen = replace(seen, refusal=find_refusal(self.license_file, *wanted))
         if lease is not None and not lease.is_local:
             seen = replace(seen, lease_servers=running.name_servers(lease))
         try:
@@ -343,6 +360,8 @@ class Work:
             seen = replace(seen, has_no_server=error.reason == "no-server")
         else:
             seen = replace(seen, servers=str(config.servername), source=config.source)
+            if (site := find_site_config(config)) is not None:
+                seen = replace(seen, site_servers=str(site.servername))
         with suppress(ConfigError):
             can_save = self._is_searched and bool(find_user_file(self._app, self._names))
             seen = replace(seen, can_save=can_save)

@@ -32,12 +32,17 @@ def publisher(folder, local_license):
 
 def travel(user, world):
     """Work the program, which has just been started for the first time."""
-    server = world.server
-    user.sees("Trial of Sketch: 5 days left", "Buy...", "help@shop.example", "Continue")
+    _buy(user, world)
+    _borrow(user, world.server)
+
+
+def _buy(user, world):
+    user.sees("Trial of Sketch: 5 days left", "Buy...", "Continue")
     user.photographs("1-reminder")
     user.chooses("Buy...")
     computer = user.child.wait_for("opened https://shop.example/buy?computer=")[-12:]
-    assert computer in user.shown["texts"]
+    user.sees("Finish your purchase", "License key:", f"buy?computer={computer}")
+    user.photographs("1-purchase")
     user.presses("Escape")
     user.waits_for(
         "root.title()" if user.toolkit == "Tk" else "editor.lease and 'Sketch'", "Sketch"
@@ -46,14 +51,23 @@ def travel(user, world):
     user.child.send_line("show()")
     user.sees("Trial of Sketch", "Buy...", "Close")
     user.photographs("2-trial")
+    user.chooses("Enter a license...")
+    user.sees("License key:")
     user.types("ABCD-0000")
     user.sees("do not know this key")
     user.photographs("3-wrong-key")
     user.presses("Home", "shift+End", "BackSpace")
     user.types(world.shop.sell("17", "Müller & Söhne"))
-    user.sees("licensed on this computer", "Müller & Söhne", "is installed", "Renew...")
+    user.sees("Thank you", "Müller & Söhne")
+    user.photographs("4-thanks")
+    user.presses("Return")
+    user.waits_for("len(dialogs())", "0")
+    user.child.send_line("show()")
+    user.sees("licensed on this computer", "Müller & Söhne", "Deactivate...")
     user.photographs("4-licensed")
 
+
+def _borrow(user, server):
     user.chooses("Use a server...")
     user.sees("Enter your license server")
     user.photographs("5-server")
@@ -69,9 +83,13 @@ def travel(user, world):
     user.sees("is returned", "Borrow until")
     user.chooses("Borrow")
     user.sees("is borrowed until")
+    user.chooses("Help")
+    user.sees("help@shop.example", "Computer ID")
     user.chooses("Copy details")
     user.sees("details are copied")
     user.photographs("8-details")
+    user.presses("Escape")
+    user.sees("You have borrowed Sketch")
     user.presses("Escape")
     user.waits_for("len(dialogs())", "0")
     user.child.send_line("end()")

@@ -160,7 +160,7 @@ PROGRAMS = {
 # The examples, which must be on the path. Their arguments are ``shop`` and ``key``.
 _SHOP = """
 import activation, webbrowser
-activation.activate.__defaults__ = (arguments["shop"],)
+activation.activate.__defaults__ = activation.deactivate.__defaults__ = (arguments["shop"],)
 webbrowser.open = lambda link: print("opened", link, flush=True) or True
 """
 EXAMPLES = {

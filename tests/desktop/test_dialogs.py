@@ -5,11 +5,13 @@ saves a picture of each state.
 """
 
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from palclient import checkout
+from palclient.dialog.icons import draw_box
 from tests.children import Child, wait_until
 from tests.screen import need
 from tests.servers import new_id
@@ -127,6 +129,8 @@ def test_the_dialog_keeps_trying_a_server_that_does_not_answer(start, server):
     user.photographs("connecting")
     user.sees("not available", "Try again")
     user.photographs("no-answer")
+    user.chooses("Help")
+    user.sees("Copy details")
     user.chooses("Copy details")
     user.sees("are copied")
     assert f"{server.servername}: timed out" in user.pastes()
@@ -168,10 +172,14 @@ def test_after_a_trial_the_user_chooses_the_license_file(start, server, local_li
     user.chooses("Use a server...")
     user.sees("Enter your license server")
     user.types(server.servername)
-    user.sees("not available", "Choose license file")
+    user.sees("not available", "Enter a license...")
     user.photographs("trial-no-answer")
+    user.chooses("Enter a license...")
+    user.sees("Enter your license", "Choose license file...")
     user.chooses("Choose license file...")
     user.picks(bought)
+    user.sees("Thank you")
+    user.presses("Return")
     assert user.gets() == "F"
     assert bought.read_text() in local_license.path.read_text()
     end(user)
@@ -180,10 +188,14 @@ def test_after_a_trial_the_user_chooses_the_license_file(start, server, local_li
 def test_the_details_outlast_the_program(start):
     user = start(servers="a;b")
     user.sees("Enter your license server")
+    user.chooses("Help")
+    user.sees("Copy details")
     user.chooses("Copy details")
     user.sees("They are also in ")
     path = "\n".join(user.shown["texts"]).partition("They are also in ")[2].splitlines()[0]
     copied = user.pastes()
+    user.presses("Escape")
+    user.sees("Enter your license server")
     user.chooses("Cancel")
     assert user.gets() is None
     end(user)
@@ -219,6 +231,8 @@ def test_a_license_is_pasted_from_the_clipboard(start, local_license, toolkit):
     user.child.send_line(f"{copy}({text!r}); print('copied', flush=True)")
     user.child.wait_for("copied")
     user.chooses("Paste license")
+    user.sees("Thank you")
+    user.presses("Return")
     assert user.gets() == "F"
     end(user)
 
@@ -231,6 +245,32 @@ def test_tk_shows_a_problem_readably_on_a_dark_desktop(start):
     user.photographs("dark")
     label = "next(each for each in walk(dialogs()[0]) if 'not semicolons' in text(each))"
     user.waits_for(f"{label}['foreground']", "#ff9e96")
+
+
+WITH_LOGO = """
+import palclient, sys
+from palclient.dialog import states
+product, begin = palclient.Product("Sketch", icon={path!r}), states.Acquisition.__init__
+states.Acquisition.__init__ = lambda *given: begin(*given[:-1], product)
+"""
+
+
+@pytest.mark.parametrize("is_whole", [True, False])
+def test_the_logo_is_shown_or_left_out_with_a_warning(start, home, tmp_path, is_whole):
+    need(None, "import")
+    picture = draw_box(8, "#123456", [])
+    (path := tmp_path / "logo.png").write_bytes(picture if is_whole else picture[:60])
+    user = start(before=WITH_LOGO.format(path=str(path)))
+    user.sees("Enter your license server")
+    # Without the logo the dialog shows its own blue icon.
+    wanted = b"\x12\x34\x56" if is_whole else b"\x1d\x70\xd6"
+    command = ["import", "-display", home["DISPLAY"], "-window", "root", "-depth", "8", "rgb:-"]
+    wait_until(lambda: wanted * 9 in subprocess.check_output(command), "the picture")
+    user.presses("Escape")
+    assert user.gets() is None
+    user.child.process.stdin.close()
+    assert user.child.end() == 0
+    assert ("is left out: it is damaged" in user.child.complained) != is_whole
 
 
 OWN_APPLICATION = """

@@ -25,3 +25,22 @@ def test_from_the_trial_by_a_key_to_a_borrowed_seat(kind, scale, local_license, 
         program = f"import sys; sys.path.insert(0, {str(folder)!r})\n{EXAMPLES[kind]}"
         with Child(program, world.arguments(), environment=screen | places | more) as child:
             travel(User(child, kind, screen, f"{kind}-x{scale}"), world)
+
+
+ON_WINDOWS = """
+import ctypes, sys, tkinter, types
+sys.path.insert(0, sys.argv[1])
+import tk
+tk.sys = types.SimpleNamespace(platform="win32")
+ctypes.windll = types.SimpleNamespace(shcore=types.SimpleNamespace(SetProcessDpiAwareness=print))
+tkinter.Tk = sys.exit
+tk.main()
+"""
+
+
+def test_on_windows_the_tk_example_declares_its_awareness_of_scaling_before_its_window():
+    need("tkinter")
+    with Child(ON_WINDOWS, str(ROOT / "examples")) as child:
+        assert child.wait_for("1") == "1"
+        assert child.end() == 0
+    assert "SetProcessDpiAwareness(1)" in (ROOT / "docs/howto/desktop.md").read_text()

@@ -36,6 +36,8 @@ def test_a_key_from_the_shop_licenses_the_program(home, tmp_path, monkeypatch):
         user = User(stack.enter_context(child), "Tk", home)
         user.sees("Sketch", "License key:")
         user.types(key.lower())
+        user.sees("Thank you")
+        user.presses("Return")
         child.wait_for("Licensed to Example Ltd")
         assert computer_id() in reader.run(f"python shop.py show {key}")
     assert "HOSTID=" + computer_id() in (tmp_path / "sketch.lic").read_text()

@@ -83,6 +83,7 @@ def test_from_the_trial_by_a_key_to_a_borrowed_seat(frozen, scale, local_license
     kind, folder = frozen
     with virtual_screen(scale) as screen, publisher(tmp_path, local_license) as world:
         (folder / "_internal/trial.lic").write_bytes(world.trial)
+        shutil.copy(ROOT / "examples/sketch.png", folder / "_internal")
         (home := tmp_path / "home").mkdir()
         environment = {
             "DISPLAY": screen["DISPLAY"],

@@ -290,7 +290,7 @@ def test_after_a_trial_nobody_is_sent_to_buy_while_the_server_is_down(begin, loc
     dialog = begin(servers=server.servername, timeout=0.2, **local_license.arguments)
     page = reach(dialog, State.NO_ANSWER)
     assert "supplier" not in page.note
-    assert Action.CHOOSE_FILE in page.buttons
+    assert Action.ENTER_LICENSE in page.buttons
 
 
 def test_with_publisher_keys_the_queue_works_and_a_module_not_bought_is_refused(

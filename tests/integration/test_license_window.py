@@ -20,12 +20,21 @@ from palclient import (
 )
 from palclient.client.first_and_last_use import FirstAndLastUse
 from palclient.dialog import states
-from palclient.dialog.page import choose_problem_color
 from palclient.dialog.standing import format_end, list_loan_ends
 from palclient.dialog.states import Acquisition, Action, State
 from palclient.issuing import Feature, issue_license
 from tests.children import wait_until
-from tests.dialogs import begin, environ, finish, reach, server, set_site, sign  # noqa: F401
+from tests.dialogs import (  # noqa: F401
+    begin,
+    environ,
+    find_purchase,
+    finish,
+    open_help,
+    reach,
+    server,
+    set_site,
+    sign,
+)
 from tests.servers import PalServer, new_id
 
 pytestmark = pytest.mark.real
@@ -59,7 +68,7 @@ def facts(page):
 
 
 def assert_no_sale(page):
-    assert page.purchase is None
+    assert find_purchase(page) is None
     words = f"{page.heading} {page.text} {page.note}".lower()
     assert not any(each in words for each in ("buy", "supplier", "renew"))
 
@@ -96,11 +105,15 @@ def test_a_trial_shows_its_days_and_opens_the_shop(begin, trial, local_license, 
     dialog = begin(lease, SKETCH)
     page = reach(dialog, State.LEASE, "Action.BUY")
     assert (dialog.title, page.heading) == ("Sketch", "Trial of Sketch: 12 days left")
-    assert page.offers == (Action.CHOOSE_FILE, Action.PASTE, Action.USE_SERVER)
+    assert (page.default, page.offers) == (Action.BUY, (Action.ENTER_LICENSE, Action.USE_SERVER))
     dialog.press(Action.BUY)
     wait_until(lambda: opened, "the shop")
+    assert facts(reach(dialog, State.PURCHASE))["Address:"] == opened[0]
+    assert dialog.press(Action.COPY_ADDRESS) == opened[0]
+    open_help(dialog)
     dialog.press(Action.CONTACT)
-    reach(dialog, State.LEASE, "could not be opened: mailto:help@shop.test")
+    reach(dialog, State.HELP, "could not be opened: mailto:help@shop.test")
+    assert dialog.press(Action.COPY_ADDRESS) == "mailto:help@shop.test"
     assert opened[0] == f"https://shop.test/buy?pc={computer_id()}&x={{y}}"
     dialog.press(page.cancel)
     dialog.__exit__()
@@ -109,7 +122,7 @@ def test_a_trial_shows_its_days_and_opens_the_shop(begin, trial, local_license, 
 
 @pytest.mark.parametrize("support", ["file:///C:/a.exe", "http://help.test", "0800 123"])
 def test_other_kinds_of_support_are_only_shown(begin, trial, support):
-    page = reach(begin(checkout("F", **trial), Product("S", support=support)), State.LEASE, "ID")
+    page = open_help(begin(checkout("F", **trial), Product("S", support=support)), "ID")
     assert facts(page)["Support:"] == support
     assert Action.CONTACT not in page.buttons
 
@@ -134,7 +147,8 @@ def test_a_key_takes_effect_on_the_running_lease_and_a_failure_changes_nothing(
 
     lease = checkout("F", **trial)
     dialog = begin(lease, Product("Sketch", activate=activate))
-    assert reach(dialog, State.LEASE, "License key").default is Action.ACTIVATE
+    dialog.press(Action.ENTER_LICENSE)
+    assert reach(dialog, State.OWN_LICENSE, "License key").default is Action.ACTIVATE
     for key, words in (
         (" ", "Enter the key"),
         ("used", "This key is {used} up."),
@@ -152,23 +166,19 @@ def test_a_key_takes_effect_on_the_running_lease_and_a_failure_changes_nothing(
     assert "no route" in details
     assert "SECRET" not in details
     dialog.press(Action.ACTIVATE, "\u200b good\n")
-    reach(dialog, State.LEASE, "is installed")
-    page = reach(dialog, State.LEASE, "Example Ltd")
-    assert facts(page) == {
-        "Licensed to:": "Example Ltd",
-        "Valid until:": str(day(365)),
-        "Computer ID:": computer_id(),
-    }
+    page = reach(dialog, State.THANKS, "Example Ltd")
+    assert facts(page) == {"Licensed to:": "Example Ltd", "Valid until:": str(day(365))}
+    assert (page.buttons, page.field) == ((Action.CLOSE,), None)
     assert (lease.valid, lease.is_trial) == (True, False)
 
 
 def test_the_second_click_of_a_double_click_keeps_the_news_of_the_activation(begin, trial, sell):
     dialog = begin(checkout("F", **trial), Product("Sketch", activate=lambda *_: sell()))
     dialog.press(Action.ACTIVATE, "key")
-    assert not reach(dialog, State.LEASE, "is installed").field.text
+    page = reach(dialog, State.THANKS, "ready to use")
     dialog.press(Action.ACTIVATE, "")
     page = dialog.advance()
-    assert (page.status, page.problem) == ("The license is installed.", "")
+    assert (page.state, page.problem) == (State.THANKS, "")
 
 
 def test_a_shop_that_hangs_is_asked_once_and_given_up(begin, trial, monkeypatch):
@@ -194,12 +204,14 @@ def test_after_the_trial_acquire_sells_and_takes_a_key(begin, trial, sell, local
     product = Product("Sketch", buy_url=SHOP, activate=lambda *_: sell())
     dialog = begin("F", product, **trial)
     page = reach(dialog, State.NO_LICENSE, "Buy Sketch")
-    assert (page.heading, page.purchase) == ("Your trial has ended", Action.BUY)
+    assert (page.heading, page.default) == ("Your trial has ended", Action.BUY)
     dialog.press(Action.USE_SERVER)
     dialog.press(Action.CONNECT, "a b")
     dialog.press(reach(dialog, State.SERVER).aids[0])
     reach(dialog, State.NO_LICENSE)
-    dialog.press(Action.ACTIVATE, "key")
+    dialog.press(Action.ENTER_LICENSE)
+    dialog.press(reach(dialog, State.OWN_LICENSE).default, "key")
+    assert reach(dialog, State.THANKS, "Sketch is ready").buttons == (Action.CONTINUE,)
     with finish(dialog) as lease:
         assert not lease.is_trial
 
@@ -211,9 +223,9 @@ def test_a_renewal_is_pasted_before_it_starts(begin, sell, local_license):
     dialog.press(Action.PASTE, "ABCD-1234")
     reach(dialog, State.LEASE, "clipboard has no license")
     dialog.press(Action.PASTE, sell(starts=day(4), expires=day(369)))
-    reach(dialog, State.LEASE, "is installed")
-    page = reach(dialog, State.LEASE, "Renewed until")
-    assert (facts(page)["Renewed until:"], page.purchase) == (str(day(369)), None)
+    reach(dialog, State.THANKS, f"It starts on {day(4)}")
+    page = reach(begin(checkout("F", **local_license.arguments), SKETCH), State.LEASE, "Renewed")
+    assert (facts(page)["Renewed until:"], find_purchase(page)) == (str(day(369)), None)
     finish(begin("F", SKETCH, **local_license.arguments)).checkin()
 
 
@@ -241,13 +253,13 @@ def test_a_module_or_an_upgrade_is_installed_though_the_lease_stays(begin, local
     dialog = begin(checkout("F", **local_license.arguments), SKETCH)
     dialog.press(Action.PASTE, text)
     wait_until(lambda: not dialog.advance().is_busy, "the check")
-    assert dialog.advance().status == "The license is installed."
+    assert dialog.advance().state is State.THANKS
 
 
 def test_a_license_that_begins_after_a_gap_is_installed_and_names_its_start(begin, trial, sell):
     dialog = begin(lease := checkout("F", **trial), SKETCH)
     dialog.press(Action.PASTE, sell(starts=(first := day(60))))
-    reach(dialog, State.LEASE, f"is installed. It starts on {first}.")
+    reach(dialog, State.THANKS, f"is installed. It starts on {first}.")
     assert lease.is_trial
 
 
@@ -387,7 +399,7 @@ def test_during_a_trial_the_site_is_asked_for_the_version(
     lease = checkout("F", version="2.0", **local_license.arguments)
     words = "from your license server" if served == "2.0" else "buy Sketch"
     page = reach(begin(lease, SKETCH), State.LEASE, words)
-    assert (page.purchase is None) == (served == "2.0")
+    assert (find_purchase(page) is None) == (served == "2.0")
 
 
 def test_a_license_that_ends_while_the_site_is_down_sends_nobody_to_buy(
@@ -407,7 +419,7 @@ def test_a_site_without_the_feature_does_not_hinder_a_sale(
     reach(begin(lease := checkout("F", **trial), SKETCH), State.LEASE, "Action.BUY")
     lease.checkin()
     local_license.move_clock(days=31)
-    assert reach(begin("F", SKETCH, **trial), State.REFUSED).purchase is Action.BUY
+    assert reach(begin("F", SKETCH, **trial), State.REFUSED).default is Action.BUY
 
 
 def name_server(dialog, name):
@@ -499,9 +511,9 @@ def test_a_trial_that_ends_in_the_open_window_is_replaced_by_a_license(
     local_license.move_clock(days=31)
     page = reach(dialog, State.LEASE, "has ended")
     assert page.heading == "Sketch has no license"
-    assert Action.BUY in reach(dialog, State.LEASE, "Action.PASTE").buttons
+    assert reach(dialog, State.LEASE, "Action.BUY").default is Action.BUY
     dialog.press(Action.PASTE, sell())
-    assert reach(dialog, State.LEASE, "is installed").purchase is None
+    reach(dialog, State.THANKS, "ready to use")
     assert lease.valid
 
 
@@ -547,7 +559,7 @@ def test_after_a_trial_without_a_license_file_only_a_server_is_offered(begin, tr
     checkout("F", **trial).checkin()
     local_license.move_clock(days=31)
     page = reach(begin("F", Product("Sketch", activate=print), **trial), State.NO_LICENSE)
-    assert page.buttons == (Action.COPY_DETAILS, Action.USE_SERVER, Action.CANCEL)
+    assert set(page.buttons) == {Action.HELP, Action.USE_SERVER, Action.CANCEL}
 
 
 NOON = datetime(2030, 1, 10, 12, 7).astimezone()
@@ -565,11 +577,3 @@ NOON = datetime(2030, 1, 10, 12, 7).astimezone()
 )
 def test_the_days_of_a_loan_end_at_its_limit(hours, last_day, until, shown):
     assert list(map(format_end, list_loan_ends(NOON, hours * 3600, last_day, until))) == shown
-
-
-@pytest.mark.parametrize(
-    "background, color",
-    [((217,) * 3, "#b00020"), ((51, 57, 59), "#ff9e96"), ((128,) * 3, "")],
-)
-def test_a_problem_is_red_only_where_that_can_be_read(background, color):
-    assert choose_problem_color(background) == color

@@ -73,7 +73,7 @@ def test_tls_is_found_for_the_server_in_force_and_for_one_that_starts_late(
 
 def test_an_unknown_certificate_is_named_and_not_the_network(begin, server, certificate, tmp_path):
     dialog = connect(begin(timeout=0), server.start(*certificate).servername)
-    reach(dialog, State.NO_ANSWER, "No secure connection")
+    reach(dialog, State.NO_ANSWER, "from an authority that this computer does not know")
     assert not (tmp_path / "user").exists()
 
 

@@ -1,0 +1,89 @@
+"""The colors of the license dialog, light or dark as the program's own windows are."""
+
+from __future__ import annotations
+
+from palclient.values import Value
+
+# On a background of this luminance, black and white have the same contrast.
+_MIDDLE_LUMINANCE = 0.179
+
+
+class Colors(Value):
+    """Each is a text such as ``#0b5fc4``.
+
+    Attributes:
+        surface: Behind the page.
+        band: Behind the buttons at the bottom, and behind a card.
+        line: Between the surface and the band.
+        edge: Around a field or a button.
+        muted: The text of labels and of the status.
+        accent: The main button and the links.
+        on_accent: The text of the main button.
+        caution: Behind a note.
+        problem: The text about a wrong input.
+    """
+
+    surface: str
+    band: str
+    line: str
+    edge: str
+    text: str
+    muted: str
+    accent: str
+    on_accent: str
+    caution: str
+    problem: str
+
+    @property
+    def halo(self) -> str:
+        """The ring around the button that has the keyboard."""
+        return mix(self.band, self.accent, 0.55)
+
+
+LIGHT = Colors(
+    surface="#ffffff",
+    band="#f4f5f7",
+    line="#e2e4e9",
+    edge="#bfc4cc",
+    text="#1b1f24",
+    muted="#59616c",
+    accent="#0b5fc4",
+    on_accent="#ffffff",
+    caution="#fff4d6",
+    problem="#b00020",
+)
+DARK = Colors(
+    surface="#2b2d31",
+    band="#222327",
+    line="#3d4046",
+    edge="#5c6169",
+    text="#f2f3f5",
+    muted="#b0b6bf",
+    accent="#78b8ff",
+    on_accent="#0c1b2e",
+    caution="#463b1c",
+    problem="#ff9e96",
+)
+
+
+def choose_colors(background: str) -> Colors:
+    """Return the colors for a program whose windows have this background."""
+    return DARK if find_luminance(background) < _MIDDLE_LUMINANCE else LIGHT
+
+
+def read_color(color: str) -> bytes:
+    """Return the red, green and blue of a color."""
+    return bytes.fromhex(color.removeprefix("#"))
+
+
+def mix(base: str, other: str, share: float) -> str:
+    """Return ``base`` with a share, from 0 to 1, of another color."""
+    pairs = zip(read_color(base), read_color(other), strict=True)
+    return f"#{bytes(round(old + (new - old) * share) for old, new in pairs).hex()}"
+
+
+def find_luminance(color: str) -> float:
+    """Return the relative luminance, as the guidelines for accessible web content define it."""
+    shares = (value / 255 for value in read_color(color))
+    red, green, blue = (x / 12.92 if x <= 0.04045 else ((x + 0.055) / 1.055) ** 2.4 for x in shares)
+    return float(0.2126 * red + 0.7152 * green + 0.0722 * blue)

@@ -1,0 +1,275 @@
+"""The texts and buttons of the license window, for a program that has or had a lease."""
+
+from __future__ import annotations
+
+from datetime import date
+
+from palclient.core.source_choice import Answer
+from palclient.dialog.kept_keys import Outcome
+from palclient.dialog.page import Action, Field, Page, Row
+from palclient.dialog.situation import (
+    NOTHING_BOUGHT,
+    WITHOUT_SALE,
+    Situation,
+    join,
+    offer_site_server,
+    rank,
+    spell_servers,
+)
+from palclient.dialog.standing import Kind, Standing, format_end
+from palclient.text.excerpt import printable
+from palclient.translation import translate
+from palclient.values import replace
+
+MAX_LICENSEE = 200
+USUAL_LOAN_DAYS = 7
+
+
+def compose_lease(now: Situation) -> Page:
+    """Return the page that shows the lease."""
+    assert now.standing is not None
+    match now.standing.kind:
+        case Kind.TRIAL:
+            page = _compose_trial(now, now.standing)
+        case Kind.LOCAL:
+            page = _compose_local(now, now.standing)
+        case Kind.SEAT | Kind.LOAN:
+            page = _compose_seat(now, now.standing)
+        case Kind.LOST:
+            page = _compose_lost(now, now.standing)
+        case _:
+            return Page(
+                state=now.state,
+                heading=translate("{feature} has no license", feature=now.product.name),
+                text=translate(
+                    "The program has given its license back. Start it again to get one."
+                ),
+                default=now.cancel,
+            )
+    # Not in the reminder of ``acquire``, which would then return a lease without a license.
+    if now.product.deactivate and now.kept_key and now.cancel is Action.CLOSE:
+        return replace(page, offers=(*page.offers, Action.DEACTIVATE))
+    return page
+
+
+def compose_thanks(now: Situation) -> Page:
+    """Return the page after a license has been entered."""
+    assert now.standing is not None
+    is_bought = now.standing.kind is Kind.LOCAL
+    text = translate("The license is installed.")
+    if is_bought and not now.damage:
+        text = translate("{feature} is ready to use on this computer.", feature=now.product.name)
+    return Page(
+        state=now.state,
+        icon="warning" if now.damage else "success",
+        heading=translate("Thank you"),
+        text=now.notice or text,
+        facts=_list_terms(now, now.standing) if is_bought else (),
+        offers=(Action.ENTER_LICENSE,) if now.damage else (),
+        default=now.cancel,
+    )
+
+
+def _name_last_day(label: str, day: date | None) -> Row:
+    return Row(label=label, value=translate("no end") if day is None else str(day))
+
+
+def _is_followed(now: Situation, standing: Standing) -> bool:
+    """Return whether an installed license goes on after the last day of the present one."""
+    return now.seen.terms is not None and now.seen.terms.outlasts(standing.last_day)
+
+
+def _is_ending(now: Situation, standing: Standing) -> bool:
+    days = standing.days_left
+    return days is not None and days <= now.product.remind_days and not _is_followed(now, standing)
+
+
+def _list_terms(now: Situation, standing: Standing) -> tuple[Row, ...]:
+    terms, is_bought = now.seen.terms, standing.kind is Kind.LOCAL
+    facts = [_name_last_day(translate("Valid until:"), standing.last_day)]
+    if terms is not None and terms.licensee and is_bought:
+        licensee = printable(terms.licensee, limit=MAX_LICENSEE)
+        facts.insert(0, Row(label=translate("Licensed to:"), value=licensee))
+    if terms is not None and _is_followed(now, standing):
+        facts.append(_name_last_day(translate("Renewed until:"), terms.last_day))
+    if is_bought and _renews_itself(now, standing):
+        facts.append(Row(label=translate("Renewal:"), value=translate("automatic")))
+    return tuple(facts)
+
+
+def _renews_itself(now: Situation, standing: Standing) -> bool:
+    is_due = standing.last_day is not None and not _is_ending(now, standing)
+    return is_due and now.renewal in (Outcome.ACCEPTED, Outcome.UNREACHABLE)
+
+
+def _choose_main(page: Page, now: Situation, purchase: Action | None, *, retries: bool) -> Page:
+    """Rank the ways for a user whose license ends or has ended."""
+    main = Action.RETRY if retries else purchase or now.cancel
+    retry = Action.RETRY if now.servers and not now.may_buy else now.offer_renewal()
+    return rank(page, main, purchase, retry, now.offer_entry(), now.offer_server())
+
+
+def _compose_trial(now: Situation, standing: Standing) -> Page:
+    name, days = now.product.name, standing.days_left
+    heading = translate("Trial of {feature}: {days} days left", feature=name, days=days)
+    if days is None:
+        heading = translate("Trial of {feature}", feature=name)
+    elif days == 1:
+        heading = translate("Trial of {feature}: 1 day left", feature=name)
+    text, servers, own = _describe_future(now, standing), standing.denial, now.explain_own_license()
+    # What the servers say now is newer than their silence at the start.
+    if standing.answer in (None, Answer.UNSET, Answer.SILENT) and now.site_has_feature is not None:
+        servers = ""
+    is_away = bool(servers) and standing.answer is Answer.SILENT
+    if is_away and standing.is_unanswered:
+        text = translate("The license server does not answer, so the program runs on its trial.")
+        servers = ""
+    elif now.cause == "version" and now.may_buy:
+        text = translate(
+            "Your license covers only older versions of {feature}, so you need an upgrade to go on"
+            " afterwards.",
+            feature=name,
+        )
+        own = now.explain_renewal()
+    elif now.cause == "not-started" and _is_followed(now, standing):
+        own = ""
+    page = Page(
+        state=now.state,
+        icon="warning" if is_away or _is_ending(now, standing) else "information",
+        heading=heading,
+        text=text,
+        note=join(servers, own),
+        facts=_list_terms(now, standing),
+        contacts=now.name_computer() if now.cause == "other-machine" else (),
+    )
+    purchase = None if _is_followed(now, standing) else now.offer_purchase()
+    # A user whose bought license is refused for another cause must not be led to buy it again.
+    is_wanted = now.cause in ("", *NOTHING_BOUGHT, "ended", "version")
+    retries = is_away or bool(now.site_has_feature) or now.is_renewal_stuck or now.cause == "clock"
+    page = _choose_main(page, now, purchase, retries=retries)
+    if page.default is purchase and not is_wanted:
+        page = rank(page, now.offer_entry(), purchase, *page.offers)
+    return offer_site_server(page, now) if is_away or servers else page
+
+
+def _describe_future(now: Situation, standing: Standing) -> str:
+    name = now.product.name
+    if _is_followed(now, standing):
+        return translate("Afterwards the program goes on with the license that you have entered.")
+    if now.site_has_feature:
+        return translate("Afterwards the program gets its license from your license server.")
+    if not now.may_buy:
+        return now.servers and translate("Afterwards the program needs your license server.")
+    if now.is_renewal_stuck:
+        return ""
+    if standing.kind is Kind.LOCAL:
+        return translate("Renew it to go on using {feature}.", feature=name)
+    return translate("To go on afterwards, buy {feature}, or enter a license.", feature=name)
+
+
+def _compose_local(now: Situation, standing: Standing) -> Page:
+    name, days = now.product.name, standing.days_left
+    page = Page(
+        state=now.state,
+        icon="success",
+        heading=translate("{feature} is licensed on this computer", feature=name),
+        facts=_list_terms(now, standing),
+    )
+    purchase = now.offer_purchase(Action.RENEW)
+    if _is_ending(now, standing):
+        heading = translate("Your license for {feature} ends within a day", feature=name)
+        if days != 1:
+            heading = translate(
+                "Your license for {feature} ends in {days} days", feature=name, days=days
+            )
+        text = now.explain_renewal() or _describe_future(now, standing)
+        page = replace(page, icon="warning", heading=heading, text=text)
+        page = _choose_main(page, now, purchase, retries=now.is_renewal_stuck)
+        # Without a key to send, a refresh would only keep this license.
+        return (
+            page if now.renewal else rank(page, page.default, now.offer_entry(), now.offer_server())
+        )
+    if days is None or _is_followed(now, standing) or _renews_itself(now, standing):
+        return rank(page, now.cancel, now.offer_entry(), now.offer_server())
+    page = replace(page, note=now.explain_renewal())
+    ways = (purchase, now.offer_renewal(), now.offer_entry(), now.offer_server())
+    return rank(page, now.cancel, *ways)
+
+
+def _compose_seat(now: Situation, standing: Standing) -> Page:
+    name, until = now.product.name, standing.borrowed_until
+    facts = [_name_last_day(translate("License valid until:"), standing.last_day)]
+    if now.seen.lease_servers:
+        servers = spell_servers(now.seen.lease_servers)
+        facts.insert(0, Row(label=translate("License server:"), value=servers))
+    choices = tuple(dict.fromkeys(map(format_end, standing.loan_ends)))
+    field = None
+    if choices:
+        field = Field(
+            label=translate("Borrow until:") if until is None else translate("Extend until:"),
+            text=choices[min(USUAL_LOAN_DAYS, len(choices) - 1)],
+            choices=choices,
+            action=Action.BORROW if until is None else Action.EXTEND,
+        )
+    if until is not None:
+        return Page(
+            state=now.state,
+            icon="success",
+            heading=translate("You have borrowed {feature}", feature=name),
+            text=translate(
+                "The program works without the network. If you return the license early, others"
+                " can use it."
+            ),
+            note=now.explain_own_license(),
+            facts=(Row(label=translate("Borrowed until:"), value=format_end(until)), *facts),
+            field=field,
+            offers=(Action.RETURN,),
+            default=now.cancel,
+        )
+    text = translate("This license cannot be borrowed for work without the network.")
+    if choices:
+        text = translate("To work without the network, borrow it until a day of your choice.")
+    late = translate("The license server is not answering. The program keeps trying.")
+    page = Page(
+        state=now.state,
+        icon="warning" if standing.is_suspect else "success",
+        heading=translate("{feature} has a license from your server", feature=name),
+        text=text,
+        note=join(late if standing.is_suspect else "", now.explain_own_license()),
+        facts=tuple(facts),
+        field=field,
+    )
+    page = rank(page, now.cancel, Action.CHANGE_SERVER, now.offer_entry())
+    return offer_site_server(page, now) if standing.is_suspect else page
+
+
+def _compose_lost(now: Situation, standing: Standing) -> Page:
+    name, text, note = now.product.name, standing.loss, now.explain_own_license()
+    page = Page(
+        state=now.state, icon="warning", heading=translate("{feature} has no license", feature=name)
+    )
+    if now.is_deactivated:
+        ways = (now.offer_entry(), now.offer_server(), now.offer_purchase())
+        page = replace(page, text=tell_deactivation(now.product.name))
+        return rank(page, now.cancel, *ways)
+    if standing.has_run_out:
+        text = text if now.may_buy else translate(WITHOUT_SALE["ended"], feature=name)
+        text = now.explain_renewal() or text
+        note = "" if now.cause == "ended" else note
+    status = translate("The program does not try again by itself.")
+    if standing.is_claimed and standing.is_idle:
+        status = translate("The program asks for a license again as soon as you use it.")
+    elif standing.is_claimed:
+        status = translate("The program keeps trying, and goes on as soon as it has a license.")
+    page = replace(page, text=text, note=note, status=status)
+    purchase = now.offer_purchase()
+    main = purchase if purchase and not now.is_renewal_stuck else Action.RETRY
+    page = rank(page, main, Action.RETRY, purchase, now.offer_entry(), now.offer_server())
+    return page if standing.is_idle else offer_site_server(page, now)
+
+
+def tell_deactivation(name: str) -> str:
+    """Return the news that the product ``name`` has been deactivated."""
+    return translate(
+        "{feature} is deactivated here. You can now use your key on another computer.", feature=name
+    )

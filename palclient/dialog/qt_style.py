@@ -1,0 +1,56 @@
+"""The look of the license dialog in Qt: a style sheet for its widgets, by their object names."""
+
+from __future__ import annotations
+
+from palclient.dialog.colors import Colors, mix
+
+
+def write_style_sheet(colors: Colors, line: int) -> str:
+    """Return the style sheet for a font whose lines are so many pixels high."""
+    sheet = f"""
+        #body {{ background: {colors.surface}; }}
+        #footer {{ background: {colors.band}; border-top: 1px solid {colors.line}; }}
+        #part, QLabel {{ background: transparent; color: {colors.text}; }}
+        #muted {{ color: {colors.muted}; }}
+        #problem {{ color: {colors.problem}; }}
+        #card {{ background: {colors.band}; border-radius: 7px; }}
+        #note {{ background: {colors.caution}; border-radius: 7px; padding: {line * 2 // 3}px; }}
+        QLineEdit, QTreeWidget {{
+            background: {colors.surface}; color: {colors.text};
+            border: 1px solid {colors.edge}; border-radius: 5px; padding: {line // 3 + 1}px;
+            selection-background-color: {colors.accent}; selection-color: {colors.on_accent};
+        }}
+        QLineEdit:focus, QTreeWidget:focus {{
+            border: 2px solid {colors.accent}; padding: {line // 3}px;
+        }}
+        QTreeWidget::item {{ height: {line * 3 // 2}px; }}
+        QHeaderView, QHeaderView::section {{
+            background: {colors.surface}; color: {colors.muted}; border: none;
+        }}
+        QHeaderView::section {{ padding: {line // 4}px 3px; }}
+        QProgressBar {{ background: {colors.line}; border: none; }}
+        QProgressBar::chunk {{ background: {colors.accent}; }}
+    """
+    for name, edge, face, text in (
+        ("main", colors.accent, colors.accent, colors.on_accent),
+        ("other", colors.edge, colors.surface, colors.text),
+    ):
+        sheet += f"""
+            #{name} {{
+                background: {face}; color: {text}; border: 1px solid {edge}; border-radius: 5px;
+                margin: 1px; padding: {line * 2 // 5}px {line}px; min-width: {line * 4}px;
+                outline: none;
+            }}
+            #{name}:focus {{ border: 2px solid {colors.halo}; border-radius: 6px; margin: 0; }}
+            #{name}:hover {{ background: {mix(face, colors.text, 0.09)}; }}
+            #{name}:pressed {{ background: {mix(face, colors.text, 0.18)}; }}
+        """
+    return f"""{sheet}
+        #link {{
+            background: transparent; color: {colors.accent}; outline: none; min-width: 0;
+            border: 2px solid transparent; border-radius: 6px;
+            padding: {line // 5}px {line // 2 - 2}px;
+        }}
+        #link:focus {{ border-color: {colors.halo}; }}
+        #link:hover {{ background: {colors.line}; }}
+    """

@@ -1,0 +1,193 @@
+"""All that a page of the license dialog depends on, and what follows from it for every page."""
+
+from __future__ import annotations
+
+from palclient.dialog.kept_keys import KeptKey, Outcome
+from palclient.dialog.page import Action, Field, Page, Row, State
+from palclient.dialog.standing import Standing, tell
+from palclient.dialog.work import Surroundings
+from palclient.errors import CheckoutDenied, ConfigError, LocalLicenseRefused, PalError
+from palclient.events import Waiting
+from palclient.models import SeatHolder
+from palclient.product import Product
+from palclient.text.excerpt import printable
+from palclient.translation import mark, translate
+from palclient.values import Value, replace
+
+MAX_SHOP_WORDS = 600
+# The denials with which a site says that it has not bought the feature, or not this version.
+_NOT_BOUGHT = ("feature-unknown", "version-not-covered")
+# The causes for which a license file is refused if its user has bought nothing.
+NOTHING_BOUGHT = ("missing", "no-line")
+# In place of the messages that send the user to the supplier, if the site may have the feature.
+WITHOUT_SALE = {
+    "trial-ended": mark("The trial of {feature} has ended."),
+    "ended": mark("The license of this computer for {feature} has ended."),
+    "version": mark("The license of this computer covers only older versions of {feature}."),
+}
+
+
+class Situation(Value):
+    """The dialog at one moment.
+
+    Attributes:
+        product: Without one from the publisher, it has only the name of the feature.
+        has_file: Whether there is a ``license_file``.
+        servers: Those that are typed, or else those in force.
+        draft: A text for the field that is not in force, such as a correction.
+        standing: The lease, once the dialog shows one.
+        site_has_feature: What the servers have said; None if they have not.
+        kept_key: The license key that the user has typed earlier.
+        is_asking_shop: The attempt is waiting for the shop's answer to that key.
+        is_deactivated: The user has just taken the license off this computer.
+        cancel: The button that ends the dialog.
+        task: What is being done for the user.
+        notice: What has been done for the user.
+        damage: Which lines of the license that the user has entered are damaged.
+        address: What the browser or the mail program was told to open from this page.
+    """
+
+    state: State
+    product: Product
+    has_file: bool
+    seen: Surroundings
+    servers: str
+    draft: str | None
+    error: PalError | None
+    place: Waiting | None
+    holders: tuple[SeatHolder, ...]
+    standing: Standing | None
+    site_has_feature: bool | None
+    kept_key: KeptKey | None
+    is_asking_shop: bool
+    is_deactivated: bool
+    can_go_back: bool
+    cancel: Action
+    task: str
+    notice: str
+    problem: str
+    damage: str
+    address: str
+    turn: object
+
+    @property
+    def may_buy(self) -> bool:
+        """Whether it is known that no server of the user's site has the feature."""
+        if isinstance(self.error, CheckoutDenied):
+            return self.error.reason in _NOT_BOUGHT
+        if isinstance(self.error, ConfigError) and self.error.reason == "no-server":
+            return True
+        return self.error is None and self.site_has_feature is False
+
+    @property
+    def refusal(self) -> LocalLicenseRefused | None:
+        """Why no local license is in use."""
+        return self.seen.refusal if self.error is None else self.error.local_license
+
+    @property
+    def cause(self) -> str:
+        """That of the `refusal`; empty if there is none."""
+        return "" if self.refusal is None else self.refusal.cause
+
+    @property
+    def renewal(self) -> Outcome | None:
+        """How the last renewal has ended; None if the license does not renew itself."""
+        return self.kept_key.outcome if self.kept_key and self.product.renews else None
+
+    @property
+    def is_renewal_stuck(self) -> bool:
+        """Whether the last renewal has failed for a cause that a purchase would not remove."""
+        return self.renewal in (Outcome.UNREACHABLE, Outcome.UNUSABLE)
+
+    def offer_purchase(self, usual: Action = Action.BUY) -> Action | None:
+        """Return the button that opens the shop; None if this user is not to buy."""
+        if not (self.product.buy_url and self.may_buy):
+            return None
+        if self.cause == "version":
+            return Action.UPGRADE
+        if self.is_renewal_stuck:
+            return None
+        return Action.RENEW if self.cause == "ended" else usual
+
+    def offer_entry(self) -> Action | None:
+        """Return the link to the page that takes a local license."""
+        return Action.ENTER_LICENSE if self.has_file else None
+
+    def offer_server(self) -> Action:
+        """Return the link to the form for the server."""
+        return Action.CHANGE_SERVER if self.servers else Action.USE_SERVER
+
+    def offer_renewal(self) -> Action | None:
+        """Return the button that sends the kept key to the shop again."""
+        return None if self.renewal is None else Action.RETRY
+
+    def explain_renewal(self) -> str:
+        """Return why the license has not renewed itself; empty if nothing has failed."""
+        if self.renewal is Outcome.UNREACHABLE:
+            return translate(
+                "Connect to the internet, so that {feature} can update its license.",
+                feature=self.product.name,
+            )
+        if self.renewal is None or self.kept_key is None:
+            return ""
+        return printable(self.kept_key.words, limit=MAX_SHOP_WORDS, keep="\n")
+
+    def explain_own_license(self) -> str:
+        """Return why the user's own license is not in use; empty for a user who has none."""
+        renewal, name = self.explain_renewal(), self.product.name
+        if self.refusal is None or self.cause in NOTHING_BOUGHT:
+            return renewal
+        if renewal and self.cause in ("ended", "trial-ended"):
+            return renewal
+        is_plain = self.cause == "trial-ended" or not self.may_buy
+        plain = WITHOUT_SALE.get(self.cause) if is_plain else None
+        return join(translate(plain, feature=name) if plain else tell(self.refusal, name), renewal)
+
+    def name_computer(self) -> tuple[Row, ...]:
+        """Return the row with the ID of this computer, if the program takes local licenses."""
+        if not (self.has_file and self.seen.computer_id):
+            return ()
+        label = translate("Computer ID:")
+        return (Row(label=label, value=self.seen.computer_id, action=Action.COPY_ID),)
+
+
+def join(*notes: str) -> str:
+    """Return the notes as lines, each only once."""
+    return "\n".join(filter(None, dict.fromkeys(notes)))
+
+
+def rank(page: Page, main: Action | None, *others: Action | None) -> Page:
+    """Give a page its main button, and the other ways as links. None stands for no such way."""
+    offers = tuple(each for each in dict.fromkeys(others) if each and each is not main)
+    return replace(page, default=main, offers=offers)
+
+
+def take_license(page: Page, now: Situation, *others: Action | None) -> Page:
+    """Let a page take a license: as a key if the publisher has a shop, as a file, or pasted."""
+    ways = (Action.CHOOSE_FILE, Action.PASTE, *others)
+    # The supplier needs the ID to issue a file.
+    if now.product.activate is None or now.cause == "other-machine":
+        page = replace(page, contacts=now.name_computer())
+    if now.product.activate is None:
+        return rank(page, Action.CHOOSE_FILE, *ways)
+    return rank(replace(page, field=Field(label=translate("License key:"))), Action.ACTIVATE, *ways)
+
+
+def offer_site_server(page: Page, now: Situation) -> Page:
+    """Offer the site's server in place of one that the user has once saved, and that fails."""
+    if not now.seen.site_servers or now.servers != now.seen.servers:
+        return page
+    note = translate(
+        "Your administrator has set another license server: {servers}",
+        servers=spell_servers(now.seen.site_servers),
+    )
+    # The error may have named that server already.
+    if now.seen.site_servers not in page.text + page.note:
+        page = replace(page, note=join(note, page.note))
+    former = None if page.default is now.cancel else page.default
+    return rank(page, Action.USE_SITE_SERVER, former, *page.offers)
+
+
+def spell_servers(servers: str) -> str:
+    """Return a SERVERNAME with blanks, at which a line can break."""
+    return servers.replace(",", ", ")
