@@ -23,6 +23,7 @@ from palclient.licenses.computer import computer_id, is_this_computer
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.repair import find_limit
 from palclient.licenses.file.signing import Signature, check_signature, read_sign
 from palclient.licenses.file.supersede import find_start, find_successors
 from palclient.licenses.local import explain_not_local, find_issue_day, find_trial_days, is_trial
@@ -32,7 +33,7 @@ from palclient.models import Grant
 from palclient.platforms.clock import monotonic
 from palclient.text.source import REMOVE_TXT, find_hidden_txt
 from palclient.translation import translate
-from palclient.user_messages import DAMAGED_LINES
+from palclient.user_messages import DAMAGED_LINES, FILE_HINTS
 
 DAY_S = 86_400
 # A hardware clock that holds local time and is read as UTC is wrong by up to 14 hours.
@@ -273,7 +274,8 @@ def explain_damage(read: LicenseFile) -> str:
     named = ", ".join(map(str, numbers[:_NAMED_LIMIT]))
     if len(numbers) > _NAMED_LIMIT:
         named += ", ..."
-    return translate(DAMAGED_LINES, lines=named)
+    told = translate(DAMAGED_LINES, lines=named)
+    return f"{told} {translate(FILE_HINTS['repair-limit'])}" if find_limit(read) else told
 
 
 def has_trial_ended(line: FeatureLine, keys: tuple[bytes, ...]) -> bool:
@@ -328,7 +330,7 @@ def _explain(
         return _refusal(path, feature, "unreadable", "it is empty")
     found = [(not is_trial(line), line.name, each) for line, each in objections.items()]
     # A line that names the feature and cannot be read may be the bought one.
-    named = re.findall(rf"(?im)^\s*(?:FEATURE|INCREMENT)\s+{re.escape(feature)}\s", read.text)
+    named = re.findall(rf"(?im)^[^\S\n]*+(?:FEATURE|INCREMENT)\s+{re.escape(feature)}\s", read.text)
     may_be_bought = len(named) > sum(line.name == feature for line in read.features)
     for error in read.errors[:1]:
         why = f"line {error.line}: {error.message.rstrip('.')}"
@@ -336,6 +338,9 @@ def _explain(
     if not found:
         return _refusal(path, feature, "no-line", f"it has no line for {feature or 'any feature'}")
     _, name, best = max(found, key=lambda each: (each[0], list(_CODES).index(each[2].cause)))
+    if best.cause in _DAMAGED and (limit := find_limit(read)):
+        why = f"line {limit.line}: {limit.message.rstrip('.')}"
+        return _refusal(path, name, best.cause, why, "repair-limit")
     hint = read.wrong_format if best.cause == "unreadable" else ""
     return _refusal(path, name, best.cause, best.why, hint)
 

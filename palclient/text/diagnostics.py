@@ -92,6 +92,19 @@ class DiagnosticLog:
         _add(self.warnings, "warning", at, message, advice)
 
 
+class SilentLog(DiagnosticLog):
+    """Notes only which lines have errors. Writing messages is most of the work on a bad text."""
+
+    def error(self, at: Token, message: str, advice: str) -> None:
+        """Note the line of an error."""
+        del message, advice
+        self.error_lines.add(at.line)
+
+    def warning(self, at: Token, message: str, advice: str) -> None:
+        """Do nothing."""
+        del at, message, advice
+
+
 def _add(found: list[Diagnostic], severity: Severity, at: Token, what: str, advice: str) -> None:
     if len(found) < DIAGNOSTICS_LIMIT:
         place = {"line": at.line, "column": at.column}

@@ -3,8 +3,9 @@
 Needs atheris (``pip install atheris``), which is not among the requirements.
 
 For any input, a parser raises only documented errors, an edit changes no byte outside the value's
-span, and undoing it restores the file. ``tests/property`` checks the same with hypothesis
-in each test run; this program runs for SECONDS.
+span, and undoing it restores the file; ``mailed.py`` says what holds for a license that came by
+mail. ``tests/property`` checks the same with hypothesis in each test run; this program runs for
+SECONDS.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from palclient.formats.servername import parse_servername
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.options.reader import read_options_file
 from palclient.models import ServerName
+from tests.fuzz.mailed import installed_license, mailed_license
 
 VALUES = ("27000@new1,27000@new2,27000@new3", "@n")
 
@@ -97,7 +99,8 @@ def options_file(raw: bytes) -> None:
 
 
 READERS: dict[str, Callable[[bytes], None]] = {
-    function.__name__: function for function in (servername, ini, license_file, options_file)
+    function.__name__: function
+    for function in (servername, ini, license_file, options_file, mailed_license, installed_license)
 }
 
 

@@ -12,7 +12,7 @@ from datetime import date
 
 from palclient.licenses.file.hostid import check_hostid, find_id_error
 from palclient.licenses.file.lexer import Record
-from palclient.text.diagnostics import DiagnosticLog, Token
+from palclient.text.diagnostics import DiagnosticLog, SilentLog, Token
 from palclient.text.excerpt import clip
 from palclient.text.lexical import is_number
 
@@ -214,7 +214,7 @@ def _check_version(token: Token, log: DiagnosticLog) -> bool:
 
 def parse_date(text: str) -> date | None:
     """Return the date of a text such as ``31-dec-2030``, `NEVER` for ``permanent``, or None."""
-    return _read_date(Token(text=text), DiagnosticLog())
+    return _read_date(Token(text=text), SilentLog())
 
 
 def format_date(day: date) -> str:
@@ -263,9 +263,14 @@ def _read_attributes(tokens: tuple[Token, ...], log: DiagnosticLog) -> tuple[tup
     Older lines have the key, the vendor string and the host ID without keywords.
     """
     found: list[tuple[str, str]] = []
+    keys: set[str] = set()
+    has_key = False
     for index, token in enumerate(_join_braces(tokens, log)):
+        if found:
+            keys.add(found[-1][0].upper())
+            has_key |= found[-1][0] == "KEY"
         if token.key and not token.is_quoted:
-            _check_attribute(token, found, log)
+            _check_attribute(token, keys, log)
             found.append((token.key, token.value))
         elif token.is_quoted:
             found.append(("VENDOR_STRING", token.text))
@@ -273,7 +278,7 @@ def _read_attributes(tokens: tuple[Token, ...], log: DiagnosticLog) -> tuple[tup
             found.append(("KEY", token.text))
         elif token.upper in _FLAGS:
             found.append((token.text, ""))
-        elif any(key == "KEY" for key, _ in found) and find_id_error(token.text) is None:
+        elif has_key and find_id_error(token.text) is None:
             found.append(("HOSTID", token.text))
         else:
             advice = "Check for a missing quote, or a blank next to '='."
@@ -299,7 +304,7 @@ def _join_braces(tokens: Iterable[Token], log: DiagnosticLog) -> Iterator[Token]
         yield replace(start, value=" ".join(parts))
 
 
-def _check_attribute(token: Token, before: Iterable[tuple[str, str]], log: DiagnosticLog) -> None:
+def _check_attribute(token: Token, before: Collection[str], log: DiagnosticLog) -> None:
     key, name = token.key.upper(), clip(token.key)
     if not token.value:
         advice = "Write the value right after '=', in quotes if it has blanks."
@@ -318,7 +323,7 @@ def _check_attribute(token: Token, before: Iterable[tuple[str, str]], log: Diagn
         if not is_valid(token.value):
             advice = f"Write {key}={example}, for example, or request the file again."
             log.error(token, f"{name} must be {form}, got {clip(token.value)}.", advice)
-    if key in {"SIGN", "HOSTID"} and any(other.upper() == key for other, _ in before):
+    if key in {"SIGN", "HOSTID"} and key in before:
         log.warning(token, f"Second {name}= on the line.", "Only the first counts.")
 
 

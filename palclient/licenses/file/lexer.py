@@ -106,6 +106,11 @@ def _remove_private_keys(text: str, log: DiagnosticLog) -> str:
     return pattern.sub(lambda key: "".join(LINE_END.findall(key[0])), text)
 
 
+def count_tokens(text: str) -> int:
+    """Return how many words a text has; a quoted text is one word."""
+    return len(_TOKEN.findall(text))
+
+
 def split_lines(text: str) -> list[str]:
     """Return the lines of a file as ``Diagnostic.line`` counts them."""
     return LINE_END.split(text)

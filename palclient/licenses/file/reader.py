@@ -93,8 +93,8 @@ def _name_format(read: LicenseFile) -> LicenseFile:
     )
 
 
-def _parse(text: str) -> LicenseFile:
-    log, server_log = DiagnosticLog(), DiagnosticLog()
+def _parse(text: str, new_log: type[DiagnosticLog] = DiagnosticLog) -> LicenseFile:
+    log, server_log = new_log(), new_log()
     draft = Draft()
     is_whole = True
     server_lines: set[int] = set()

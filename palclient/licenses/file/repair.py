@@ -2,35 +2,35 @@
 
 Where a wrapped line had a blank, and which code page a file has, can only be guessed. A guess is
 kept only if a signature then fits, which proves that it is the publisher's text. Each line keeps
-its number, so that messages point into the file as the user has it.
+its number, so that messages point into the file as the user has it, unless line ends were lost.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
-from itertools import chain, combinations, islice
+from itertools import islice
 
 from palclient.errors import ConfigError
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.guesses import GUESSING_LIMIT, WRAP, Guesser, Parse, has_fitting_line
 from palclient.licenses.file.hostid import find_id_error
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.signing import Signature, check_signature
-from palclient.text.decoding import BLANK_LOOKALIKES, QUOTE_LOOKALIKES, list_readings
-from palclient.text.diagnostics import DiagnosticLog, Token, suggest
+from palclient.text.decoding import BLANK_LOOKALIKES
+from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, suggest
 
-Parse = Callable[[str], LicenseFile]
-_Step = Callable[[LicenseFile, Parse, DiagnosticLog], str | None]
+_Step = Callable[[LicenseFile, Guesser, DiagnosticLog], str | None]
 
-# Wrong guesses for one file, in characters: about a second. A damaged file must not take longer.
-_GUESSING_LIMIT = 2_000_000
-_JOINS_LIMIT = 256  # ways to join one line: all, for up to eight breaks
 _LEAD_INS_LIMIT = 100  # lines of one file that are tried without the text at their start
 
 _KEYWORDS = "SERVER VENDOR DAEMON USE_SERVER FEATURE INCREMENT UPGRADE PACKAGE".split()
 _RESAVE = "Older versions and other license servers need the file as the publisher sent it."
+_LIMIT_MET = (
+    f"The repair of mailed lines ends here, at its limit of {GUESSING_LIMIT:,} guessed characters."
+)
 
 
 def _broken(*parts: str) -> str:
@@ -46,15 +46,21 @@ _SERVER_OPTION = re.compile(
 )
 _SERVER = re.compile(rf"(?m)^[ \t]*+(?i:SERVER)[ \t].{{1,400}}?(?:{_SERVER_OPTION.pattern})+")
 _SIGNED_START = re.compile(r"(?im)^[^\S\n]*+(?:FEATURE|INCREMENT|UPGRADE|PACKAGE)\s")
-# A line break that no backslash announces, with the empty lines and the blanks around it.
-_WRAP = re.compile(r"(?<![\s\\])([ \t]*+\n\s*+)")
-_CONTINUATION = re.compile(r"\\[ \t]*+\n\s*+")
 # The text before the keyword in "Your license: FEATURE ...". It is no part of a license, and no
 # mark with which somebody has quoted the line or switched it off.
 _match_lead_in = re.compile(
     rf"\s*+(?![#;/>]|(?:(?i:REM)|{'|'.join(_KEYWORDS)})\s)[^=]+"
     r"\b(?=(SERVER|FEATURE|INCREMENT|UPGRADE|PACKAGE)\s)"
 ).match
+# What stood at the start or the end of a line, in a text whose line ends have become blanks. The
+# first two forms are passed over: a quoted value, and a line that somebody has switched off.
+_LINE_EDGE = re.compile(
+    r'(?P<value>="[^"]*+")|(?P<off>(?:[#;>]|//|\b(?i:REM))\s*+(?:FEATURE|INCREMENT)\s)'
+    rf"|(?P<end>{_SIGN.pattern})|(?P<continuation>\\(?=\s|SIGN=))"
+    r"|(?P<start>(?:FEATURE|INCREMENT|UPGRADE|PACKAGE)(?:\s++\S++){2}\s++(?=[0-9]|COMPONENTS=)"
+    r"|(?:VENDOR|DAEMON)\s|USE_SERVER|(?<!\S)#\s)|(?P<server>SERVER(?=(?P<hostid>(?:\s++\S++){2})))"
+)
+_CONTINUATION_IN_VALUE = re.compile(r"(?<!\s)\s++\\\s++")
 
 
 def repair(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str:
@@ -62,17 +68,29 @@ def repair(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str:
 
     A file without errors, whose signatures fit, is returned unchanged. Each repair is logged.
     """
-    return _apply((_drop_lead_ins, *_OTHER_STEPS), read, parse, log).text
+    guesser = Guesser(parse)
+    text = _apply((_drop_lead_ins, _restore_line_ends, *_OTHER_STEPS), read, guesser, log).text
+    if guesser.gave_up_at:
+        # Not by ``log.warning``: the repairs of a long license may have filled the log.
+        last = DiagnosticLog()
+        last.warning(Token(line=guesser.gave_up_at), _LIMIT_MET, "Ask for it as an attachment.")
+        log.warnings += last.warnings
+    return text
+
+
+def find_limit(read: LicenseFile) -> Diagnostic | None:
+    """Return the warning that the repair of this file has reached its limit, if it has."""
+    return next((each for each in read.problems if each.message == _LIMIT_MET), None)
 
 
 def _apply(
-    steps: Iterable[_Step], read: LicenseFile, parse: Parse, log: DiagnosticLog
+    steps: Iterable[_Step], read: LicenseFile, guesser: Guesser, log: DiagnosticLog
 ) -> LicenseFile:
     for step in steps:
         # ConfigError: without the package cryptography, no guess can be confirmed.
         with suppress(ConfigError):
-            if (text := step(read, parse, log)) is not None:
-                read = parse(text)
+            if (text := step(read, guesser, log)) is not None:
+                read = guesser.parse(text)
     return read
 
 
@@ -87,12 +105,11 @@ def _list_lines(read: LicenseFile) -> list[FeatureLine | PackageLine]:
     return [*read.features, *read.packages]
 
 
-def _has_fitting_line(head: LicenseFile, read: LicenseFile) -> bool:
-    """Return whether a signature in ``read`` fits under the SERVER lines of ``head``."""
-    return any(check_signature(head, line) is Signature.FITS for line in _list_lines(read))
+def _find_fitting(read: LicenseFile) -> list[FeatureLine | PackageLine]:
+    return [e for e in _list_lines(read) if check_signature(read, e) is Signature.FITS]
 
 
-def _drop_lead_ins(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str | None:
+def _drop_lead_ins(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> str | None:
     """Remove the text behind which a line was pasted, where a signature confirms that line."""
     # Releases pass over such a line with a warning, and a file that they accept must not change.
     if not read.errors:
@@ -110,8 +127,8 @@ def _drop_lead_ins(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str |
 
     if not rests:
         return None
-    tried = _apply(_OTHER_STEPS, parse(join(rests)), parse, DiagnosticLog())
-    fitting = {e.line for e in _list_lines(tried) if check_signature(tried, e) is Signature.FITS}
+    tried = _apply(_OTHER_STEPS, guesser.parse(join(rests)), guesser, DiagnosticLog())
+    fitting = {each.line for each in _find_fitting(tried)}
     # Each signature covers the SERVER lines, too.
     confirmed = rests.keys() & (fitting | {each.line for each in tried.servers if fitting})
     for number in sorted(confirmed):
@@ -119,12 +136,51 @@ def _drop_lead_ins(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str |
     return join(confirmed) if confirmed else None
 
 
+def _restore_line_ends(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> str | None:
+    """Separate lines that a chat or a form has run together, where signatures confirm it."""
+    if not read.errors:
+        return None
+    lines: list[str] = []
+    separated: set[int] = set()
+    for line in split_lines(read.text):
+        # One whole license line behind other text is left to `_drop_lead_ins`, which is stricter.
+        has_lost_ends = line.count("SIGN=") > 1 or re.search(r"\\\s*+SIGN=", line)
+        marked = _LINE_EDGE.sub(_mark_edge, line) if has_lost_ends else line
+        parts = [part.strip() for part in marked.split("\n") if part.strip()]
+        if len(parts) > 1:
+            separated.update(range(len(lines) + 1, len(lines) + len(parts) + 1))
+        lines += parts if len(parts) > 1 else [line]
+    if not separated:
+        return None
+    text = "\n".join(lines)
+    tried = _find_fitting(_apply(_OTHER_STEPS, guesser.parse(text), guesser, DiagnosticLog()))
+    before = {e.sign for e in _find_fitting(_apply(_OTHER_STEPS, read, guesser, DiagnosticLog()))}
+    # A SERVER line that comes to light would void the signatures of the lines that were whole.
+    if not before < {each.sign for each in tried}:
+        return None
+    what = "Lines ran together and were separated; from here on, line numbers count the parts."
+    log.warning(Token(line=min(separated)), what, _RESAVE)
+    return text
+
+
+def _mark_edge(found: re.Match[str]) -> str:
+    if found["value"]:
+        return _CONTINUATION_IN_VALUE.sub(" ", found[0])
+    if found["continuation"]:
+        return " "
+    if found["end"]:
+        return f"{found[0]}\n"
+    # "Copy it to your SERVER as before" is no SERVER line.
+    is_start = found["start"] or (found["server"] and _has_hostid(found[0] + found["hostid"]))
+    return f"\n{found[0]}" if is_start else found[0]
+
+
 def _has_hostid(server_line: str) -> bool:
     words = server_line.replace('"', "").split()
     return len(words) > 2 and not find_id_error(words[2])
 
 
-def _replace_blanks(read: LicenseFile, _parse: Parse, log: DiagnosticLog) -> str | None:
+def _replace_blanks(read: LicenseFile, _guesser: Guesser, log: DiagnosticLog) -> str | None:
     """Replace no-break spaces and their like on the lines with errors. Quoted text stays."""
     lines, changed = split_lines(read.text), []
     for number in sorted({error.line for error in read.errors}):
@@ -140,7 +196,7 @@ def _replace_blanks(read: LicenseFile, _parse: Parse, log: DiagnosticLog) -> str
     return "\n".join(lines)
 
 
-def _mask_letter(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str | None:
+def _mask_letter(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> str | None:
     """Make comments of the lines of a covering letter that look like errors in the license."""
     lines, wrong = split_lines(read.text), {error.line for error in read.errors}
     words = ["".join(line.split()[:1]) for line in ["", *lines]]
@@ -161,8 +217,10 @@ def _mask_letter(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str | N
     text = "\n".join(lines)
     # "Server details follow" is prose, and "Server lic1 0A00Z" is a mistake.
     if any(suggest(words[number].upper(), _KEYWORDS) for number in prose):
-        masked = parse(_restore_signed(parse(text), parse, DiagnosticLog()) or text)
-        if not _has_fitting_line(masked, masked):
+        masked = guesser.parse(
+            _restore_signed(guesser.parse(text), guesser, DiagnosticLog()) or text
+        )
+        if not has_fitting_line(masked, masked):
             return None
     for number in prose:
         log.warning(Token(line=number), "This text around the license is ignored.", _RESAVE)
@@ -174,26 +232,30 @@ def _is_keyword(word: str) -> bool:
     return word.isupper() and bool(suggest(word, _KEYWORDS))
 
 
-def _restore_signed(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str | None:
+def _restore_signed(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> str | None:
     """Join wrapped lines, and correct the code page, where a signature confirms it."""
     given = "\n".join(split_lines(read.text))
     text = _SERVER.sub(_join_server, given)
-    head = read if text == given else parse(text)
-    guesser = _Guesser(head, parse)
+    head = read if text == given else guesser.parse(text)
+    guesser.gave_up_at = 0
     parts, position, number = [], 0, 1
     for sign in _SIGN.finditer(text):
         before = text[position : sign.start()]
         old = before + sign[0]
         new = old
         # A wrapped quotation may begin a line with "Feature", so the last start can be wrong.
-        for start in [match.start() for match in _SIGNED_START.finditer(before)][:-4:-1]:
-            if (record := guesser.restore(before[start:], sign[0])) is not None:
+        starts = [match.start() for match in _SIGNED_START.finditer(before)][:-4:-1]
+        for start in starts:
+            if (record := guesser.restore(head, before[start:], sign[0])) is not None:
                 new = before[:start] + record
                 if new != old:
                     at = Token(line=number + before.count("\n", 0, start))
                     what = "This line was wrapped or saved in another encoding; it was restored."
                     log.warning(at, what, _RESAVE)
                 break
+        else:
+            if starts and guesser.is_spent and not guesser.gave_up_at:
+                guesser.gave_up_at = number + before.count("\n", 0, starts[0])
         position = sign.end()
         rest = text[position : position + 1000].partition("\n")[0] if new != old else ""
         parts.append(_pad(new + rest, like=old))
@@ -210,11 +272,11 @@ _OTHER_STEPS = (_replace_blanks, _mask_letter, _restore_signed)
 
 def _needs_servers(read: LicenseFile, joined: LicenseFile) -> bool:
     """Return whether the signatures fit only once the SERVER lines are joined."""
-    return not _has_fitting_line(read, read) and _has_fitting_line(joined, joined)
+    return not has_fitting_line(read, read) and has_fitting_line(joined, joined)
 
 
 def _join_server(server: re.Match[str]) -> str:
-    if not _WRAP.search(server[0]):
+    if not WRAP.search(server[0]):
         return server[0]
     joined = _SERVER_OPTION.sub(lambda option: " " + "".join(option[1].split()), server[0])
     return _pad(joined, like=server[0])
@@ -222,55 +284,3 @@ def _join_server(server: re.Match[str]) -> str:
 
 def _pad(text: str, *, like: str) -> str:
     return text + "\n" * (like.count("\n") - text.count("\n"))
-
-
-class _Guesser:
-    """Finds the texts that were signed, under the SERVER lines of ``head``."""
-
-    def __init__(self, head: LicenseFile, parse: Parse) -> None:
-        self._head = head
-        self._parse = parse
-        self._left = _GUESSING_LIMIT
-
-    def restore(self, terms: str, sign: str) -> str | None:
-        """Return a line whose ``terms`` fit the ``sign`` after them, or None.
-
-        A line that shows no trace of mail is returned unchecked.
-        """
-        whole_sign = "".join(sign.split())
-        tidy = _CONTINUATION.sub("\\\\\n    ", terms)
-        is_spaced = tidy.count("\n") != terms.count("\n")
-        if terms.isascii() and sign == whole_sign and not (is_spaced or _WRAP.search(terms)):
-            return terms + sign
-        guesses = (each + whole_sign for each in _list_guesses(terms))
-        for guess in chain([terms + sign], guesses):
-            if self._left < 0:
-                break
-            if _has_fitting_line(self._head, self._parse(guess)):
-                return guess
-            self._left -= len(guess)
-        return None
-
-
-def _list_guesses(terms: str) -> Iterator[str]:
-    """Yield what the text before a signature may have been, the likely ones first."""
-    readings = [
-        _CONTINUATION.sub("\\\\\n    ", reading.translate(table))
-        for reading in list_readings(terms)
-        for table in ({}, BLANK_LOOKALIKES, BLANK_LOOKALIKES | QUOTE_LOOKALIKES)
-    ]
-    joins = [_list_joins(reading) for reading in dict.fromkeys(readings)]
-    for _ in range(_JOINS_LIMIT):
-        yield from filter(None, (next(each, None) for each in joins))
-
-
-def _list_joins(text: str) -> Iterator[str]:
-    """Yield the text without its wraps: each was made at a blank, or inside a word."""
-    parts = _WRAP.split(text)
-    pieces = parts[::2]
-    blanks = [re.sub(r"\n", "", wrap) or " " for wrap in parts[1::2]]
-    places = range(len(blanks))
-    in_words = chain.from_iterable(combinations(places, size) for size in range(len(blanks) + 1))
-    for chosen in chain([tuple(places)], islice(in_words, _JOINS_LIMIT)):
-        glue = ["" if at in chosen and parts[2 * at + 1] == "\n" else blanks[at] for at in places]
-        yield "".join(chain.from_iterable(zip(pieces, [*glue, ""], strict=True)))

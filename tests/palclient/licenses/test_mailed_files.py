@@ -17,8 +17,10 @@ from palclient import (
 )
 from palclient.client.local_license import begin_use
 from palclient.issuing import Feature, PublisherKey, Server, issue_license, sign_template
+from palclient.licenses.file import guesses
 from palclient.licenses.file.signing import Signature, check_signature
 from palclient.licenses.file.wrong_formats import WORDS
+from palclient.text import diagnostics
 from palclient.user_messages import FILE_HINTS
 
 KEY = PublisherKey.generate()
@@ -59,6 +61,12 @@ MISHAPS = {
     "double spacing": lambda text: text.replace("\n", "\r\n\r\n").encode(),
     "curly quotes": lambda text: text.replace('="', "=\u201c").replace('"', "\u201d").encode(),
     "letter": lambda text: f"{LETTER}{text}\nWe\u2019re glad to help.\n".encode(),
+    "blanks for line ends": lambda text: text.replace("\n", " ").encode(),
+    "no-break spaces for line ends": lambda text: text.replace("\n", "\xa0").encode(),
+    "single blanks": lambda text: " ".join(f"# For Ann\n{text}".split()).encode(),
+    "a letter on one line": lambda text: " ".join(
+        f"{LETTER}Copy it to your SERVER as before.\n{text}\nThe shop".split()
+    ).encode(),
     "all at once": lambda text: (LETTER + wrap(text, 72).replace("  ", "\xa0 ")).encode("utf-16"),
 }
 
@@ -111,6 +119,43 @@ def test_accents_in_the_other_unicode_form_are_found_by_the_signature(signed, ar
     assert_restored(wrap(mailed, 64).encode("utf-16"), text)
     changed = mailed.replace("Soci", "Suci")
     assert read_license_file(changed.encode()).text == changed
+
+
+def test_lines_that_ran_together_stay_so_unless_a_signature_fits():
+    changed = issue().replace("1.0", "2.0").replace("\n", " ")
+    assert read_license_file(changed.encode()).text == changed
+
+
+def test_a_keyword_in_a_name_or_a_value_starts_no_line():
+    value = "FEATURE x acme 1.0 VENDOR y # z"
+    features = [Feature(name, vendor_string=value) for name in ("SERVER", "VENDOR", "FEATURE")]
+    text = issue_license(KEY, vendor="acme", features=features, hostid="0A0027000001")
+    assert_restored(text.replace("\n", " ").encode(), text)
+    assert_restored(text.replace("\n", "").encode(), text)
+
+
+def test_a_line_that_is_switched_off_stays_off_when_lines_are_separated():
+    read = read_license_file(f"# {issue(served=False)}".replace("\n", " ").encode())
+    assert [line.name for line in read.features] == ["FEA"]
+
+
+def test_separating_lines_voids_no_whole_line():
+    read = read_license_file((issue(served=False) + issue().replace("\n", " ")).encode())
+    assert [check_signature(read, line) for line in read.features] == [Signature.FITS] * 2
+
+
+def test_a_long_license_is_told_of_the_limit(monkeypatch, tmp_path):
+    monkeypatch.setattr(guesses, "GUESSING_LIMIT", 3000)
+    monkeypatch.setattr(diagnostics, "DIAGNOSTICS_LIMIT", 2)
+    lines = [f'FEATURE F{n} a 1 permanent 0 HOSTID=ANY NOTICE="{OWNER}"' for n in range(9)]
+    mailed = wrap(sign_template("\n".join(lines), KEY, name="")[0], 60)
+    with pytest.warns(RuntimeWarning, match="damaged at line .* has reached the limit"):
+        install_license(mailed, license_file=tmp_path / "a", publisher_keys=[KEY.public])
+    assert read_license_file(tmp_path / "a").features[0].name == "F0"
+    (tmp_path / "b").write_text(mailed)
+    with pytest.raises(LocalLicenseRefused, match="at its limit of 2,000,000") as raised:
+        begin_use(str(tmp_path / "b"), "F8", "1", (bytes.fromhex(KEY.public),))
+    assert "has reached the limit" in raised.value.user_message
 
 
 def test_lines_keep_their_numbers():

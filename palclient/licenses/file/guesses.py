@@ -1,0 +1,107 @@
+"""Guess what a signed line was before it was mailed, within one limit of work for the file."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from itertools import chain, combinations, islice
+
+from palclient.licenses.file.lexer import count_tokens
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.signing import Signature, check_signature
+from palclient.text.decoding import BLANK_LOOKALIKES, QUOTE_LOOKALIKES, list_readings
+from palclient.text.diagnostics import DiagnosticLog, SilentLog
+
+Parse = Callable[[str, type[DiagnosticLog]], LicenseFile]
+
+GUESSING_LIMIT = 2_000_000
+"""Wrong guesses for one file, in characters: about six thousand guesses of a usual line."""
+
+# Reading takes time for each word, so a guess that has many short words counts as a longer one.
+_CHARACTERS_OF_WORD = 25
+_JOINS_LIMIT = 256  # ways to join one line: all, for up to eight breaks
+
+# A line break that no backslash announces, with the empty lines and the blanks around it.
+WRAP = re.compile(r"(?<![\s\\])([ \t]*+\n\s*+)")
+_CONTINUATION = re.compile(r"\\[ \t]*+\n\s*+")
+
+
+def has_fitting_line(head: LicenseFile, read: LicenseFile) -> bool:
+    """Return whether a signature in ``read`` fits under the SERVER lines of ``head``."""
+    lines = chain(read.features, read.packages)
+    return any(check_signature(head, line) is Signature.FITS for line in lines)
+
+
+class Guesser:
+    """Finds the texts that were signed. All steps of one repair share it, and so its limit.
+
+    Attributes:
+        gave_up_at: The first line that is not restored because of the limit; 0 if there is none.
+    """
+
+    def __init__(self, parse: Parse) -> None:
+        self.gave_up_at = 0
+        self._parse = parse
+        self._left = GUESSING_LIMIT
+        # A step tries the later steps before it decides. That must not use up the limit twice.
+        self._found: dict[object, str | None] = {}
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether the limit is reached."""
+        return self._left < 0
+
+    def parse(self, text: str) -> LicenseFile:
+        """Read a text without repairing it."""
+        return self._parse(text, DiagnosticLog)
+
+    def restore(self, head: LicenseFile, terms: str, sign: str) -> str | None:
+        """Return a line whose ``terms`` fit ``sign`` under the SERVER lines of ``head``, or None.
+
+        A line that shows no trace of mail is returned unchecked.
+        """
+        whole_sign = "".join(sign.split())
+        tidy = _CONTINUATION.sub("\\\\\n    ", terms)
+        is_spaced = tidy.count("\n") != terms.count("\n")
+        if terms.isascii() and sign == whole_sign and not (is_spaced or WRAP.search(terms)):
+            return terms + sign
+        key = tuple((server.hostid, server.key) for server in head.servers), terms, sign
+        if key not in self._found:
+            guesses = (each + whole_sign for each in _list_guesses(terms))
+            self._found[key] = self._find_fitting(head, chain([terms + sign], guesses))
+        return self._found[key]
+
+    def _find_fitting(self, head: LicenseFile, guesses: Iterator[str]) -> str | None:
+        # The first guess is checked even beyond the limit: it is the line as it stands.
+        for guess in guesses:
+            if has_fitting_line(head, self._parse(guess, SilentLog)):
+                return guess
+            words = count_tokens(guess) + len(head.servers)
+            self._left -= max(len(guess), words * _CHARACTERS_OF_WORD)
+            if self.is_spent:
+                break
+        return None
+
+
+def _list_guesses(terms: str) -> Iterator[str]:
+    """Yield what the text before a signature may have been, the likely ones first."""
+    readings = [
+        _CONTINUATION.sub("\\\\\n    ", reading.translate(table))
+        for reading in list_readings(terms)
+        for table in ({}, BLANK_LOOKALIKES, BLANK_LOOKALIKES | QUOTE_LOOKALIKES)
+    ]
+    joins = [_list_joins(reading) for reading in dict.fromkeys(readings)]
+    for _ in range(_JOINS_LIMIT):
+        yield from filter(None, (next(each, None) for each in joins))
+
+
+def _list_joins(text: str) -> Iterator[str]:
+    """Yield the text without its wraps: each was made at a blank, or inside a word."""
+    parts = WRAP.split(text)
+    pieces = parts[::2]
+    blanks = [re.sub(r"\n", "", wrap) or " " for wrap in parts[1::2]]
+    places = range(len(blanks))
+    in_words = chain.from_iterable(combinations(places, size) for size in range(len(blanks) + 1))
+    for chosen in chain([tuple(places)], islice(in_words, _JOINS_LIMIT)):
+        glue = ["" if at in chosen and parts[2 * at + 1] == "\n" else blanks[at] for at in places]
+        yield "".join(chain.from_iterable(zip(pieces, [*glue, ""], strict=True)))
