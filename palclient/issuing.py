@@ -20,11 +20,12 @@ from typing import TypeVar
 
 from palclient.errors import ConfigError
 from palclient.licenses.enforcement import not_served
-from palclient.licenses.file.feature_lines import TERMS, format_date, parse_date
+from palclient.licenses.file.feature_lines import TERMS, format_date
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import SigningKey, new_key, read_key, write_key
+from palclient.licenses.file.supersede import find_start, find_successors
 from palclient.licenses.file.templates import sign_license
 from palclient.licenses.judgment import POOL_LIMIT, judge_files
 from palclient.licenses.local import TRIAL_DAYS_LIMIT, explain_not_local
@@ -307,16 +308,20 @@ def _check_kind(feature: Feature, *, has_servers: bool) -> None:
 
 def _find_doubts(license_file: LicenseFile, today: date) -> Iterator[str]:
     unserved = dict(not_served(license_file))
+    successors = find_successors(license_file.features)
     lines_of = Counter(line.name for line in license_file.features)
     for line in license_file.features:
         name = line.name if lines_of[line.name] == 1 else f"one line of {line.name}"
         subject = line.name if lines_of[line.name] == 1 else f"One line of {line.name}"
         why = explain_not_local(line) if line.count is None else unserved.get(line.line)
+        # A line that a renewal will supersede serves until then.
+        if line in successors and find_start(successors[line]) > today:
+            why = ""
         if why:
             yield f"{subject} licenses nothing: {why}."
         elif line.is_expired(today):
             yield f"{line.expiry} is in the past, so {name} has no seats."
-        elif line.expiry and line.expiry < (parse_date(line.attribute("START") or "") or date.min):
+        elif line.expiry and line.expiry < find_start(line):
             yield f"{subject} licenses nothing: it expires on {line.expiry}, before it starts."
         for key, _ in line.attributes:
             if key.islower() and key.upper() in TERMS:

@@ -14,10 +14,10 @@ from functools import cache
 
 from palclient.licenses.enforcement import not_served
 from palclient.licenses.file.checks import ADD_SEATS, check_expiry
-from palclient.licenses.file.feature_lines import FeatureLine, parse_date
+from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.joining import drop_lines
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.file.supersede import list_superseded, mark_superseded
+from palclient.licenses.file.supersede import find_start, list_superseded, mark_superseded
 from palclient.licenses.rivals import admit_rivals, count_licensed, find_signers
 from palclient.licenses.versions import version_key
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token
@@ -44,13 +44,13 @@ def choose_lines(joined: LicenseFile, today: date, *, has_main: bool = False) ->
 
     Of the FEATURE lines of one name, the line that can be served ``today`` wins; then that of the
     main file; then the one that ends last, the higher version, and the first. Valid lines of other
-    files are served with it as its rivals, unless it is of the main file. A line supersedes those
-    of other files only when it has started. So a renewal can lie beside the license before it.
+    files are served with it as its rivals, unless it is of the main file. A line supersedes
+    others only when it has started. So a renewal can lie beside the license before it.
     """
-    if not joined.parts:
+    waiting = set(_find_waiting(joined, today))
+    if not (joined.parts or waiting):
         return joined
     log = DiagnosticLog()
-    waiting = set(_find_waiting(joined, today))
     for line in waiting:
         what = f"This line of {clip(line.name)} is not served yet."
         log.warning(Token(line=line.line), what, _explain_start(line))
@@ -87,15 +87,21 @@ def choose_as_0_3(joined: LicenseFile, today: date, *, has_main: bool = False) -
     """Return the lines that release 0.3.0 serves of the same files.
 
     The servers of a triad compare these, so that old and new servers agree during an upgrade.
-    That release knows no rivals, lets an ended line supersede, and enables the first package.
+    That release knows no rivals, lets an ended line supersede, and enables the first package. In
+    a line's own file, SUPERSEDE does not wait for the line's START there.
     """
     if not joined.parts:
         return joined
-    waiting = set(_find_waiting(joined, today))
+    waiting = set(_find_waiting(joined, today, in_own_file=False))
     started = [replace(e, superseded_by=None) for e in joined.features if e not in waiting]
     lines = [line for line in mark_superseded(started) if not line.superseded_by]
     outranked = _find_outranked(joined, lines, today, has_main=has_main, own_package_first=False)
     return replace(joined, features=tuple(e for e in lines if e not in outranked), parts=())
+
+
+def depends_on_day(joined: LicenseFile) -> bool:
+    """Return whether `choose_lines` may choose other lines of these files on another day."""
+    return bool(joined.parts) or any(line.superseded_by for line in joined.features)
 
 
 def list_turns(joined: LicenseFile) -> list[date]:
@@ -107,7 +113,7 @@ def list_turns(joined: LicenseFile) -> list[date]:
     for files in _group_by_name_and_file(joined, joined.features):
         lines += [line for some in files.values() for line in some if len(files) > 1]
     ends = {e.expiry + timedelta(days=1) for e in lines if e.expiry and e.expiry < date.max}
-    return sorted((ends | set(map(_start, lines))) - {date.min})
+    return sorted((ends | set(map(find_start, lines))) - {date.min})
 
 
 def check_ends(
@@ -115,6 +121,7 @@ def check_ends(
 ) -> list[Diagnostic]:
     """Return `check_expiry` of the chosen lines, except where others take over in full."""
     lines = {line.line: line for line in served.features}
+    may_change = depends_on_day(joined)
 
     def count(chosen: LicenseFile, day: date, version: str) -> Counter[str]:
         lowest = version_key(version)
@@ -132,7 +139,7 @@ def check_ends(
         return count(served, last, version) - count(choose_on(day), day, version)
 
     def is_renewed(line: FeatureLine) -> bool:
-        if not (joined.parts and line.count and line.expiry and today <= line.expiry < date.max):
+        if not (may_change and line.count and line.expiry and today <= line.expiry < date.max):
             return False
         return not find_lost_seats(line.expiry, line.version)[line.name]
 
@@ -140,26 +147,29 @@ def check_ends(
 
 
 def _is_valid(line: FeatureLine, day: date) -> bool:
-    return _start(line) <= day and not line.is_expired(day)
-
-
-def _start(line: FeatureLine) -> date:
-    return parse_date(line.attribute("START") or "") or date.min
+    return find_start(line) <= day and not line.is_expired(day)
 
 
 def _explain_start(line: FeatureLine) -> str:
-    return f"It starts on {_start(line)} in UTC; the server then chooses again, without a reread."
+    return (
+        f"It starts on {find_start(line)} in UTC; the server then chooses again, without a reread."
+    )
 
 
-def _find_waiting(joined: LicenseFile, today: date) -> Iterator[FeatureLine]:
-    """Yield the lines that have not started, and would supersede a line of another file."""
+def _find_waiting(
+    joined: LicenseFile, today: date, *, in_own_file: bool = True
+) -> Iterator[FeatureLine]:
+    """Yield the lines that have not started, and would supersede a line.
+
+    Without ``in_own_file``, only the superseded lines of other files count.
+    """
     files = defaultdict[str, set[int]](set)
     for line in joined.features:
         if line.superseded_by:
             files[line.name].add(joined.file_of(line.line))
     for line in joined.features:
-        if (names := line.attribute("SUPERSEDE")) is not None and _start(line) > today:
-            own = {joined.file_of(line.line)}
+        if (names := line.attribute("SUPERSEDE")) is not None and find_start(line) > today:
+            own = set() if in_own_file else {joined.file_of(line.line)}
             if any(files[name] - own for name in names.split() or [line.name]):
                 yield line
 
@@ -284,7 +294,7 @@ def _report_outranked(
                 advice += f" {_USE_FIRST}"
             log.warning(at, what, advice)
             continue
-        if _start(line) > today:
+        if find_start(line) > today:
             advice = _explain_start(line)
         elif not line.is_expired(today) and find_keys(line) != find_keys(winner):
             advice = _OTHER_KEY

@@ -11,9 +11,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, time
 
-from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.lines_of_day import choose_lines, list_turns
+from palclient.licenses.lines_of_day import choose_lines, depends_on_day, list_turns
 from palclient.licenses.rivals import find_signers
 from palserver.licensing.served_lines import licensed_lines
 from palserver.model.alerts import Pools, some_of
@@ -42,9 +41,9 @@ def find_coming_lines(
     sources: Sources, served: LicenseFile, wall_s: float, notice_s: float
 ) -> ComingLines:
     """Return what follows ``served``, which is what these files serve at ``wall_s``."""
-    if not served.parts:
+    joined = sources.joined
+    if not depends_on_day(joined):
         return ComingLines()
-    joined = join_licenses(sources.licenses, sources.main)
     turns = [datetime.combine(day, time(), UTC).timestamp() for day in list_turns(joined)]
     # The result also changes when a turn comes within the notice.
     marks = [*turns, *(each - notice_s for each in turns)]

@@ -56,6 +56,21 @@ def test_the_renewal_takes_over_at_midnight(site, renewal):
     assert site.run(site.admin.reread())["changes"] == []
 
 
+@pytest.mark.parametrize("has_other_file", [False, True])
+def test_a_line_supersedes_those_of_its_own_file_from_its_start_on(site, has_other_file):
+    head = f"SERVER 127.0.0.1 ANY 27000 KEY={OWN.public.hex()}\nVENDOR {site.vendor}"
+    old = f"FEATURE F {site.vendor} 1.0 1-mar-2030 2"
+    new = f"FEATURE F {site.vendor} 1.0 1-mar-2031 3 START=2-mar-2030 SUPERSEDE"
+    site.license.with_name("both.dat").write_text(signed(PUBLISHER, head, old, new))
+    if has_other_file:
+        put(site, "other", f"FEATURE G {site.vendor} 1.0 permanent 1")
+    assert warnings(site.start()) == ""
+    assert (site.take("a", count=2), site.take("b")) == (201, "seats-taken")
+    site.true_s += 12 * HOUR_S
+    assert (site.take("b"), site.body["license_expires"]) == (201, "2031-03-01")
+    assert (site.renew("a"), site.take("c")) == (["a"], "seats-taken")
+
+
 def test_the_files_in_force_decide_and_not_those_on_disk(site):
     put(site, "old", OLD)
     put(site, "new", NEW)
