@@ -77,7 +77,9 @@ def check_repair(content):
     signed = list_signed(read)
     assert signed <= SOLD_SIGNS
     # Clients read the repaired text again.
-    assert signed <= list_signed(read_license_file(read.text.encode(errors="replace")))
+    repaired = read.text.encode(errors="replace")
+    with bounded_work(len(repaired)):
+        assert signed <= list_signed(read_license_file(repaired))
 
 
 def check_install(content, present=PRESENT.encode()):  # noqa: B008 - bytes do not change

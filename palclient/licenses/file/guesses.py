@@ -77,7 +77,8 @@ class Guesser:
             if has_fitting_line(head, self._parse(guess, SilentLog)):
                 return guess
             words = count_tokens(guess) + len(head.servers)
-            self._left -= max(len(guess), words * _CHARACTERS_OF_WORD)
+            # No publisher signs a line of hundreds of words, so such a line gets few guesses.
+            self._left -= max(len(guess), words * _CHARACTERS_OF_WORD, words * words // 2)
             if self.is_spent:
                 break
         return None
