@@ -20,9 +20,9 @@ from palclient.licenses.enforcement import (
     not_served,
 )
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
-from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import entitlements
+from palclient.licenses.file.several_files import join_licenses
 from palclient.licenses.file.signing import Signature, check_signature, read_sign
 from palclient.licenses.file.wrong_formats import WORDS, find_quoted_printable
 from palclient.licenses.lines_of_day import choose_lines

@@ -15,8 +15,8 @@ from functools import cache
 from palclient.licenses.enforcement import not_served
 from palclient.licenses.file.checks import ADD_SEATS, check_expiry
 from palclient.licenses.file.feature_lines import FeatureLine
-from palclient.licenses.file.joining import drop_lines
 from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.several_files import drop_lines
 from palclient.licenses.file.supersede import find_start, list_superseded, mark_superseded
 from palclient.licenses.rivals import admit_rivals, count_licensed, find_signers
 from palclient.licenses.versions import version_key

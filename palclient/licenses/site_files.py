@@ -9,10 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from palclient.errors import LicenseFileError, explain
-from palclient.licenses.file.joining import explain_too_large
 from palclient.licenses.file.lexer import SIZE_LIMIT_BYTES
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.several_files import explain_too_large
 from palclient.licenses.judgment import Finding
 from palclient.licenses.options.reader import is_options_text
 from palclient.text.diagnostics import Diagnostic

@@ -9,8 +9,8 @@ from functools import partial
 from pathlib import Path
 
 from palclient.errors import ConfigError, LicenseFileError
-from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.several_files import join_licenses
 from palclient.licenses.judgment import RESTORE, Finding, Judgment, judge_files
 from palclient.licenses.lines_of_day import choose_as_0_3
 from palclient.licenses.options.reader import OptionsFile, read_options_file

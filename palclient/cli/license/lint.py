@@ -16,9 +16,9 @@ from palclient.cli.license.summary import get_today
 from palclient.cli.output import pluralize, print_json, print_message, print_result
 from palclient.errors import ConfigError
 from palclient.licenses.file.checks import check_servername
-from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.several_files import join_licenses
 from palclient.licenses.file.signing import read_key
 from palclient.licenses.judgment import Finding, judge_files, judge_options, place_problems
 from palclient.licenses.lines_of_day import check_ends
