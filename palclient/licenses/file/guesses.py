@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Iterator
 from itertools import chain, combinations, islice
 
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.lexer import count_tokens
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.signing import Signature, check_signature
@@ -28,7 +29,7 @@ _CONTINUATION = re.compile(r"\\[ \t]*+\n\s*+")
 
 def has_fitting_line(head: LicenseFile, read: LicenseFile) -> bool:
     """Return whether a signature in ``read`` fits under the SERVER lines of ``head``."""
-    lines = chain(read.features, read.packages)
+    lines: list[FeatureLine | PackageLine] = [*read.features, *read.packages]
     return any(check_signature(head, line) is Signature.FITS for line in lines)
 
 
