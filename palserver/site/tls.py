@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import secrets
 import ssl
-import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
@@ -87,7 +86,7 @@ class RenewableContext(ssl.SSLContext):
 
 def trust_the_system() -> ssl.SSLContext:
     """Return a client's context that trusts the authorities of this machine. Blocks."""
-    if not (is_frozen() and sys.platform == "linux"):
+    if not is_frozen() or os.name == "nt":
         return ssl.create_default_context()
     # The OpenSSL in the zip has its default paths from the machine that built it. Here such a path
     # is missing, or may belong to anybody.
