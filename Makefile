@@ -17,18 +17,20 @@ $(shell test ! -e $(READY) || $(BIN)/python -c '' 2>/dev/null || rm -rf $(VENV))
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-all fast lint quick types fmt bench load compare prove soak pyz
 .PHONY: test-lowest test-newest test-pythons test-desktop test-frozen test-hosts test-page
+.PHONY: short test-long test-refusals
 .PHONY: test-unit test-compat test-engines docs linkcheck release-check lock clean venv venv-demo
 
 define HELP
 Usage: make TARGET
 
-Every day
-  demo                  start three servers, kill the master, check that the seat is kept
-  test                  run all checks and the fast tests
-  test-unit             run only the unit tests, which start no process
-  lint                  run only the checks: ruff, import-linter, mypy
-  fmt                   format the code, and apply the fixes of ruff
-  clean                 remove .venv and all generated files
+Every day; the times are for two cores
+  demo                  start three servers, kill the master, check that the seat is kept (10 s)
+  test                  run all checks, and the fast tests except the long ones (4 min)
+  test-long             run those: seeded histories, random inputs, long stories (3 min)
+  test-unit             run only the unit tests, which start no process (1 min)
+  lint                  run only the checks: ruff, import-linter, mypy (5 s; at first 1 min)
+  fmt                   format the code, and apply the fixes of ruff (1 s)
+  clean                 remove .venv and all generated files (5 s)
 
 Build
   bundle                the server as a zip that needs no Python, in dist; ETCD=PATH adds etcd
@@ -49,12 +51,13 @@ Test one part; each target installs the tools that it needs
   test-bundle           the zip for Linux
   test-systemd          that zip in an emulated Debian, through a reboot (root; 10 min)
 
-Test for Windows; all but the last run under Wine
+Test for Windows; all but the last two run under Wine
   test-windows          the fast tests
   test-windows-system   only those that touch the operating system
   test-dialogs-windows  the frozen Tk and Qt examples
   test-bundle-windows   the zip for Windows
   test-powershell       the scripts for Intune, in PowerShell 7
+  test-refusals         the fast tests, where a closed port refuses after 2 s (Linux, root)
 
 Look for rare faults
   prove                 simulate thousands of failure histories, and test the checkers (25 min)
@@ -123,15 +126,28 @@ demo: venv-demo
 
 # mypy runs beside the tests.
 test: quick
-	@$(MAKE) --no-print-directory -j2 types fast
+	@$(MAKE) --no-print-directory -j2 types short
 
-fast: $(READY)
-	$(BIN)/python -m pytest -n auto --dist loadscope --no-loadscope-reorder -m 'not slow'
+# The fast tests are those without the mark "slow". `test` and `test-long` each run a part of them.
+PARALLEL := $(BIN)/python -m pytest -n auto --dist loadscope --no-loadscope-reorder
+
+fast: $(VENV)/.compiled
+	$(PARALLEL) -m 'not slow'
+
+short: $(VENV)/.compiled
+	$(PARALLEL) -m 'not slow and not long'
+
+test-long: $(VENV)/.compiled
+	$(BIN)/python -m pytest -n auto -m 'long and not slow'
+
+# Otherwise all workers would compile all tests, at the same time. They report any error.
+$(VENV)/.compiled: $(READY)
+	@$(BIN)/python -m pytest --collect-only >/dev/null 2>&1; touch $@
 
 UNIT_TESTS := $(addprefix tests/,palclient palserver fakeserver property scenarios)
 
 test-unit: $(READY)
-	$(BIN)/python -m pytest -n auto -p tests.no_processes -m 'not slow and not real' $(UNIT_TESTS)
+	$(BIN)/python -m pytest -n auto -p tests.no_processes -m 'not (slow or long or real)' $(UNIT_TESTS)
 
 test-all: lint docs
 	$(BIN)/python -m pytest
@@ -412,6 +428,10 @@ SYSTEM_TESTS := tests/palclient/platforms tests/palclient/redirect tests/palclie
 
 test-windows-system: TESTS = $(SYSTEM_TESTS)
 test-windows-system: test-windows
+
+# Needs ip and nft, which test-hosts installs.
+test-refusals: $(READY)
+	$(PARALLEL) -p tests.slow_refusals -m 'not slow' $(TESTS)
 
 POWERSHELL := $(CURDIR)/build/powershell
 

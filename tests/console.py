@@ -9,12 +9,18 @@ from tests import warm
 from tests.children import LIMIT_S, clean_environment
 
 PASSWORD = "correct hörse battery"  # noqa: S105
+CHEAP_HASH = """
+import sys, palserver.cli, palserver.state.password
+palserver.state.password.Password.__init__.__kwdefaults__["n"] = 2**11
+sys.exit(palserver.cli.main())
+"""
 
 
-def set_password(server, line=PASSWORD + "\n"):
-    """Run ``palserver password`` with this input."""
+def set_password(server, line=PASSWORD + "\n", *, is_cheap=False):
+    """Run ``palserver password`` with this input. A cheap hash takes 15 ms, not 250."""
+    program = ["-c", CHEAP_HASH] if is_cheap else ["-m", "palserver"]
     return warm.run(
-        [sys.executable, "-m", "palserver", "password", "--state-dir", str(server.state)],
+        [sys.executable, *program, "password", "--state-dir", str(server.state)],
         env=clean_environment({"PYTHONUTF8": "1"}),
         input=line.encode() if isinstance(line, str) else line,
         timeout=LIMIT_S,

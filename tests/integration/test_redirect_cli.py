@@ -726,6 +726,7 @@ def test_the_way_back_can_be_copied_to_the_command_line(
     )
 
 
+@pytest.mark.long
 @posix
 def test_the_one_file_tool_needs_python_only(tool: Tool) -> None:
     """R9: run without packages, environment variables and this repository."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -12,6 +13,8 @@ from palclient.errors import IniError, ServerNameError
 from palclient.formats.ini import IniDocument, read_ini
 from palclient.formats.servername import parse_servername
 from palclient.models import Endpoint, ServerName
+
+pytestmark = pytest.mark.long
 
 LABELS = st.from_regex(r"[A-Za-z0-9_-]{0,12}[A-Za-z_-][A-Za-z0-9_-]{0,12}", fullmatch=True)
 NAMES = st.lists(LABELS, min_size=1, max_size=5).map(".".join)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from datetime import date
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -20,6 +21,8 @@ from palclient.licenses.file.signing import read_sign, signed_text
 from palclient.licenses.options.reader import OptionsFile, check_options, read_options_file
 from palclient.models import Endpoint, ServerName
 from palclient.text.diagnostics import Diagnostic
+
+pytestmark = pytest.mark.long
 
 WORDS = (
     "SERVER server VENDOR DAEMON USE_SERVER FEATURE INCREMENT UPGRADE PACKAGE FEATURESET"

@@ -15,6 +15,8 @@ from palclient.cli.redirect.lists import read_path_list
 from palclient.errors import ConfigError
 from palclient.text.decoding import decode, split_lines
 
+pytestmark = pytest.mark.long
+
 seeded = settings(derandomize=True, max_examples=150)
 
 # No name has a slash: a reader that split names into characters would search the whole disk.

@@ -6,6 +6,7 @@ import textwrap
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -22,6 +23,8 @@ from palclient.models import (
     SeatHolder,
     TriadStatus,
 )
+
+pytestmark = pytest.mark.long
 
 NEW_YEAR = datetime(2026, 1, 1, tzinfo=UTC)
 AT = datetime(2026, 12, 31, 23, 59, tzinfo=UTC)

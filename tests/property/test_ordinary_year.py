@@ -276,6 +276,7 @@ class YearOfUpgrades(YearOfRivals):
         return True
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kind, seed", [*product([Year], range(4)), *product([YearOfRivals, YearOfUpgrades], range(2))]
 )

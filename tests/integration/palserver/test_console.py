@@ -19,7 +19,7 @@ pytestmark = pytest.mark.real
 @pytest.fixture
 def admin(server):
     """Has a password, and can log in once the server runs."""
-    assert set_password(server).returncode == 0
+    assert set_password(server, is_cheap=True).returncode == 0
     return Visitor(server)
 
 

@@ -25,7 +25,7 @@ CLOSED = ("events", "usage", "usage.csv", "free", "reread")
 @pytest.fixture
 def admin(server):
     """Has a password, and can log in once the server runs."""
-    assert set_password(server).returncode == 0
+    assert set_password(server, is_cheap=True).returncode == 0
     return Visitor(server)
 
 
@@ -59,7 +59,7 @@ def test_what_ends_a_session(server, admin):
     assert not copied.is_in
     for end in (
         lambda: server.execute("ahead_s += 13 * 3600"),
-        lambda: set_password(server),
+        lambda: set_password(server, is_cheap=True),
         lambda: server.command("password", "--remove"),
     ):
         admin.log_in()
@@ -75,7 +75,7 @@ def test_a_damaged_password_admits_nobody_and_can_be_replaced(server, admin, con
     server.start()
     refused = admin.log_in()
     assert (refused.status, "Cannot read password.json" in words(refused)) == (401, True)
-    set_password(server)
+    set_password(server, is_cheap=True)
     assert admin.log_in().status == 303
 
 
@@ -157,7 +157,7 @@ def test_wrong_passwords_are_slowed_also_when_sent_at_once(server, admin):
     assert statuses == [401] * 5 + [429] * 3
     refused = admin.log_in()
     assert (refused.status, int(refused.headers["retry-after"]) > 0) == (429, True)
-    set_password(server)
+    set_password(server, is_cheap=True)
     assert admin.log_in().status == 303
     assert admin.read("/console/events").count("The password was wrong.") == 5
 
@@ -175,7 +175,7 @@ def test_the_waits_grow_and_many_addresses_do_not_lock_out_the_server_itself(mon
 
 def test_two_tunnels_on_localhost_have_a_cookie_each(server):
     """Both servers may have the same port, and a browser keeps one cookie for each name."""
-    set_password(server)
+    set_password(server, is_cheap=True)
     server.start()
     tunnels = [Visitor(server, Host=f"localhost:{port}") for port in (27001, 27002)]
     for each in tunnels:

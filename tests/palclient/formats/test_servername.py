@@ -306,6 +306,7 @@ def test_an_error_has_no_control_characters_of_the_value() -> None:
         assert all(char.isprintable() or char in "\n\t" for char in str(refused(text)))
 
 
+@pytest.mark.long
 def test_a_value_of_any_length_is_refused_quickly_and_shown_in_one_line() -> None:
     """Every number from outside has a bound."""
     for text in (

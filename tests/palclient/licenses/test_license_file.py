@@ -898,6 +898,7 @@ def test_other_problems_do_not_displace_errors_of_server_lines() -> None:
     ]
 
 
+@pytest.mark.long
 def test_a_long_line_takes_linear_time() -> None:
     """A quadratic reader would exceed the suite's timeout."""
     assert read("FEATURE \\\n" + "a \\\n" * 40_000).features == ()

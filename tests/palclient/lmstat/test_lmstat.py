@@ -275,6 +275,7 @@ def test_a_file_written_by_powershell_is_read(tmp_path: Path) -> None:
     assert read_lmstat(path) == read_lmstat((TRIAD + USERS).encode())
 
 
+@pytest.mark.long
 def test_a_large_report_takes_linear_time() -> None:
     """A quadratic reader would exceed the suite's timeout."""
     user = "    ann pc7 :0 (v1.0) (lic1/27000 101), start Thu 1/7 9:04\n"

@@ -758,6 +758,7 @@ LINE_END = re.compile(r"\r\n|\r|\n")
 LINE = "a key=of a line that is long enough for some of them to lie near, and others not"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("line", ["", "k=1", LINE, LINE * 3, LINE * 20])
 def test_the_diff_equals_that_of_the_standard_library(

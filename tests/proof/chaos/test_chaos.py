@@ -38,6 +38,7 @@ def play(folder: Path, seed: int, first: int, count: int) -> list[str]:
 # Two classes, since the tests of one class run on one worker, and an episode waits three seconds.
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 class TestTenEpisodes:
     """G1 to G4, T1, T4, T5, T7: the clients' histories show no violation, whatever fails."""
@@ -47,6 +48,7 @@ class TestTenEpisodes:
         assert not play(tmp_path, 2, 0, 10)
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 class TestTenMoreEpisodes:
     """The same for the other kinds."""

@@ -15,6 +15,7 @@ from tests.proof.real_triad.profiles import PROFILES
 SEEDS = range(1, 4)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("profile", PROFILES)
 def test_no_guarantee_is_broken(profile):
     """And the histories do something."""
@@ -47,6 +48,7 @@ def test_each_fault_is_in_a_profile():
     assert {kind for each in PROFILES.values() for kind in each.kinds} == set(FAULTS)
 
 
+@pytest.mark.long
 def test_a_seed_determines_its_history():
     """In another process too, where sets have another order."""
     first, other = (play(seed, PROFILES["mixed"]).trace_hash for seed in (7, 8))
@@ -59,6 +61,7 @@ def test_a_seed_determines_its_history():
     assert printed.decode().strip() == first != other
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_the_removal_of_a_safeguard_is_caught(name):

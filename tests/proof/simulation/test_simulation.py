@@ -140,6 +140,7 @@ def played(seed: int, profile: str) -> Outcome:
     return play(seed, PROFILES[profile], uses_wire=seed == 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("profile", PROFILES)
 def test_no_history_violates_a_guarantee(profile: str) -> None:
     """G1 to G4, T1, T7: no fault causes an over-issue, a loss or a duplicate grant.
@@ -181,6 +182,7 @@ def test_a_seed_determines_the_history() -> None:
     assert once.trace_hash != other.trace_hash
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("profile", PROFILES)
 def test_a_history_is_the_same_without_shortcuts(profile: str) -> None:
     """The shortcuts of nine histories of ten, no encoding and no frozen values, change no event."""
@@ -211,6 +213,7 @@ def test_a_directed_scenario_finds_nothing(scenario: str) -> None:
     assert found_by(scenario) == ()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rule", QUICK_MUTATIONS)
 def test_a_disabled_rule_is_detected(rule: str) -> None:
     """The checkers must be able to fail: each of these rules is missed within a few histories."""
