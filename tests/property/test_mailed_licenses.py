@@ -1,9 +1,14 @@
 """The repair of a mailed license and its installation end soon, and lose nothing in silence."""
 
+from unittest.mock import patch
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from palclient import read_license_file
+from palclient.licenses.file import guesses
+from palclient.licenses.file.repair import find_limit
 from tests.fuzz.mailed import (
     SOLD,
     SOLD_SIGNS,
@@ -52,3 +57,10 @@ COSTLY = {
 def test_a_costly_text_is_refused_within_the_bound(name):
     check_repair(COSTLY[name].encode())
     assert check_install(COSTLY[name].encode()) == (set(), True)
+
+
+def test_a_line_of_many_words_gets_few_guesses_of_the_real_limit():
+    with patch.object(guesses, "has_fitting_line", wraps=guesses.has_fitting_line) as check:
+        read = read_license_file(COSTLY["short words"].encode())
+    assert 0 < check.call_count < 50
+    assert find_limit(read).line == 1
