@@ -47,7 +47,8 @@ def execute(arguments: argparse.Namespace) -> None:
     try:
         _make_folder(folder)
         server = Server(name=name, hostid=hostid, port=arguments.port, key=_keep_key(folder))
-        named = _write_request(folder, server)
+        for file in REQUEST_FILE, _request_file_of(name):
+            (folder / file).write_bytes(server.as_request())
         flags = _keep_settings(folder / settings_file.NAME, _find_listen(name))
     except OSError as error:
         raise ConfigError(
@@ -57,7 +58,8 @@ def execute(arguments: argparse.Namespace) -> None:
     address = f"{server.port}@{hide_secrets(name)}"
     print(f"Wrote {folder / REQUEST_FILE} for {address} with the host ID {hostid}.")
     print(f"Send it to the publisher, and save the license that you get in {folder}.")
-    print(f"For a triad, send its copy {hide_secrets(named.name)} with those of the other two.")
+    copy = _request_file_of(hide_secrets(name))
+    print(f"For a triad, send its copy {copy} with those of the other two.")
     print(f"Then start the server, as an administrator:\n\n    {_next_command(flags)}")
 
 
@@ -81,12 +83,8 @@ def _make_folder(folder: Path) -> None:
         folder.chmod(0o755)  # whatever the umask, the account of a service must enter it
 
 
-def _write_request(folder: Path, server: Server) -> Path:
-    """Write the request twice, and return the copy that is called after the host."""
-    named = folder / f"request-{server.name.replace(':', '_')}.json"
-    for each in folder / REQUEST_FILE, named:
-        each.write_bytes(server.as_request())
-    return named
+def _request_file_of(host: str) -> str:
+    return f"request-{host.replace(':', '_')}.json"  # Windows allows no colon of an IPv6 address
 
 
 def _keep_key(folder: Path) -> str:

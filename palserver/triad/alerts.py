@@ -13,7 +13,7 @@ from palserver.triad.roster import Roster
 SHOWN_S = 24 * HOUR_S
 """How long a warning about a past event stays."""
 
-_JOIN = "Start it with the license for three, --etcd and its old state folder."
+_JOIN = "Start it with the license for three and its old state folder."
 
 
 def repair_alerts(roster: Roster, meta: TableMeta, wall_s: float) -> Iterator[str]:

@@ -173,7 +173,7 @@ def _explain(failure: str, statuses: Mapping[str, Json | EtcdError]) -> str:
     if errors and len(errors) == len(statuses) and not any(each.code for each in errors):
         return (
             "No etcd member answers: etcd is down, unreachable or too slow."
-            " Check also --etcd and the certificates."
+            " Check also the firewall, and any settings and certificates for etcd."
         )
     if failure.startswith("no answer"):
         return f"etcd is slow or has no quorum: {failure}. Check its members, disks and network."

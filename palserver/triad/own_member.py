@@ -419,5 +419,5 @@ def _check_free(address: str, port: int) -> None:
         raise ConfigError(
             f"etcd cannot listen on port {port} of {address}: {os.strerror(error.errno or 0)}.",
             advice="If an etcd service has the port, stop it: systemctl disable --now etcd. Or give"
-            " all three servers another --etcd-port.",
+            " all three servers another --etcd-port. To use that service, name it with --etcd.",
         ) from error
