@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trustme
 
-from palclient import ConfigError
+from palclient import ConfigError, secrecy
 from palclient.platforms.owners import name_own_account
 from palserver import cli
 from palserver.cli import service_settings
@@ -167,7 +167,8 @@ def test_an_ordinary_state_folder_gets_no_warning(check, value):
         ("lic_1, LIC.example. 192.0.2.7 2001:db8::7 [::1]", []),
     ],
 )
-def test_each_alias_that_is_no_host_name_is_warned_of(check, value, words):
+def test_each_alias_that_is_no_host_name_is_warned_of(check, monkeypatch, value, words):
+    monkeypatch.setattr(secrecy, "_known", ())  # other tests have read this access key
     code, warnings = check(f"alias = {value}")
     assert (code, [each.split('"')[1] for each in warnings]) == (0, words)
 
