@@ -100,7 +100,7 @@ class Shop:
     def read_last_day(self) -> date | None:
         """Return the last day of that license, or ``date.max``; None if there is no license."""
         found = self.find_license()
-        return found and (found.last_day or date.max)
+        return None if found is None else found.last_day or date.max
 
     def activate(self, key: str) -> tuple[LicenseFile, LicenseFile]:
         """Install the license of a typed key, and keep the key; return as `install_for` does."""

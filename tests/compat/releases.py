@@ -82,6 +82,11 @@ def manual(commit):
     return _unpack(commit, ["docs"], f"{commit}-manual") / "docs"
 
 
+def examples(commit):
+    """Return the folder ``examples`` of a release."""
+    return _unpack(commit, ["examples"], f"{commit}-examples") / "examples"
+
+
 def _unpack(commit, paths, name):
     folder = ROOT / "build" / "releases" / name
     if not folder.exists():

@@ -80,8 +80,8 @@ class World:
         self.answer = answer
 
     def _activate(self, key, computer):
-        assert computer == computer_id()
         self.calls.append((key, threading.current_thread()))
+        assert computer == computer_id()
         assert self.is_open.wait(LIMIT_S)
         return self.answer()
 

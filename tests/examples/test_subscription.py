@@ -1,0 +1,179 @@
+"""A subscriber's life, through the dialog's states and with the example shop over HTTP."""
+# ruff: noqa: D102, F811 - helpers of the tests, and fixtures
+
+import json
+from contextlib import ExitStack, contextmanager
+from datetime import timedelta
+from functools import partial
+from uuid import uuid4
+
+import httpx
+import pytest
+
+from examples import activation
+from examples import shop as example
+from palclient import Product, computer_id
+from palclient.client.local_license import read_today
+from palclient.dialog import renewal
+from palclient.dialog.states import Acquisition, Action, State
+from tests.children import LIMIT_S, wait_until
+from tests.dialogs import environ, find_purchase, finish, reach  # noqa: F401
+from tests.examples.test_shop import shop, url  # noqa: F401
+
+
+def day(days):
+    return read_today() + timedelta(days)
+
+
+class Subscriber:
+    """A user with laptops, who has paid for 60 days."""
+
+    def __init__(self, shop, url, local_license, monkeypatch, stack):
+        self._local, self._stack, self._url = local_license, stack, url
+        self._uuids, self.laptop, self.is_online = {}, "old", True
+        monkeypatch.setattr(example, "_today", read_today)
+        monkeypatch.setattr(
+            "palclient.platforms.machine.read_firmware_uuid",
+            lambda: self._uuids.setdefault(self.laptop, str(uuid4())),
+        )
+        # The shop answers in time for the reminder, however slow this machine is.
+        monkeypatch.setattr(renewal, "REMINDER_S", LIMIT_S)
+        self.key = shop.subscribe("17", "Example Ltd", 1, day(60))
+        self.product = Product(
+            "Sketch",
+            buy_url="https://shop.test/buy",
+            activate=partial(self._call, activation.activate),
+            deactivate=partial(self._call, activation.deactivate),
+            renews=True,
+        )
+
+    def _call(self, function, key, computer):
+        if not self.is_online:
+            raise httpx.ConnectError("Network is unreachable")
+        return function(key, computer, self._url)
+
+    def starts(self, after_days=0, version="1.0"):
+        self._local.move_clock(days=after_days)
+        own = {"license_file": self._local.path.with_name(self.laptop), "version": version}
+        dialog = Acquisition("SKETCH", None, self._local.arguments | own, self.product)
+        return self._stack.enter_context(dialog)
+
+    def types_the_key(self):
+        reach(dialog := self.starts(), State.NO_LICENSE, "License key")
+        dialog.press(Action.ACTIVATE, self.key)
+        return dialog
+
+    @contextmanager
+    def works(self, dialog):
+        """Yield the lease once the renewal of the start is over."""
+        with finish(dialog) as lease:
+            wait_until(lambda: dialog._work._renewal._first_look.is_done, "the renewal")
+            yield lease
+
+    def notices_nothing(self, after_days=0, version="1.0"):
+        """Start the program, which must ask nothing; return the last day of its license."""
+        dialog = self.starts(after_days, version)
+
+        def has_started():
+            page = dialog.advance()
+            assert page is None or page.state is State.CONNECTING, page
+            return dialog.is_done
+
+        wait_until(has_started, "the start")
+        with self.works(dialog) as lease:
+            return lease.license_expires
+
+    def is_reminded(self, after_days, words):
+        page = reach(dialog := self.starts(after_days), State.LEASE, words)
+        dialog.press(Action.CONTINUE)
+        with self.works(dialog):
+            return page
+
+
+@pytest.fixture
+def user(shop, url, local_license, monkeypatch):
+    with ExitStack() as stack:
+        user = Subscriber(shop, url, local_license, monkeypatch, stack)
+        with user.works(user.types_the_key()) as lease:
+            assert lease.license_expires == day(30)
+        yield user
+
+
+def test_who_pays_on_the_last_day_notices_nothing(user, shop):
+    assert user.notices_nothing(after_days=26) == day(30)
+    assert user.notices_nothing(after_days=26) == day(22)
+    assert user.notices_nothing(after_days=8) == day(14)
+    shop.renew(user.key, day(30))
+    assert user.notices_nothing(after_days=1) == day(30)
+
+
+def test_who_buys_an_upgrade_notices_nothing(user, shop):
+    shop.upgrade(user.key, "2.0")
+    assert user.notices_nothing(version="2.0") == day(30)
+
+
+def test_an_outage_is_noticed_only_in_the_last_days_and_sells_nothing(user):
+    user.is_online = False
+    assert user.notices_nothing(after_days=23) == day(7)
+    assert find_purchase(user.is_reminded(1, "Connect to the internet")) is None
+    page = reach(dialog := user.starts(after_days=7), State.NO_LICENSE, "Connect to the internet")
+    assert (page.default, find_purchase(page)) == (Action.RETRY, None)
+    user.is_online = True
+    dialog.press(Action.RETRY)
+    with user.works(dialog) as lease:
+        assert lease.license_expires == day(30)
+
+
+def test_a_license_that_ran_out_in_a_holiday_is_renewed_at_the_start(user):
+    assert user.notices_nothing(after_days=45) == day(29)
+
+
+def test_a_refund_is_told_in_the_last_days_and_at_the_end(user, shop):
+    shop.block(user.key)
+    assert user.notices_nothing(after_days=1) == day(29)
+    user.is_reminded(25, "This key is no longer valid.")
+    reach(user.starts(after_days=5), State.NO_LICENSE, "This key is no longer valid.")
+
+
+def test_a_cancelled_subscription_is_told_in_the_last_days_and_at_the_end(user):
+    words = f"This key ended on {day(60)}."
+    assert user.notices_nothing(after_days=60) == day(14)
+    assert user.notices_nothing(after_days=1) == day(13)
+    user.is_reminded(7, words)
+    assert find_purchase(reach(user.starts(after_days=7), State.NO_LICENSE, words))
+
+
+def test_a_key_moves_to_a_new_laptop(user):
+    with (
+        user.works(user.starts()) as lease,
+        Acquisition.of_lease(lease, None, user.product) as window,
+    ):
+        reach(window, State.LEASE, "Action.DEACTIVATE")
+        window.press(Action.DEACTIVATE)
+        reach(window, State.DEACTIVATION)
+        window.press(Action.CONFIRM_DEACTIVATION)
+        reach(window, State.LEASE, "deactivated")
+        assert not lease.valid
+    reach(user.starts(after_days=1), State.NO_LICENSE, "License key")
+    user.laptop = "new"
+    with user.works(user.types_the_key()) as lease:
+        assert lease.license_expires == day(30)
+
+
+def test_the_place_of_a_dead_laptop_is_free_when_its_license_has_ended(user, local_license):
+    user.laptop = "new"
+    local_license.move_clock(days=30)
+    reach(user.types_the_key(), State.NO_LICENSE, "as many computers")
+    local_license.move_clock(days=1)
+    with user.works(user.types_the_key()) as lease:
+        assert lease.license_expires == day(30)
+
+
+def test_support_frees_a_place_at_once_and_the_laptop_does_not_take_it_back(user, shop):
+    shop.release(user.key, computer_id())
+    assert user.notices_nothing(after_days=1) == day(29)
+    assert json.loads(shop.show(user.key))["in_use_on"] == []
+    user.is_reminded(25, "moved to another computer")
+    user.laptop = "new"
+    with user.works(user.types_the_key()) as lease:
+        assert lease.license_expires == day(30)
