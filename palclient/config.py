@@ -27,6 +27,7 @@ from palclient.formats.proxy import Proxy
 from palclient.formats.proxy_settings import PROXY_VARIABLE, ProxySettings, read_proxy_settings
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
+from palclient.secrecy import note_path
 from palclient.text.excerpt import clip, printable
 from palclient.values import Value, field, quoted, replace
 
@@ -400,6 +401,7 @@ def _read_tls_settings(environment: Environment, document: IniDocument | None) -
     if ca_file and document is not None and document.path and ca_source == document.path:
         # Relative to the INI file, so that both can be copied together.
         ca_file = os.path.join(os.path.dirname(document.path), ca_file)
+    note_path(ca_file)
     return TlsSettings(
         # A CA file implies TLS.
         wanted=wanted.lower() in _YES if wanted else bool(ca_file),

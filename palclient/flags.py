@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from functools import wraps
 from typing import Any
 
-from palclient.secrecy import hide_secrets
+from palclient.secrecy import hide_secrets, note_path
 
 FILES = frozenset({"FILE", "FILE.csv", "JOURNAL", "PATH", "REPORT", "ZIP"})
 FOLDERS = frozenset({"DIR"})
@@ -44,6 +44,7 @@ class RepeatedFlags:
     def _noting(self, flag: str, parse: Callable[[str], Any]) -> Callable[[str], Any]:
         @wraps(parse, updated=())
         def note(text: str) -> Any:
+            note_path(text)
             self._given.setdefault(flag, []).append(value := parse(text))
             return value
 

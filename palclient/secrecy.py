@@ -2,12 +2,18 @@
 
 Errors quote what they refuse, so a key in the wrong argument, variable or line would reach logs
 and support requests. Every error, diagnostic, log record and diff passes `hide_secrets`.
+
+A key that is not in force can only be guessed from its looks, which some hosts and folders share.
+So the guess spares the names that the process has met as a server or as an existing path.
+`hide_secrets` itself never asks the disk: it gets texts from the network, on threads that must not
+wait for a share.
 """
 
 from __future__ import annotations
 
 import os
 import re
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 
@@ -36,9 +42,16 @@ _LOWERED = (
     r"(?<![\w/\\.-])(?=[0-9a-f]*+[g-z])(?=(?:[a-z]*+[0-9]++[a-z]){3})[a-z0-9]{24,}+(?![\w/\\-])"
 )
 _WORDS = (r"[A-Za-z0-9+/_-]{20,}=*", r"[A-Za-z0-9+_-]{20,}=*")
+_LEAST_GUESSED = 20  # characters
+# A host with a port. The limit on digits keeps the search linear.
+_SERVER = r"(?<![\w@])[0-9]{1,5}@([\w.-]{20,253}+)(?![+/=])"
+# The keys that tools make have this length at least, and no dot.
+_KEY_AS_HOST = r"(?=.*[A-Za-z0-9_]{20})[\w-]{32,}"
 _KNOWN_LIMIT = 1000
 
 _known: tuple[str, ...] = ()
+# The names that are no keys; the one that was met last is at the end.
+_names: OrderedDict[str, None] = OrderedDict()
 
 
 def note_secret(key: str) -> None:
@@ -46,6 +59,38 @@ def note_secret(key: str) -> None:
     global _known  # noqa: PLW0603 - a key must not appear in any message of the process
     if len(key) >= LEAST_CHARACTERS and key not in _known:
         _known = (key, *_known[: _KNOWN_LIMIT - 1])
+
+
+def note_host(host: str, *, has_port: bool) -> None:
+    """Show this host of a valid SERVERNAME from now on, unless a key is the likelier reading."""
+    # A single word is a valid SERVERNAME, and so is a key that was pasted in its place.
+    if len(host) >= _LEAST_GUESSED and (has_port or not host.isalnum()) and _is_host(host):
+        _note_name(host)
+        _note_name(host.lower())
+
+
+def _is_host(host: str) -> bool:
+    return re.fullmatch(_KEY_AS_HOST, host) is None
+
+
+def note_path(path: str, *, exists: bool = False) -> None:
+    """Show the part of this path that exists from now on. Blocks, unless ``exists`` is set."""
+    while len(path) >= _LEAST_GUESSED:
+        if exists or os.path.lexists(path):
+            # A message may spell the path in another way: absolute, or with doubled backslashes.
+            for name in (*path.replace("\\", "/").split("/"), path):
+                _note_name(name)
+            return
+        folder = os.path.dirname(path)  # noqa: PTH120 - pathlib would change the spelling
+        path = "" if folder == path else folder
+
+
+def _note_name(name: str) -> None:
+    if len(name) >= _LEAST_GUESSED:
+        _names.pop(name, None)
+        _names[name] = None
+        if len(_names) > _KNOWN_LIMIT:
+            _names.popitem(last=False)
 
 
 def hide_secrets(text: str, *, keeps_length: bool = False, guesses: bool = True) -> str:
@@ -68,7 +113,16 @@ def hide_secrets(text: str, *, keeps_length: bool = False, guesses: bool = True)
             # A key that is taken for a host name may come back in lower case.
             text = text.replace(key, mask(key)).replace(key.lower(), mask(key))
     text = re.sub(_LABELED, lambda found: found[1] + mask(found[2]), text)
-    return _hide_random_words(text, mask) if guesses else text
+    if not guesses or (hidden := _hide_random_words(text, mask)) == text:
+        return text
+    names = [name for name in _names.copy() if name in text]
+    names += filter(_is_host, re.findall(_SERVER, text))
+    if not names:
+        return hidden
+    longest_first = "|".join(map(re.escape, sorted(names, key=len, reverse=True)))
+    parts = re.split(f"((?:{longest_first})/?)", text)
+    parts[::2] = [_hide_random_words(part, mask) for part in parts[::2]]
+    return "".join(parts)
 
 
 def _hide_random_words(text: str, mask: Callable[[str], str]) -> str:

@@ -117,6 +117,7 @@ def find_misplaced(document: IniDocument) -> tuple[IniWarning, ...]:
     return (IniWarning(line=entries[0].line, column=1, message=what),)
 
 
-def hide_access_key(line: str) -> str:
+def hide_access_key(line: str, *, guesses: bool = True) -> str:
     """Return a line of an INI file without the key that it sets, or was meant to set."""
-    return re.sub(r"(?i)(ACCESS[_ -]?KEY\s*[=:]\s*)\S.*", r"\1***", hide_secrets(line))
+    line = hide_secrets(line, guesses=guesses)
+    return re.sub(r"(?i)(ACCESS[_ -]?KEY\s*[=:]\s*)\S.*", r"\1***", line)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from difflib import Match, SequenceMatcher
 from itertools import groupby
@@ -14,6 +15,13 @@ from palclient.redirect.results import SHOWN_LIMIT, Splice
 from palclient.text.excerpt import printable
 
 _CONTEXT = 3  # lines around a change, as in diff(1)
+
+# A section, or a setting with a value. A key in Base64 may end in "=", but has nothing after it.
+_SETTING = r"\s*(?:\[[^\]]*\]\s*$|(?P<name>[^\s;#=][^=]*)=\s*[^\s=])"
+# The settings of palclient, and what somebody may have typed for LICENSE_ACCESS_KEY.
+_OWN_NAME = (
+    r"(?i)SERVERNAME|TLS|CAFILE|PROXY|(?:PALCLIENT|LICEN[CS]E|AC+ES+)?[\w -]?KEY|.*AC+ES+.?KEY"
+)
 
 # What to do with lines, and the start and end of both versions of them.
 _Opcode = tuple[str, int, int, int, int]
@@ -117,4 +125,11 @@ def _split(raw: bytes, encoding: str) -> list[str]:
 
 
 def _escape(text: str) -> str:
-    return printable(hide_access_key(hide_credentials(text)), limit=SHOWN_LIMIT, keep="\t")
+    hidden = hide_access_key(hide_credentials(text), guesses=not _is_foreign(text))
+    return printable(hidden, limit=SHOWN_LIMIT, keep="\t")
+
+
+def _is_foreign(line: str) -> bool:
+    """Return whether a line is another program's, whose ids often look like keys."""
+    found = re.match(_SETTING, line)
+    return found is not None and not re.fullmatch(_OWN_NAME, (found["name"] or "").strip())

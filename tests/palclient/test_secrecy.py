@@ -1,9 +1,11 @@
 """No message shows a private key or an access key, wherever it was put."""
 
+import json
 import logging
 import socket
 import traceback
 import zipfile
+from collections import OrderedDict
 from dataclasses import asdict
 from pathlib import Path
 
@@ -35,6 +37,7 @@ LICENSE = "SERVER 127.0.0.1 ANY 27000\nVENDOR acme\nFEATURE A acme 1.0 permanent
 def _folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(secrecy, "_known", ())
+    monkeypatch.setattr(secrecy, "_names", OrderedDict())
     Path("a.lic").write_text(LICENSE)
 
 
@@ -323,3 +326,84 @@ def test_init_does_not_show_a_key_that_was_given_for_the_name(capsys):
     assert server_cli.main(["init", "site", "--name", HEX]) == 0
     shown = "".join(capsys.readouterr())
     assert ("27000@***" in shown, HEX in shown) == (True, False)
+
+
+@pytest.mark.usefixtures("_no_names")
+@pytest.mark.parametrize(
+    "server",
+    [
+        "27000@EuW1PrdLicSrv01a-Node2b",
+        "27000@DcFra2Rack4Slot7bLic01x",
+        "27000@prd01lic02euw1node2b3rack4",
+        "27000@UsE2LicSrv03bRackA7n1Slot4cNode9d.example.com",
+        "@EuW1PrdLicSrv01a-Node2b-RackA7-Slot3c",
+    ],
+)
+@pytest.mark.parametrize("command", ["config", "config --json", "status", "doctor --json"])
+def test_a_valid_server_name_stays(command, server, capsys):
+    host = server.partition("@")[2]
+    assert "***" in hide_secrets(host), "it looks like a key"
+    cli.main([*command.split(), "--servers", server])
+    shown = "".join(capsys.readouterr())
+    assert (host in shown, "***" in shown) == (True, False)
+
+
+def test_a_server_with_a_port_stays_in_a_text_of_another_process():
+    text = "The master is 27000@EuW1PrdLicSrv01a-Node2b."
+    assert hide_secrets(f"{text} {BASE64}") == f"{text} ***"
+
+
+@pytest.mark.parametrize("value", [f"27000@{BASE64}", BASE64[8:], f"{BASE64}-{BASE64[:10]}"])
+def test_a_key_that_is_a_valid_server_name_stays_hidden(value, capsys):
+    assert cli.main(["config", "--json", "--servers", value]) == 0
+    assert BASE64[8:20].lower() not in capsys.readouterr().out.lower()
+
+
+def test_a_key_in_force_stays_hidden_as_a_server_or_a_file():
+    Path(PHRASE).write_text("[License]\nSERVERNAME=27000@lic1\n")
+    palclient.find_servername(ini=PHRASE, access_key=PHRASE)
+    palclient.parse_servername(f"27000@{PHRASE}")
+    assert hide_secrets(f"{PHRASE} 27000@{PHRASE}") == "*** 27000@***"
+
+
+@pytest.mark.parametrize("name", ["SolidPro3D_V2R1_x64_Win10", "V2R1/x64/Win10a/B3c4D/e5F6", HEX])
+def test_an_existing_path_stays(name, tmp_path, capsys):
+    folder = tmp_path / "Program Files" / name
+    folder.mkdir(parents=True)
+    (tmp_path / "ca" / f"{BASE64}x").mkdir(parents=True)
+    ca_file = tmp_path / "ca" / f"{BASE64}x" / "missing.pem"
+    (folder / "palclient.ini").write_text(f"[License]\nSERVERNAME=1@a\nCAFILE={ca_file}\n")
+    assert cli.main(["config", "--json", "--program-dir", str(folder)]) == 0
+    shown = capsys.readouterr().out
+    assert "***" not in shown
+    assert json.loads(shown)["source"].endswith(str(folder / "palclient.ini"))
+
+
+def test_of_a_missing_file_only_the_existing_folder_stays(tmp_path):
+    (folder := tmp_path / "SolidPro3D_V2R1_x64_Win10").mkdir()
+    with pytest.raises(palclient.IniError) as raised:
+        palclient.find_servername(ini=folder / BASE64)
+    assert raised.value.message.startswith(f"{folder / '***'}: cannot be read")
+
+
+@pytest.mark.parametrize(
+    "line, stays",
+    [
+        (f"InstallId={HEX}", True),
+        (f"  Build Id = {BASE64}", True),
+        (f"RegistryKey={BASE64}", True),
+        ("[SolidPro3D_V2R1_x64_Win10]", True),
+        (f"InstallId={BODY}", False),
+        (f"LICENSE_ACCESS_KEY={HEX}", False),
+        (f"LICENSE_ACCES_KEY={HEX}", False),
+        (f"Key = {HEX}", False),
+        (f"CAFILE={HEX}", False),
+        (f"; old={HEX}", False),
+        (f"{BASE64}==", False),
+    ],
+)
+def test_a_diff_shows_the_line_of_another_program(line, stays):
+    Path("in.ini").write_text(f"[License]\nSERVERNAME=27000@old\n{line}\n")
+    diff = palclient.plan_redirect("in.ini", to="27000@EuW1PrdLicSrv01a-Node2b").diff()
+    assert "+SERVERNAME=27000@EuW1PrdLicSrv01a-Node2b" in diff
+    assert (line in diff, "***" in diff) == (stays, not stays)
