@@ -251,6 +251,7 @@ class FeatureUsage(Value):
     ``queue`` and ``reservations`` are empty if the server sends only their numbers. ``expires`` is
     a date or ``permanent``; ``note`` says why a feature has no seats to count. ``orders``
     names, for people, the license lines that share ``total``, if the server combines rival orders.
+    ``version`` is the highest; ``lower_versions`` are those of the other lines, the highest first.
     """
 
     feature: str
@@ -267,6 +268,7 @@ class FeatureUsage(Value):
     expires: str = ""
     note: str = ""
     orders: str = ""
+    lower_versions: tuple[str, ...] = ()
 
 
 class Counters(Value):

@@ -864,6 +864,10 @@ components:
               count: {$ref: "#/components/schemas/Count"}
         version: {type: string}
         vendor: {type: string}
+        lower_versions:
+          description: The versions of the valid lines below `version`, the highest first.
+          type: array
+          items: {type: string}
         orders:
           description: With rival orders, the lines that share `total`, as a text for people.
           type: string

@@ -34,7 +34,7 @@ def add_to(commands: Any) -> None:
     parser.add_argument(
         "--version",
         metavar="V",
-        help="the version that the application asks for (default: that of the license)",
+        help="the version that the application asks for (default: the highest with a seat)",
     )
     parser.add_argument("--count", metavar="N", type=int, default=1, help="seats (default 1)")
     parser.add_argument("--list", action="store_true", help="show the borrowed seats")
@@ -99,7 +99,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _borrow(client: Client, feature: str, options: argparse.Namespace) -> BorrowedSeat:
-    """Borrow for ``--version``, or else for the version of the license.
+    """Borrow for ``--version``, or else for the highest version of the license that has a seat.
 
     A loan for version 0 serves no application that passes a version, which its user would learn
     only away from the network.
@@ -123,18 +123,26 @@ def _borrow(client: Client, feature: str, options: argparse.Namespace) -> Borrow
             raise
     if pool is not None and not pool.version:
         return borrow()
-    # Among rival orders, the few seats of an upgrade go only to those who ask for them.
-    if pool is not None and not pool.orders:
-        with suppress(CheckoutDenied):
-            return borrow(version=pool.version)
+    for version in () if pool is None else (pool.version, *pool.lower_versions):
+        try:
+            seat = borrow(version=version)
+        except CheckoutDenied:
+            continue  # The seats of this version are taken, or may not be borrowed.
+        if pool is not None and version != pool.version:
+            _warn_of_version(feature, f"version {version} or lower", f"asks for {pool.version}")
+        return seat
     seat = borrow()
+    _warn_of_version(feature, "no version", "does")
+    return seat
+
+
+def _warn_of_version(feature: str, served: str, otherwise: str) -> None:
     print_message(
         printable(
-            f"Warning: This seat of {feature} serves only an application that asks for no version."
-            " If yours does, return the seat, and borrow it with --version."
+            f"Warning: This seat of {feature} serves only an application that asks for {served}."
+            f" If yours {otherwise}, return the seat, and borrow it with --version."
         )
     )
-    return seat
 
 
 def _report_other_loans(new: BorrowedSeat, seats: tuple[BorrowedSeat, ...]) -> None:

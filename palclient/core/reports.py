@@ -327,6 +327,10 @@ class UsageRequest(Value):
         return UsageReply(sender=sender, features=features, next_after=next_after)
 
 
+def _read_version(value: Any) -> str:
+    return read_printable({"lower_versions": value}, "lower_versions")
+
+
 def _read_feature(value: Any) -> FeatureUsage:
     pool = as_object(value, "each of features")
     return FeatureUsage(
@@ -343,6 +347,7 @@ def _read_feature(value: Any) -> FeatureUsage:
         vendor=read_printable(pool, "vendor", ""),
         expires=read_printable(pool, "expires", ""),
         orders=read_printable(pool, "orders", ""),
+        lower_versions=read_array(pool, "lower_versions", _read_version),
     )
 
 

@@ -195,11 +195,13 @@ def summary(
     total = count_seats(spans)
     overdraft = total - count_seats(span for span in spans if not span.line.is_overdraft)
     until_s = max(line.until_s for line in valid or lines)
+    versions = sorted({line.version for line in valid or lines}, key=version_key, reverse=True)
     return {
         "total": total,
         **({"overdraft": overdraft} if overdraft else {}),
         **({"orders": describe_orders(valid)} if has_rivals(valid) else {}),
-        "version": max((line.version for line in valid or lines), key=version_key),
+        "version": versions[0],
+        **({"lower_versions": versions[1:]} if versions[1:] else {}),
         "vendor": (valid or lines)[0].vendor,
         "expires": last_day(until_s),
     }

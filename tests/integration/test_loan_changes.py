@@ -758,19 +758,3 @@ def test_the_command_does_not_wait_twice_for_a_triad_without_quorum(pool):
     with patch.object(Client, "usage", side_effect=NoQuorum("One of three is up.")):
         assert cli.main(["borrow", pool.feature, "--for=1d", "--servers", pool.server.servername])
     assert pool.seats() == (0, 0)
-
-
-@pytest.mark.parametrize("kind, terms", [("FEATURE", "BORROW"), ("INCREMENT", "")])
-def test_the_command_warns_if_it_cannot_choose_the_version(tmp_path, kind, terms, capsys):
-    """The upgrade is a rival order, or has no seat to lend."""
-    with PalServer(tmp_path / "server") as server:
-        server.write_license(F="permanent 2 BORROW")
-        head = server.license.read_text().partition("FEATURE")[0]
-        upgrade = f"{head}{kind} F {server.vendor} 2.0 permanent 1 {terms} SIGN=0123ABCD\n"
-        server.license.with_name("upgrade.lic").write_text(upgrade)
-        server.license = server.license.parent
-        server.start()
-        assert cli.main(["borrow", "F", "--for=1d", "--json", "--servers", server.servername]) == 0
-    printed = capsys.readouterr()
-    assert '"version": "0"' in printed.out
-    assert "borrow it with --version" in printed.err
