@@ -78,9 +78,9 @@ def of_table(text):
         yield from (f"{row[:3]} {n}: {row[n]}" for n, name in enumerate(head) if name in COUNTS)
 
 
-def routes(server):
-    """Each route, and each usual refusal."""
-    seat, borrowed, idle, facts = new_id(), new_id(), new_id(), fill(server)
+def routes(server, facts):
+    """Each route, and each usual refusal, after `fill`."""
+    seat, borrowed, idle = new_id(), new_id(), new_id()
     return {
         "checkout": server.take(seat),
         "checkout again": server.take(seat),
@@ -142,8 +142,12 @@ def observe_single(source, folder, pages):
     with Single(folder, source, "--ttl=600") as server:
         if pages:  # 0.2.0 only warns of this line
             (folder / f"{server.vendor}.opt").write_text("TIMEOUTALL 900\n")
-        seen = {use: of_answer(answer) for use, answer in routes(server.start()).items()}
+        facts = fill(server.start())
+        seen = {use: of_answer(answer) for use, answer in routes(server, facts).items()}
         seen["metrics"] = set(of_metrics(server))
+        # A place in the queue ends by itself, on a slow machine before one report and not another.
+        for each in facts["queued"]:
+            server.give_back(each)
         if pages:
             seen |= observe_administration(server, pages)
         for line in ("reread", "remove F bob", "remove F bob pc7 --force", "remove F x", "report"):
