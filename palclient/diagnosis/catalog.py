@@ -69,11 +69,12 @@ OUTRANKING = CheckKind(
     subject="no other setting of this computer names other servers",
     reasons={
         "overridden": _warning(
-            "The variable counts, not the INI file. Remove it if the file has the right servers."
+            "A variable or the user's own file counts, not this INI file. If this file has the"
+            " right servers, remove the variable or the user's SERVERNAME line."
         ),
         "hidden": _failure(
-            "The variable counts, not the INI file, and none of its servers answers. Remove the"
-            " variable, or correct it."
+            "A variable or the user's own file counts, not this INI file, and none of its servers"
+            " answers. Remove the variable or the user's SERVERNAME line, or correct it."
         ),
         "outranked": _warning(
             "palclient ignores this setting, but FLEXnet programs obey it before any INI file."

@@ -1,0 +1,52 @@
+"""Add to an error what no server knows: the files of this computer, the seats of this process."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from palclient.config import Config, find_site_config
+from palclient.core.error_messages import ADVICE
+from palclient.errors import SeatsTaken, TriadUnavailable
+from palclient.platforms.clock import monotonic
+from palclient.runtime.process_exit import list_seat_owners
+
+if TYPE_CHECKING:
+    from palclient.client.session import Session
+
+
+def name_site_servers(error: TriadUnavailable, config: Config) -> None:
+    """Name the site's SERVERNAME, if the user's own file hides it. Reads the site's file."""
+    if (site := find_site_config(config)) is not None:
+        error._site_servername = str(site.servername)  # noqa: SLF001
+        error.advice = (
+            f"The site's file {site.path} sets SERVERNAME={site.servername}, but this user's own"
+            f" file {config.path} overrides it. To use the site's servers, remove SERVERNAME from"
+            f" the user's file.\n{error.advice}"
+        )
+
+
+def name_own_seats(error: SeatsTaken, session: Session) -> None:
+    """Say that this process holds seats of the full pool: it might wait for itself."""
+    if not (own := _count_own_seats(error.feature, session)):
+        return
+    others = error.advice
+    if error.reason == "seats-taken" and error.in_use is not None and own >= error.in_use:
+        others = others.replace(ADVICE["seats-taken"], "")
+    error.advice = (
+        f"This process already has {'a seat' if own == 1 else f'{own} seats'} of {error.feature},"
+        " and each checkout() takes another. Call checkin() on the earlier lease first, or use"
+        f" palclient.seat(), which shares one seat within a process. {others}"
+    ).rstrip()
+
+
+def _count_own_seats(feature: str, session: Session) -> int:
+    """Return the seats that all clients of this process hold at the servers of ``session``."""
+    cluster, now = session.knowledge.topology.cluster, monotonic()
+    records = []
+    for other in list_seat_owners():
+        if isinstance(other, type(session)) and not other.is_foreign:
+            with other.leases.lock:
+                records += other.leases.records.values()
+                records += [use.record for use in other.leases.borrowed.values()]
+    grants = [record.grant for record in records if record.is_valid(now)]
+    return sum(each.count for each in grants if (each.feature, each.cluster) == (feature, cluster))
