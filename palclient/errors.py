@@ -20,6 +20,7 @@ from palclient.user_messages import (
     LOCAL_REFUSALS,
     LOCAL_REFUSED,
     LOSSES,
+    SITE_HAS_OTHER,
     UNKNOWN_ISSUER,
     UNKNOWN_ISSUER_DETAIL,
     UNUSABLE,
@@ -254,6 +255,7 @@ class TriadUnavailable(PalError):
     """
 
     retryable = True
+    _site_servername = ""  # the value in the site's file, if the user's own file hides it
     _for_user = mark(
         "The license server cannot be reached. Check your network or VPN connection, or ask"
         " your administrator."
@@ -270,6 +272,13 @@ class TriadUnavailable(PalError):
         super().__init__(message, advice=advice, code=code)
         self.probes = probes
 
+    @property
+    def user_message(self) -> str:
+        """See `PalError`."""
+        if self._site_servername:
+            return translate(SITE_HAS_OTHER, servers=hide_secrets(self._site_servername))
+        return super().user_message
+
 
 class NoServerReachable(TriadUnavailable):
     """No node answered."""
@@ -280,6 +289,8 @@ class NoServerReachable(TriadUnavailable):
     @property
     def user_message(self) -> str:
         """See `PalError`."""
+        if self._site_servername:
+            return super().user_message
         causes = (
             UNKNOWN_ISSUER if UNKNOWN_ISSUER_DETAIL in each.detail else UNUSABLE[each.outcome]
             for each in self.probes

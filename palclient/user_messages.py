@@ -85,6 +85,11 @@ UNKNOWN_ISSUER = mark(
     " Ask your administrator to make it trusted."
 )
 
+SITE_HAS_OTHER = mark(
+    "The license server that is saved for you cannot be used. Your administrator has set another"
+    " one: {servers}"
+)
+
 WAS_IDLE = mark("The license was given back, because the program was not used for a while.")
 LOSSES = {
     **DENIALS,

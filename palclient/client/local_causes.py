@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from palclient.config import Config, find_site_config
 from palclient.core.error_messages import ADVICE
+from palclient.core.lease_record import LeaseRecord
+from palclient.core.lease_table import LeaseTable
 from palclient.errors import SeatsTaken, TriadUnavailable
 from palclient.platforms.clock import monotonic
 from palclient.runtime.process_exit import list_seat_owners
-
-if TYPE_CHECKING:
-    from palclient.client.session import Session
 
 
 def name_site_servers(error: TriadUnavailable, config: Config) -> None:
@@ -25,9 +22,9 @@ def name_site_servers(error: TriadUnavailable, config: Config) -> None:
         )
 
 
-def name_own_seats(error: SeatsTaken, session: Session) -> None:
+def name_own_seats(error: SeatsTaken, cluster: str | None) -> None:
     """Say that this process holds seats of the full pool: it might wait for itself."""
-    if not (own := _count_own_seats(error.feature, session)):
+    if not (own := _count_own_seats(error.feature, cluster)):
         return
     others = error.advice
     if error.reason == "seats-taken" and error.in_use is not None and own >= error.in_use:
@@ -39,14 +36,16 @@ def name_own_seats(error: SeatsTaken, session: Session) -> None:
     ).rstrip()
 
 
-def _count_own_seats(feature: str, session: Session) -> int:
-    """Return the seats that all clients of this process hold at the servers of ``session``."""
-    cluster, now = session.knowledge.topology.cluster, monotonic()
-    records = []
-    for other in list_seat_owners():
-        if isinstance(other, type(session)) and not other.is_foreign:
-            with other.leases.lock:
-                records += other.leases.records.values()
-                records += [use.record for use in other.leases.borrowed.values()]
+def _count_own_seats(feature: str, cluster: str | None) -> int:
+    """Return the seats that all clients of this process hold at the servers with this id."""
+    records: list[LeaseRecord] = []
+    for owner in list_seat_owners():
+        table = getattr(owner, "leases", None)
+        # In a forked child, the sessions of the parent have the parent's seats.
+        if isinstance(table, LeaseTable) and not getattr(owner, "is_foreign", False):
+            with table.lock:
+                records += table.records.values()
+                records += [use.record for use in tuple(table.borrowed.values())]
+    now = monotonic()
     grants = [record.grant for record in records if record.is_valid(now)]
     return sum(each.count for each in grants if (each.feature, each.cluster) == (feature, cluster))
