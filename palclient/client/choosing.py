@@ -348,12 +348,12 @@ class _Move(_Choice):
         record, now = self.record, monotonic()
         # If the process is out of file descriptors, behave as if the loans had not changed.
         with suppress(ImportError, OSError):
-            from palclient.client.borrowing import follow_extension, go_on_borrowed
+            from palclient.client.loans.use import follow_extension, move_to_unused_loan
 
             if self.terms.held is Source.LOAN:
                 follow_extension(self.origin.session, record)
             else:
-                go_on_borrowed(self.origin.session, [record])
+                move_to_unused_loan(self.origin.session, [record])
         return record.is_valid(now) and bool(record.grant.borrowed_until)
 
 
@@ -522,7 +522,7 @@ class _LoanEnd(_Request):
         """Move the lease, unless its loan was extended. Raises nothing."""
         record = self.record
         with suppress(PalError, ImportError, OSError):
-            from palclient.client.borrowing import follow_extension
+            from palclient.client.loans.use import follow_extension
 
             if not follow_extension(self.target, record) and _find_held(record) is Source.LOAN:
                 self.terms = Terms(has_file=self.origin.sources.license_file is not None)
@@ -530,7 +530,7 @@ class _LoanEnd(_Request):
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
         """See `_Choice`."""
-        from palclient.client.loan_changes import hand_over_flow
+        from palclient.client.loans.changes import hand_over_flow
 
         take_free_seat = super().use_servers(limits)
         policy = self.origin.policy

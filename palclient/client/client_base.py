@@ -285,7 +285,7 @@ class BaseClient(Generic[Injected]):
 
     def _borrowed_seats(self) -> tuple[BorrowedSeat, ...]:
         """Return the seats that this user has borrowed; no configuration is read."""
-        from palclient.client.borrowing import list_borrowed_seats
+        from palclient.client.loans.use import list_borrowed_seats
 
         if self.is_closed:
             raise make_closed_error()

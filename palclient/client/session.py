@@ -154,7 +154,7 @@ class Session:
     def shares_loan(self, request: CheckoutRequest) -> bool:
         """Return whether another program uses a loan that a request may share (DUP_GROUP)."""
         with suppress(ImportError, OSError):
-            from palclient.client.borrowing import is_used_by_group
+            from palclient.client.loans.use import is_used_by_group
 
             return is_used_by_group(self, request)
         return False
@@ -249,7 +249,7 @@ class Session:
 
     def _settle_loans(self, feature: str, policy: RetryPolicy) -> Flow[bool]:
         with suppress(ImportError, OSError):
-            from palclient.client.loan_changes import settle_flow
+            from palclient.client.loans.changes import settle_flow
 
             return (yield from settle_flow(self, feature, policy))
         return False
@@ -307,7 +307,7 @@ class Session:
         """Check out a borrowed seat, if one fits; append to ``reasons`` why others do not."""
         # If the process is out of file descriptors, behave as if no seat were borrowed.
         with suppress(ImportError, OSError):
-            from palclient.client.borrowing import use_seat
+            from palclient.client.loans.use import use_seat
 
             lease = use_seat(self, request, new_lease, reasons, reacquire=reacquire)
             if lease is not None and self._announce_unserved(request.id, lease):
@@ -474,7 +474,7 @@ class Session:
         record: LeaseRecord | None = None,
     ) -> Flow[BorrowedSeat]:
         """Borrow seats, and keep them in a file; those of ``record``, if it is given."""
-        from palclient.client.loan_changes import borrow_flow
+        from palclient.client.loans.changes import borrow_flow
 
         self._listeners.bind()
         return self._explain_errors(borrow_flow(self, arguments, policy, for_s, record))
@@ -483,7 +483,7 @@ class Session:
         self, feature: str, policy: RetryPolicy, timeout_s: float, others: Sequence[Session] = ()
     ) -> Flow[tuple[BorrowedSeat, ...]]:
         """Return the borrowed seats of a feature, also if a lease of ``others`` uses them."""
-        from palclient.client.loan_changes import return_flow
+        from palclient.client.loans.changes import return_flow
 
         self._listeners.bind()
         users = [*self.family, *others]
@@ -491,7 +491,7 @@ class Session:
 
     def return_loan_flow(self, record: LeaseRecord, timeout_s: float) -> Flow[None]:
         """Return the loan of a lease, which goes on with its seats."""
-        from palclient.client.loan_changes import return_lease_flow
+        from palclient.client.loans.changes import return_lease_flow
 
         self._listeners.bind()
         return self._explain_errors(return_lease_flow(self, record, self.context.policy, timeout_s))

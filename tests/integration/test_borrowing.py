@@ -34,7 +34,7 @@ from palclient import (
     atomic_write,
     cli,
 )
-from palclient.client import borrowed_files
+from palclient.client.loans import files as borrowed_files
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.diagnosis import gather

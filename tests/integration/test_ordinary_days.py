@@ -23,7 +23,7 @@ from palclient import (
     Returned,
     SeatsTaken,
 )
-from palclient.client import borrowed_files
+from palclient.client.loans import files as borrowed_files
 from tests.children import LIMIT_S, clean_environment, wait_until
 from tests.compat.releases import home, released
 from tests.compat.servers import Single

@@ -5,7 +5,7 @@ import pytest
 import palclient.cli
 import palserver.cli
 from palclient import ConfigError
-from palclient.client import borrowed_files
+from palclient.client.loans import files as borrowed_files
 from palclient.folders import list_config_directories
 
 pwd = pytest.importorskip("pwd", reason="POSIX: the password database")

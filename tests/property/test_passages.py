@@ -15,7 +15,7 @@ import pytest
 
 from palclient import Client, Holder, PalError, SeatsTaken, computer_id, install_license
 from palclient.client import borrowing
-from palclient.client.borrowed_files import get_owner, read_seats
+from palclient.client.loans.files import get_owner, read_seats
 from palclient.core.lease_table import TRIAL_PAUSE_S
 from palclient.issuing import Feature, issue_on
 from tests.palserver.virtual_site import DAY_S

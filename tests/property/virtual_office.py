@@ -13,7 +13,8 @@ from types import SimpleNamespace
 
 import palclient.client
 from palclient import folders, values
-from palclient.client import arguments, borrowed_files, borrowing, client_base, session
+from palclient.client import arguments, borrowing, client_base, session
+from palclient.client.loans import files as borrowed_files
 from palclient.core.flow import Answered, Failed, Outcome
 from palclient.core.lease_states import Phase
 from palclient.core.protocol import format_id
@@ -157,7 +158,7 @@ class Office:
         self._replace_system(patch, rng)
 
     def _replace_system(self, patch, rng):
-        for each in pkgutil.iter_modules(palclient.client.__path__, "palclient.client."):
+        for each in pkgutil.walk_packages(palclient.client.__path__, "palclient.client."):
             # A module that is imported later would keep the replacements after the test.
             importlib.import_module(each.name)
         swaps = {

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from palclient.client import borrowed_files
+from palclient.client.loans import files as borrowed_files
 from palclient.core.borrowing import Owner, SeatFile
 from palclient.licenses.machine import machine_ids
 from palclient.platforms import machine, macos

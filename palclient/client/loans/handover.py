@@ -5,9 +5,9 @@ from __future__ import annotations
 from math import inf
 
 from palclient import logs
-from palclient.client.borrowed_files import StoredSeat
-from palclient.client.borrowing import BorrowingSession
-from palclient.client.loan_requests import LoanServers, explain_failure
+from palclient.client.loans.files import StoredSeat
+from palclient.client.loans.requests import LoanServers, explain_failure
+from palclient.client.loans.use import BorrowingSession
 from palclient.core.borrowing import TakeBackRequest, TakenBack
 from palclient.core.flow import Flow
 from palclient.core.lease_states import Phase
@@ -96,7 +96,7 @@ class Handover:
         else:
             leases.give_up(grant.id, now=served.now)
 
-    def go_on_later(self, servers: LoanServers) -> None:
+    def repeat_in_background(self, servers: LoanServers) -> None:
         """Repeat the attempt in the background, and call `end`."""
         self._is_in_background = True
         # A client that closes returns these ids, after it has ended its leases.

@@ -11,8 +11,9 @@ from pathlib import Path
 
 from palclient import logs
 from palclient.client import borrowing
-from palclient.client.borrowed_files import GONE, StoredSeat
-from palclient.client.loan_requests import LoanServers, explain_no_loan
+from palclient.client.loans import use as loans
+from palclient.client.loans.files import GONE, StoredSeat, get_owner
+from palclient.client.loans.requests import LoanServers, explain_no_loan
 from palclient.core.borrowing import Borrowed, BorrowRequest, Extension, LoanNotes, SeatFile
 from palclient.core.flow import Flow
 from palclient.core.protocol import UNAUTHORIZED, CheckoutRequest, Problem
@@ -60,7 +61,7 @@ def extend(servers: LoanServers, path: Path, request: BorrowRequest) -> Flow[Bor
             stored.write_notes(notes)
         else:
             yield from _return_second_seat(servers, stored)
-        return borrowing.describe(servers.session.verifier, stored)
+        return loans.describe(servers.session.verifier, stored)
     finally:
         stored.release()
         if not servers.session.is_foreign:
@@ -78,7 +79,7 @@ def _make_request(
         version=extension.version,
         count=seat.count,
         holder=notes.holder,
-        nonce=borrowing.get_owner().nonce(extension.asked),
+        nonce=get_owner().nonce(extension.asked),
     )
     return BorrowRequest(checkout=checkout, for_s=for_s, replaces=extension.former)
 
@@ -146,5 +147,5 @@ def _settle_file(path: Path, servers: LoanServers) -> Flow[None]:
 def _tell_leases(servers: LoanServers, path: Path) -> None:
     """Give the leases of this session that use the loan its new end."""
     for use in tuple(servers.session.leases.borrowed.values()):
-        if isinstance(use, borrowing.BorrowedUse) and use.stored.path == path:
-            borrowing.follow_extension(servers.session, use.record)
+        if isinstance(use, loans.BorrowedUse) and use.stored.path == path:
+            loans.follow_extension(servers.session, use.record)

@@ -24,17 +24,18 @@ from pathlib import Path
 from palclient import logs
 from palclient.client import borrowing
 from palclient.client.arguments import CheckoutArguments, new_id
-from palclient.client.borrowed_files import GONE, StoredSeat, new_file, read_seats
-from palclient.client.borrowing import BorrowedUse, BorrowingSession
-from palclient.client.loan_extension import extend, settle_extension
-from palclient.client.loan_handover import Handover
-from palclient.client.loan_requests import (
+from palclient.client.loans import use as loans
+from palclient.client.loans.extension import extend, settle_extension
+from palclient.client.loans.files import GONE, StoredSeat, get_owner, new_file, read_seats
+from palclient.client.loans.handover import Handover
+from palclient.client.loans.requests import (
     LoanServers,
     explain_failure,
     explain_no_loan,
     explain_other_triad,
     run_in,
 )
+from palclient.client.loans.use import BorrowedUse, BorrowingSession
 from palclient.core.borrowing import Borrowed, BorrowRequest, LoanNotes, SeatFile
 from palclient.core.flow import Flow
 from palclient.core.lease_states import Phase
@@ -76,7 +77,7 @@ def borrow_flow(
     asked, servers = arguments.request, LoanServers(session, policy, arguments.limits.timeout_s)
     # A loan whose answer was lost may hold the very seat that is asked for now.
     yield from _return_unfinished(servers, asked.feature)
-    asked = replace(asked, nonce=borrowing.get_owner().nonce(asked.id))
+    asked = replace(asked, nonce=get_owner().nonce(asked.id))
     record = record or _find_lease(session.leases, asked)
     if record is None:
         return (yield from _borrow(servers, BorrowRequest(checkout=asked, for_s=for_s)))
@@ -133,9 +134,9 @@ def _extend_own_loan(
         return None
     # The program has started in the office, and got a second seat beside its user's loan. These
     # servers cannot extend a loan of others: they would need a further seat for it.
-    loans = _read_seats_of(request.checkout.feature)
-    of_others = [each.path for each in loans if not each.seat.is_from(record.grant)]
-    stored = borrowing.take_seat(session, request.checkout, [], besides=of_others)
+    found = _read_seats_of(request.checkout.feature)
+    of_others = [each.path for each in found if not each.seat.is_from(record.grant)]
+    stored = loans.take_seat(session, request.checkout, [], besides=of_others)
     if stored is None:
         return None
     is_moved = False
@@ -156,7 +157,7 @@ def _extend_own_loan(
 
 def _move(session: BorrowingSession, record: LeaseRecord, stored: StoredSeat) -> bool:
     """Let a lease go on with a seat that is locked for it; False if it has been returned."""
-    events = borrowing.move(session, record, stored)
+    events = loans.move(session, record, stored)
     session.report_move(record.id, events or [])
     return events is not None
 
@@ -182,7 +183,7 @@ def _borrow(
         )
         stored = new_file(seat, LoanNotes(holder=asked.holder))
         borrowed = yield from _ask_for_loan(servers, request, stored)
-        shown = borrowing.describe(session.verifier, stored)
+        shown = loans.describe(session.verifier, stored)
         if record is not None and (borrowed.has_replaced or not request.replaces):
             is_passed_on = stored.share(stored.seat.group(record.holder))
             stored.end_change()
@@ -197,7 +198,7 @@ def _borrow(
     except BaseException:
         if record is not None and request.replaces and stored and _is_unconfirmed(stored):
             # The master may have made the lease a loan, or may still do so.
-            Handover(session, record, stored).go_on_later(servers)
+            Handover(session, record, stored).repeat_in_background(servers)
             record, is_passed_on = None, True
         raise
     finally:
@@ -266,7 +267,7 @@ def return_flow(
         )
     returned: list[BorrowedSeat] = []
     for stored in found:
-        returned.append(borrowing.describe(session.verifier, stored))
+        returned.append(loans.describe(session.verifier, stored))
         servers = LoanServers(session, policy, timeout_s)
         uses = [
             (user, use.record)
@@ -274,7 +275,7 @@ def return_flow(
             for use in _list_uses(user.leases)
             if use.stored.path == stored.path
         ]
-        if not uses or borrowing.has_ended(stored):
+        if not uses or loans.has_ended(stored):
             yield from _return_unused(servers, stored)
             continue
         user, record = uses[0]
@@ -311,7 +312,7 @@ def hand_over_flow(
                 moved = Reacquired(lease_id=record.id, grant=record.grant, same_seat=same_seat)
                 session.report_move(record.id, [moved])
             return
-    if borrowing.follow_extension(session, record) or record.grant is not former:
+    if loans.follow_extension(session, record) or record.grant is not former:
         return
     if session.leases.borrowed.get(record.id) is use:
         yield from take_free_seat
@@ -358,9 +359,9 @@ def _return_unused(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
         yield from servers.wait_for_turn(stored.begin_change, stored.seat.feature)
         if isinstance(seat := stored.content, str):
             return  # another process was faster
-        if borrowing.has_ended(stored):
+        if loans.has_ended(stored):
             stored.remove()
-        elif foreign := seat.foreign(borrowing.get_owner(seat)):
+        elif foreign := seat.foreign(get_owner(seat)):
             raise _explain_unreturnable(stored.path, foreign)
         elif not stored.take():
             raise _explain_unreturnable(stored.path)
@@ -408,7 +409,7 @@ def _return_used(servers: LoanServers, record: LeaseRecord, only_id: str = "") -
         yield from handover.attempt(servers)
     except BaseException as error:
         if handover.may_have_acted or not _resume_loan(session, record, stored, seat):
-            handover.go_on_later(servers)
+            handover.repeat_in_background(servers)
             if isinstance(error, PalError):
                 error.advice = f"The return is repeated in the background. {error.advice}"
         raise
@@ -515,7 +516,7 @@ def settle_flow(session: BorrowingSession, feature: str, policy: RetryPolicy) ->
 
 
 def _is_own(stored: StoredSeat) -> bool:
-    return not stored.seat.foreign(borrowing.get_owner(stored.seat))
+    return not stored.seat.foreign(get_owner(stored.seat))
 
 
 def _is_unfinished(stored: StoredSeat) -> bool:
@@ -546,7 +547,7 @@ def _end_removed(servers: LoanServers, feature: str) -> Flow[None]:
     """End the loans that the administrator has removed. A program that uses one keeps it."""
     found: dict[str, StoredSeat] = {}
     for stored in _read_seats_of(feature):
-        if not borrowing.find_problem(servers.session.verifier, stored.seat):
+        if not loans.find_problem(servers.session.verifier, stored.seat):
             found[stored.seat.id] = stored
             if (extension := stored.read_extension()) is not None:
                 found[extension.asked] = stored

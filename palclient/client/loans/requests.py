@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from palclient import logs
 from palclient.client.arguments import make_closed_error
-from palclient.client.borrowing import BorrowingSession
+from palclient.client.loans.use import BorrowingSession
 from palclient.core import error_messages
 from palclient.core.borrowing import SeatFile
 from palclient.core.checkout import sleep

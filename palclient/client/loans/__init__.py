@@ -1,0 +1,29 @@
+"""Loans: seats that a user takes off the network. Loaded only if a program or its user borrows.
+
+A seat is in one of two places. Either the servers renew it for a lease, or it is lent: the servers
+count it until a fixed end, and a file on the user's computer proves it. Why a seat is never in both
+places, nor used by two programs that may not share it:
+
+1. A program uses a loan only while it holds the lock on the loan's file (`use.take_seat`). The
+   lock ends with its process. A return needs the same lock, so no loan is returned while in use.
+2. A loan counts only for the user and computer that asked for it, and until an end that is counted
+   from the sending of the request. So it ends here before it ends at the servers (`SeatFile`).
+3. One request turns a lease into a loan, or a loan into a lease, so the seat is never free in
+   between. Each such *change* gives the seat another id at the servers.
+4. The answer to a change may never come. So the files say what will be asked before it is sent,
+   and nothing counts on a seat that a master may have freed (the table in `changes`).
+5. A lease has one change at a time (`LeaseChange`), and the files of a loan have one writer
+   (`StoredSeat.begin_change`).
+6. A program that is killed leaves its files unlocked. The next checkout of the feature finishes
+   what they say (`changes.settle_flow`).
+
+The rules have the numbers B1 to B9 in docs/explanation/triad.md. tests/property/test_passages.py
+runs this code with lost answers and killed programs.
+
+Where to change what:
+
+    on disk          files (names and locks); their content is in core/borrowing
+    without servers  use (find a loan that fits, let a lease use it, list the loans)
+    with servers     changes (borrow, return, settle), extension, handover (from a loan to a lease),
+                     lease_change (who owns a change), requests (deadlines and repetition)
+"""

@@ -1,0 +1,298 @@
+"""Use borrowed seats without a server (B2, B5, B8). ``changes.py`` makes and ends the loans."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from contextlib import AbstractContextManager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Protocol, TypeVar
+
+from palclient.client import borrowing
+from palclient.client.loans.files import StoredSeat, get_owner, read_seats, remove_leftovers
+from palclient.client.returns import Returns
+from palclient.core.borrowing import SeatFile
+from palclient.core.lease_states import Phase
+from palclient.core.lease_table import LeaseRecord, LeaseTable
+from palclient.core.protocol import CheckoutRequest
+from palclient.core.retry import RetryPolicy
+from palclient.core.server_selection import RequestContext
+from palclient.core.signatures import Verifier
+from palclient.errors import ConfigError
+from palclient.events import Event
+from palclient.models import BorrowedSeat, Grant
+from palclient.platforms.clock import monotonic
+from palclient.runtime.renewal_thread import RenewalThread
+from palclient.values import replace
+
+NewLease = TypeVar("NewLease")
+
+
+class BorrowingSession(Protocol):
+    """What loans need of a session."""
+
+    verifier: Verifier | None
+    leases: LeaseTable
+    returns: Returns
+    renewal_thread: RenewalThread
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether this is a forked child, and the session belongs to its parent."""
+
+    @property
+    def moving(self) -> AbstractContextManager[object]:
+        """Held while a lease looks for a borrowed seat."""
+
+    def report_move(self, lease_id: str, events: list[Event]) -> None:
+        """Report that a lease has moved to a borrowed seat."""
+
+    def context_for(self, policy: RetryPolicy) -> RequestContext:
+        """Return the request context for the flows of a caller."""
+
+
+def list_borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
+    """Return the borrowed seats of this user, and remove the files of those that have ended.
+
+    ``verifier`` checks the answers in their files, if only signed ones count.
+    """
+    shown = []
+    for stored in read_seats():
+        shown.append(describe(verifier, stored))
+        if has_ended(stored) and stored.begin_change() and has_ended(stored):
+            stored.remove()
+        stored.release()
+    remove_leftovers()
+    return tuple(shown)
+
+
+def has_ended(stored: StoredSeat) -> bool:
+    """Return whether a loan is over, even if the servers have made its unsettled extension."""
+    if not isinstance(stored.content, SeatFile) or borrowing.read_clock() < stored.content.until:
+        return False
+    extension = stored.read_extension()
+    return extension is None or borrowing.read_clock() >= extension.until
+
+
+def describe(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
+    """Return a seat as applications see it."""
+    seat = stored.content
+    if isinstance(seat, str):
+        ended = datetime.fromtimestamp(0, UTC)
+        return BorrowedSeat(
+            feature="?", version="", count=0, until=ended, path=str(stored.path), problem=seat
+        )
+    return BorrowedSeat(
+        feature=seat.feature,
+        version=seat.version,
+        count=seat.count,
+        until=datetime.fromtimestamp(seat.until, UTC),
+        path=str(stored.path),
+        problem=find_problem(verifier, seat),
+    )
+
+
+def find_problem(verifier: Verifier | None, seat: SeatFile) -> str:
+    """Return why a seat cannot be used now; empty if it can."""
+    check = None if verifier is None else verifier.objection
+    return seat.objection(get_owner(seat), borrowing.read_clock(), check)
+
+
+class BorrowedUse:
+    """A lease that uses a borrowed seat. ``stored`` holds the lock on that use."""
+
+    def __init__(self, session: BorrowingSession, stored: StoredSeat, record: LeaseRecord) -> None:
+        self._session = session
+        self.stored = stored
+        self.record = record
+        # The loan as the lease knows it. Another program may have extended it since.
+        self.seat = stored.seat
+        self._is_shared = bool(stored.group)
+        # Nobody may return a loan that has run out for this lease while others still use it.
+        self.seat_id = "" if self._is_shared else self.seat.id
+
+    def end(self) -> None:
+        """Note until when the seat was used, and let others have it."""
+        at, has_run_out = borrowing.read_clock(), self.record.phase is Phase.LOST
+
+        def note_use(seat: SeatFile) -> SeatFile:
+            # A loan that has run out stays ended, even if the clock was set back a little.
+            is_over = has_run_out and seat.id == self.seat.id
+            until = min(seat.until, at) if is_over else seat.until
+            return replace(seat, until=until, used_at=max(at, seat.used_at))
+
+        # If the disk is full, only the time of last use is lost.
+        with suppress(ConfigError):
+            self.stored.update(note_use)
+        if has_run_out and self._is_shared and self.stored.take():
+            # Servers keep an ended loan for another ttl, unless it is returned.
+            self._session.leases.give_up(self.seat.id, now=monotonic())
+        self.stored.release()
+
+    def forget(self) -> None:
+        """Release the seat: in a forked child, whose parent keeps it, or without a holder."""
+        self.stored.release()
+
+
+def use_seat(
+    session: BorrowingSession,
+    request: CheckoutRequest,
+    new_lease: Callable[[LeaseRecord], NewLease],
+    reasons: list[str],
+    *,
+    reacquire: bool,
+) -> NewLease | None:
+    """Check out a borrowed seat that fits; None if there is none.
+
+    The reason why each other seat is unusable is appended to ``reasons``.
+    """
+    stored = take_seat(session, request, reasons)
+    if stored is None:
+        return None
+    grant, until = _read_grant(session, stored, request)
+    record = LeaseRecord(grant, request, sent_at=monotonic(), reacquire=reacquire, may_borrow=True)
+    record.valid_until = until
+    # Create the lease first: after KeyboardInterrupt its finalizer releases the seat.
+    lease = new_lease(record)
+    session.leases.add_borrowed(request.id, BorrowedUse(session, stored, record))
+    return lease
+
+
+def move_to_unused_loan(session: BorrowingSession, records: Iterable[LeaseRecord]) -> None:
+    """Move leases that are about to be lost to borrowed seats, as far as there are any (B8)."""
+    features = {each.content.feature for each in read_seats() if isinstance(each.content, SeatFile)}
+    for record in records:
+        if record.grant.feature not in features or follow_extension(session, record):
+            continue
+        # Otherwise a second thread would find the file locked, and give the lease up.
+        with session.moving:
+            is_due = record.id in session.leases.records or (
+                record.id in session.leases.borrowed
+                and (record.grant.is_local or not record.is_valid(monotonic()))
+            )
+            use = session.leases.borrowed.get(record.id)
+            # A clock that was set back must not let a lease join the loan that has just run out.
+            ended = [use.stored.path] if isinstance(use, BorrowedUse) else []
+            stored = take_seat(session, record.request(), [], besides=ended) if is_due else None
+            if stored is None:
+                continue
+            events = move(session, record, stored)
+            if events is None:
+                stored.release()
+        session.report_move(record.id, events or [])
+
+
+def follow_extension(session: BorrowingSession, record: LeaseRecord) -> bool:
+    """Give a lease the new end of its loan, if that was extended; return whether it was."""
+    with session.moving:
+        use = session.leases.borrowed.get(record.id)
+        if not isinstance(use, BorrowedUse):
+            return False
+        found = StoredSeat(use.stored.path, use.seat)
+        found.reread()
+        seat = found.content
+        if isinstance(seat, str) or seat.id == use.seat.id or find_problem(session.verifier, seat):
+            return False
+        use.stored.content = seat
+        with session.leases.lock:
+            # A lease that has lost its loan meanwhile no longer holds the lock on it.
+            is_same = session.leases.borrowed.get(record.id) is use
+            events = move(session, record, use.stored) if is_same else None
+    if events is not None:
+        session.report_move(record.id, events)
+    return events is not None
+
+
+def move(session: BorrowingSession, record: LeaseRecord, stored: StoredSeat) -> list[Event] | None:
+    """Let a lease use a seat that is locked for it. See ``LeaseTable.move_to_loan``."""
+    grant, until = _read_grant(session, stored, replace(record.request(), id=record.id))
+    former = session.leases.borrowed.get(record.id)
+    events = session.leases.move_to_loan(BorrowedUse(session, stored, record), grant, until)
+    if events is not None and isinstance(former, BorrowedUse) and former.stored is not stored:
+        former.forget()
+    return events
+
+
+def _read_grant(
+    session: BorrowingSession, stored: StoredSeat, request: CheckoutRequest
+) -> tuple[Grant, float]:
+    """Return the grant for a lease that uses a seat, and the instant of its end."""
+    seat, now = stored.seat, monotonic()
+    left_s = seat.until - borrowing.read_clock()
+    if session.verifier is not None:
+        seat = replace(seat, answer=session.verifier.completed(seat.evidence()).body.decode())
+    # Both times come from this computer, so no margin is needed.
+    return seat.grant(request, left_s), now + left_s
+
+
+def take_seat(
+    session: BorrowingSession,
+    request: CheckoutRequest,
+    reasons: list[str],
+    *,
+    besides: Collection[Path] = (),
+) -> StoredSeat | None:
+    """Lock a borrowed seat that fits, ``besides`` these files. See `use_seat` for ``reasons``."""
+    for stored in (each for each in read_seats() if each.path not in besides):
+        if isinstance(stored.content, SeatFile) and stored.content.feature != request.feature:
+            continue
+        why = (
+            _find_misfit(session, stored, request)
+            or _lock_for(stored, request)
+            # Locking has read the file again.
+            or _find_misfit(session, stored, request)
+        )
+        if why:
+            stored.release()
+            reasons.append(f"The borrowed seat in {stored.path} cannot be used: {why}.")
+            continue
+        try:
+            # Written again, so that a clock that is set back later is noticed (B5).
+            stored.update(
+                lambda seat: replace(seat, used_at=max(borrowing.read_clock(), seat.used_at))
+            )
+        except ConfigError as error:
+            stored.release()
+            reasons.append(str(error))
+        else:
+            return stored
+    return None
+
+
+def _lock_for(stored: StoredSeat, request: CheckoutRequest) -> str:
+    """Lock a seat, alone or with the programs of the same DUP_GROUP; else return why not."""
+    seat = stored.seat
+    group = seat.group(request.holder)
+    # Twice, since another program may have had the lock only to see whether the seat is in use.
+    for _ in range(2 if group else 1):
+        if stored.share(group) if stored.take() else stored.join(group):
+            return ""
+    older = ", and the server that lent it is older than 0.4.0, so DUP_GROUP does not apply"
+    return "another program uses it" + ("" if seat.tells_sharing else older)
+
+
+def is_used_by_group(session: BorrowingSession, request: CheckoutRequest) -> bool:
+    """Return whether another program uses a borrowed seat that this request may share."""
+    for stored in read_seats():
+        seat = stored.content
+        if isinstance(seat, str) or seat.feature != request.feature or not seat.answer:
+            continue
+        group = seat.group(request.holder)
+        try:
+            is_used = group and not stored.take() and stored.join(group)
+            if is_used and not _find_misfit(session, stored, request):
+                return True
+        finally:
+            stored.release()
+    return False
+
+
+def _find_misfit(session: BorrowingSession, stored: StoredSeat, request: CheckoutRequest) -> str:
+    """Return why a request cannot use a seat now; empty if it can."""
+    seat = stored.content
+    if isinstance(seat, str):
+        return seat
+    why = find_problem(session.verifier, seat)
+    if not why and seat.count < request.count:
+        why = f"it has {seat.count} of the {request.count} seats that were requested"
+    return why or request.mismatch(seat.grant(request, 0.0))
