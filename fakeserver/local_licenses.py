@@ -94,7 +94,6 @@ def _let_pass(session: Session, use: BorrowedLease, seconds: float) -> None:
             run(choice.flow(), choice.target.transport)
     with session.leases.lock:
         if session.leases.borrowed.get(record.id) is use:
-            record.valid_until -= seconds
-            record.claim_at -= seconds
+            session.leases.shorten(record, seconds)
     session.leases.update_states(monotonic())
     session.leases.wake()

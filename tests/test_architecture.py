@@ -357,6 +357,28 @@ def _own_kind(found: Import) -> bool:
     return all(any(within(target, each) for each in STDLIB_ONLY) for target in targets)
 
 
+def test_only_the_table_changes_a_lease() -> None:
+    """A change elsewhere could miss the lock, or a rule that keeps a seat from being used twice."""
+    from palclient.core.lease_record import LeaseRecord
+
+    owners = {"palclient.core.lease_record", "palclient.core.lease_table"}
+    guarded = {*LeaseRecord.__slots__} - {"touched_at", "busy"}
+    offences = []
+    for module in (*modules("palclient"), *modules("fakeserver")):
+        if module.name in owners or not re.search(r"LeaseRecord|\b_?record\b", module.text):
+            continue
+        for node in module.nodes:
+            if isinstance(node, ast.Attribute) and _name(node.value) != "self":
+                is_record = _name(node.value).lstrip("_") == "record"
+                is_set = not isinstance(node.ctx, ast.Load) and node.attr in guarded
+                is_telling = is_record or "LeaseRecord" in module.text
+                if (is_set and is_telling) or (
+                    is_record and node.attr in {"step", "take", "confirm"}
+                ):
+                    offences.append(module.at(node, f"changes {_dotted(node)}"))
+    _check_none(offences, "Add a method to LeaseTable")
+
+
 def test_only_the_command_line_prints() -> None:
     """Only ``cli`` prints."""
     offences = []

@@ -1,7 +1,8 @@
 """Try the sources of a lease in the order that ``core/source_choice.py`` gives.
 
-`Checkout` makes a new lease, and `Refresh` moves a running one at its holder's request. `Keeper`
-moves a lease whose source ends; ``core/renewal.py`` claims the seats, except at the end of a loan.
+`Checkout` makes a new lease, and `Refresh` moves a running one at its holder's request.
+`SourceFinder` moves a lease whose source ends; ``core/renewal.py`` claims the seats, except at the
+end of a loan.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
-from math import inf
+from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from palclient.client.arguments import CheckoutArguments, make_closed_error, new_id
@@ -28,9 +29,9 @@ from palclient.core.lease_states import Phase
 from palclient.core.lease_table import HANDOVER_S, LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.core.source_choice import (
+    AllowedSources,
     Answer,
     Source,
-    Terms,
     choose_refusal,
     choose_source,
     read_answer,
@@ -53,27 +54,27 @@ if TYPE_CHECKING:
 NewLease = TypeVar("NewLease")
 
 
-class Keeper(Origin):
-    """Finds a running lease another source; see ``LeaseKeeper``."""
+class SourceFinder(Origin):
+    """Finds a running lease another source; see ``LeaseOrigin``."""
 
     __slots__ = ()
 
-    def go_on(self, record: LeaseRecord, *, has_loans: bool) -> None:
+    def move_without_request(self, record: LeaseRecord, *, has_loans: bool) -> None:
         """Move a lease that has ended, or has a trial, to a source that needs no request."""
         if has_loans or self.sources.has_files:
             # If the process is out of file descriptors, behave as if there were no such source.
             with suppress(ImportError, OSError):
-                _Rescue(record, has_loans=has_loans).take_at_hand()
+                _MoveWithoutRequest(record, has_loans=has_loans).try_without_request()
 
     def prepare_claim(self, record: LeaseRecord) -> bool:
         """Return whether this session is to claim seats now for a lease with a local license."""
         session, now, grant = self.session, monotonic(), record.grant
         # A license that was installed meanwhile goes before a seat.
-        self.go_on(record, has_loans=False)
+        self.move_without_request(record, has_loans=False)
         if record.grant is not grant:
             return False
         if now < record.valid_until <= now + HANDOVER_S and self._is_renewed(record):
-            record.claim_at = inf
+            session.leases.cancel_claim(record)
             return False
         try:
             # A server may have been set since the checkout.
@@ -94,7 +95,7 @@ class Keeper(Origin):
         with session.leases.lock:
             if record.id not in session.leases.borrowed or record.grant.is_local:
                 return
-            record.claim_at = inf
+            session.leases.cancel_claim(record)
         with suppress(PalError):
             session.renewal_thread.submit(_LoanEnd(record).flow())
 
@@ -121,17 +122,17 @@ class Keeper(Origin):
 
 def get_local_license(record: LeaseRecord) -> LocalLicense | None:
     """Return the local license that a lease has, or had until it ended; None for other leases."""
-    use = record.keeper.session.leases.borrowed.get(record.id)
+    use = record.origin.session.leases.borrowed.get(record.id)
     return getattr(use, "found", None)
 
 
 class _Choice:
     """One pass through the sources. Subclasses say what it means to use each of them."""
 
-    def __init__(self, origin: Origin, request: CheckoutRequest, terms: Terms) -> None:
+    def __init__(self, origin: Origin, request: CheckoutRequest, allowed: AllowedSources) -> None:
         self.origin = origin
         self.request = request
-        self.terms = terms
+        self.allowed = allowed
         self.tried: set[Source] = set()
         # Why the servers gave no seat, and what that means for the other sources.
         self.error: PalError | None = None
@@ -149,9 +150,9 @@ class _Choice:
         """Take seats of the servers; return the error if they give none."""
         raise NotImplementedError
 
-    def take_at_hand(self) -> Source | None:
+    def try_without_request(self) -> Source | None:
         """Try sources until one gives seats or needs a request; return it, or None at the end."""
-        while source := choose_source(self.terms, self.tried, self.answer):
+        while source := choose_source(self.allowed, self.tried, self.answer):
             self.tried.add(source)
             if source in {Source.SERVER, Source.QUEUE}:
                 break
@@ -162,7 +163,7 @@ class _Choice:
     def take_any(self, limits: WaitLimits) -> Flow[None]:
         """Try all sources. Raises the error of the servers, with the reasons of the others."""
         try:
-            while (source := self.take_at_hand()) in {Source.SERVER, Source.QUEUE}:
+            while (source := self.try_without_request()) in {Source.SERVER, Source.QUEUE}:
                 waits = source is Source.QUEUE or not limits.wait_s
                 self.error = yield from self.use_servers(
                     limits if waits else replace(limits, wait_s=0.0)
@@ -219,13 +220,13 @@ class Checkout(_Choice, Generic[NewLease]):
 
     def __init__(
         self,
-        keeper: Keeper,
+        origin: SourceFinder,
         arguments: CheckoutArguments,
         kind: Callable[[Session, LeaseRecord], NewLease],
     ) -> None:
-        sources, session = keeper.sources, keeper.session
+        sources, session = origin.sources, origin.session
         has_loans = arguments.offline != "never" and session.has_loans()
-        terms = Terms(
+        allowed = AllowedSources(
             has_file=sources.license_file is not None,
             has_trial=sources.trial_file is not None,
             has_loans=has_loans,
@@ -233,13 +234,20 @@ class Checkout(_Choice, Generic[NewLease]):
             offline=arguments.offline,
             may_wait=arguments.limits.wait_s > 0,
         )
-        super().__init__(keeper, arguments.request, terms)
+        super().__init__(origin, arguments.request, allowed)
         self._session = session
         self._arguments = arguments
         self._kind = kind
         self._progress = CheckoutProgress()
         self._last_sent = session.transport.last_sent
         self._leases: list[NewLease] = []
+        self._new_record = partial(
+            LeaseRecord,
+            lease_id=arguments.request.id,
+            origin=origin,
+            reacquire=arguments.reacquire,
+            may_borrow=arguments.offline != "never",
+        )
 
     def flow(self, on_event: Listener | None) -> Flow[NewLease]:
         """Return the flow of the checkout."""
@@ -250,7 +258,6 @@ class Checkout(_Choice, Generic[NewLease]):
         return self._leases.pop()
 
     def _new_lease(self, record: LeaseRecord) -> NewLease:
-        record.keeper = self.origin
         return self._kind(self._session, record)
 
     def _withdraw(self) -> None:
@@ -264,20 +271,20 @@ class Checkout(_Choice, Generic[NewLease]):
 
         # Servers refuse an id that was returned, so a later claim needs another.
         was_asked = self.error is not None and self._session.config_error is None
-        use = LocalUse(found, replace(self.request, id=new_id()) if was_asked else self.request)
-        record = use.record
-        record.id, record.error = self.request.id, self.explain_trial(source)
-        record.reacquire = self._arguments.reacquire
-        record.may_borrow = self._arguments.offline != "never"
-        self._leases.append(self._session.start_local(use, self._new_lease))
+        request = replace(self.request, id=new_id()) if was_asked else self.request
+        grant, until = LocalUse.make_grant(found, request)
+        record = self._new_record(
+            grant, request, sent_at=monotonic(), until=until, error=self.explain_trial(source)
+        )
+        self._leases.append(self._session.start_local(LocalUse(found, record), self._new_lease))
         self._withdraw()
         return True
 
     def use_loan(self) -> bool:
         """See `_Choice`."""
-        session, reacquire = self._session, self._arguments.reacquire
+        session = self._session
         lease = session.start_borrowed(
-            self.request, self._new_lease, self.loan_problems, reacquire=reacquire
+            self.request, self._new_lease, self.loan_problems, self._new_record
         )
         if lease is None:
             return False
@@ -292,21 +299,15 @@ class Checkout(_Choice, Generic[NewLease]):
         session, request, policy = self._session, self.request, self.origin.policy
         if session.config_error is not None:
             return copy(session.config_error)
-        has_loans = self.terms.has_loans
+        has_loans = self.allowed.has_loans
         try:
             result = yield from session.ask_flow(
                 request, policy, self._progress, limits, has_loans=has_loans and not limits.wait_s
             )
         except PalError as error:
             return error
-        lease = session.start_lease(
-            request,
-            result,
-            self._new_lease,
-            reacquire=self._arguments.reacquire,
-            may_borrow=self._arguments.offline != "never",
-        )
-        self._leases.append(lease)
+        record = self._new_record(result.grant, request, sent_at=result.sent_at)
+        self._leases.append(session.start_lease(record, self._new_lease))
         if has_loans:
             session.check_loans_later(request.feature, policy)
         return None
@@ -315,16 +316,15 @@ class Checkout(_Choice, Generic[NewLease]):
 class _Move(_Choice):
     """The choice for a lease that exists."""
 
-    def __init__(self, record: LeaseRecord, terms: Terms) -> None:
-        super().__init__(record.keeper, replace(record.request(), reclaim=None), terms)
+    def __init__(self, record: LeaseRecord, allowed: AllowedSources) -> None:
+        super().__init__(record.origin, replace(record.request(), reclaim=None), allowed)
         self.record = record
 
     def use_local(self, found: LocalLicense, source: Source) -> bool:
         from palclient.client.local_license import LocalUse
 
         record, now = self.record, monotonic()
-        use = LocalUse(found, replace(self.request, id=new_id()))
-        grant, until, use.record = use.record.grant, use.record.valid_until, record
+        grant, until = LocalUse.make_grant(found, replace(self.request, id=new_id()))
         with self.origin.session.leases.lock:
             session, present = self.origin.session, get_local_license(record)
             if not self.may_move(found, grant.ttl_s) or not session.leases.has(record):
@@ -332,8 +332,8 @@ class _Move(_Choice):
             is_same = present is not None and present.line.sign == found.line.sign
             is_news = not is_same or record.phase is not Phase.HELD
             former = session.leases.take_out(record, now)
-            record.error = self.explain_trial(source)
-            session.leases.hold_local(use, grant, until, now)
+            use = LocalUse(found, record)
+            session.leases.hold_local(use, grant, until, now, self.explain_trial(source))
         if former is not None:
             former.end()
         moved = Reacquired(lease_id=record.id, grant=grant, same_seat=False)
@@ -350,27 +350,27 @@ class _Move(_Choice):
         with suppress(ImportError, OSError):
             from palclient.client.loans.use import follow_extension, move_to_unused_loan
 
-            if self.terms.held is Source.LOAN:
+            if self.allowed.held is Source.LOAN:
                 follow_extension(self.origin.session, record)
             else:
                 move_to_unused_loan(self.origin.session, [record])
         return record.is_valid(now) and bool(record.grant.borrowed_until)
 
 
-class _Rescue(_Move):
+class _MoveWithoutRequest(_Move):
     """The choice for a lease whose source has ended, or whose claim has failed."""
 
     def __init__(self, record: LeaseRecord, *, has_loans: bool) -> None:
-        sources, session = record.keeper.sources, record.keeper.session
+        sources, session = record.origin.sources, record.origin.session
         may_borrow = record.may_borrow or bool(record.grant.borrowed_until)
-        terms = Terms(
+        allowed = AllowedSources(
             has_file=record.reacquire and sources.license_file is not None,
             has_trial=record.reacquire and sources.trial_file is not None,
             has_loans=has_loans,
             # A loan leaves no invalid moment, as a request would.
             offline="prefer" if may_borrow else "never",
         )
-        super().__init__(record, terms)
+        super().__init__(record, allowed)
         self.error = record.error or session.config_error
         # A lease that ran out without an overdue renewal has slept: the servers may be well.
         if record.phase is Phase.SUSPECT:
@@ -386,17 +386,17 @@ class _Rescue(_Move):
         return ended is None or found.ends_at > ended.ends_at or left_s < record.grant.ttl_s
 
 
-class _Request(_Move):
+class _MoveWithRequest(_Move):
     """A move that may ask the servers of ``target``, on whose transport its flow runs."""
 
     def __init__(self, record: LeaseRecord) -> None:
-        super().__init__(record, Terms())
-        self.target: Session = record.keeper.session
+        super().__init__(record, AllowedSources())
+        self.target: Session = record.origin.session
         self._config_error: ConfigError | None = None
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:  # noqa: ARG002
         """See `_Move`."""
-        return not self.record.is_converting
+        return self.record.change is None
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
         """See `_Choice`."""
@@ -413,7 +413,8 @@ class _Request(_Move):
         request = record.request() if is_claimed else replace(self.request, id=new_id())
         is_kept = False
         try:
-            record.is_asked |= is_claimed
+            if is_claimed:
+                target.leases.begin_claim(record)
             result = yield from target.ask_flow(
                 request, self.origin.policy, progress, limits, lease_id=record.id
             )
@@ -433,7 +434,7 @@ class _Request(_Move):
         record, target, grant = self.record, self.target, result.grant
         with target.leases.lock:
             leases = self.origin.session.leases
-            if not leases.has(record) or record.is_converting:
+            if not leases.has(record) or record.change is not None:
                 return False
             same_seat = (grant.cluster, grant.seq) == (record.grant.cluster, record.grant.seq)
             former = leases.take_out(record, monotonic(), keeps_id=grant.id == record.grant.id)
@@ -459,7 +460,7 @@ class _Request(_Move):
         return True
 
 
-class Refresh(_Request):
+class Refresh(_MoveWithRequest):
     """The choice of ``lease.refresh()``.
 
     The constructor reads the configuration. With ``typed``, servers that are not saved yet are the
@@ -477,11 +478,11 @@ class Refresh(_Request):
         self._limits = limits
         self._is_typed = typed is not None
 
-    def _read_terms(self) -> Terms:
+    def _read_allowed(self) -> AllowedSources:
         origin, held, may_wait = self.origin, _find_held(self.record), self._limits.wait_s > 0
         if self._is_typed:
-            return Terms(may_wait=may_wait, held=held if held is Source.SERVER else None)
-        return Terms(
+            return AllowedSources(may_wait=may_wait, held=held if held is Source.SERVER else None)
+        return AllowedSources(
             has_file=origin.sources.license_file is not None,
             has_trial=origin.sources.trial_file is not None,
             has_loans=origin.session.has_loans(),
@@ -494,7 +495,7 @@ class Refresh(_Request):
         """Move the lease to the first source that gives seats. Raises what a checkout raises."""
         record, began = self.record, monotonic()
         # While seats become a loan or the reverse, only that change knows where they are.
-        while record.is_converting:
+        while record.change is not None:
             if (now := monotonic()) >= began + self._limits.timeout_s:
                 raise CheckoutTimeout(
                     f"{record.grant.feature}: the seat is being borrowed or returned, and no"
@@ -502,20 +503,20 @@ class Refresh(_Request):
                     advice="Try again when the license servers can be reached.",
                 )
             yield from sleep(now, now + LEAST_POLL_S)
-        self.terms = self._read_terms()
+        self.allowed = self._read_allowed()
         try:
             yield from self.take_any(self._limits)
         except PalError as error:
             if self.target.is_closed:
                 raise make_closed_error() from error
-            if self.terms.held is None and record.is_valid(monotonic()) and not self._is_typed:
+            if self.allowed.held is None and record.is_valid(monotonic()) and not self._is_typed:
                 return  # a claim of the renewal thread was faster
             if record.grant.is_local and not self._is_typed:
                 self.origin.session.leases.note_error(record, copy(error), monotonic())
             raise
 
 
-class _LoanEnd(_Request):
+class _LoanEnd(_MoveWithRequest):
     """The choice for a lease whose loan is about to end. If no source is at hand, it runs out."""
 
     def flow(self) -> Flow[None]:
@@ -525,7 +526,7 @@ class _LoanEnd(_Request):
             from palclient.client.loans.use import follow_extension
 
             if not follow_extension(self.target, record) and _find_held(record) is Source.LOAN:
-                self.terms = Terms(has_file=self.origin.sources.license_file is not None)
+                self.allowed = AllowedSources(has_file=self.origin.sources.license_file is not None)
                 yield from self.take_any(WaitLimits(timeout_s=HANDOVER_S / 2))
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:

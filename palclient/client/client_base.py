@@ -21,7 +21,7 @@ from palclient.client.arguments import (
     check_timeout,
     make_closed_error,
 )
-from palclient.client.choosing import Checkout, Keeper
+from palclient.client.choosing import Checkout, SourceFinder
 from palclient.client.current_key import CurrentKey
 from palclient.client.origin import Sources
 from palclient.client.session import Session
@@ -278,10 +278,10 @@ class BaseClient(Generic[Injected]):
         """Return the flow of a checkout, and the session on whose transport it runs."""
         session, defaults = self._open_locally(), self._defaults
         checked = check_arguments(defaults, session.holder, **arguments)
-        keeper = Keeper(
+        origin = SourceFinder(
             self._sources, session, defaults.retry, checked.offline, checked.limits.timeout_s
         )
-        return session, Checkout(keeper, checked, kind).flow(listener)
+        return session, Checkout(origin, checked, kind).flow(listener)
 
     def _borrowed_seats(self) -> tuple[BorrowedSeat, ...]:
         """Return the seats that this user has borrowed; no configuration is read."""

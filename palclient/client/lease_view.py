@@ -16,7 +16,7 @@ from palclient.client.arguments import (
     make_closed_error,
     new_id,
 )
-from palclient.client.choosing import Keeper, Refresh
+from palclient.client.choosing import Refresh, SourceFinder
 from palclient.client.session import Session
 from palclient.config import TypedServers
 from palclient.core.checkout import WaitLimits
@@ -43,8 +43,8 @@ class BaseLease:
     @property
     def _session(self) -> Session:
         """The session that has the lease now: it follows a changed configuration."""
-        keeper: Keeper | None = self._record.keeper
-        return self._first_session if keeper is None else keeper.session
+        origin: SourceFinder | None = self._record.origin
+        return self._first_session if origin is None else origin.session
 
     @property
     def id(self) -> str:
@@ -229,7 +229,7 @@ class BaseLease:
         if self._session.is_foreign or record.phase is Phase.RETURNED:
             self.ensure_held()
         limits = WaitLimits(
-            timeout_s=record.keeper.timeout_s if timeout is None else check_timeout(timeout),
+            timeout_s=record.origin.timeout_s if timeout is None else check_timeout(timeout),
             wait_s=inf if wait is None else check_timeout(wait),
         )
         if record.touched_at < inf:

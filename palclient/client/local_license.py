@@ -119,8 +119,13 @@ class LocalUse:
 
     seat_id = ""
 
-    def __init__(self, found: LocalLicense, request: CheckoutRequest) -> None:
+    def __init__(self, found: LocalLicense, record: LeaseRecord) -> None:
         self.found = found
+        self.record = record
+
+    @staticmethod
+    def make_grant(found: LocalLicense, request: CheckoutRequest) -> tuple[Grant, float]:
+        """Return the grant for a lease that uses a license, and the instant of its end."""
         now, at, line = monotonic(), borrowing.read_clock(), found.line
         left_s = found.ends_at - at
         grant = Grant(
@@ -142,9 +147,8 @@ class LocalUse:
             is_local=True,
             is_trial=found.is_trial,
         )
-        self.record = LeaseRecord(grant, request, sent_at=now)
         # Both times come from this computer, so no margin is needed.
-        self.record.valid_until = now + left_s
+        return grant, now + left_s
 
     def end(self) -> None:
         """Note until when the license was used."""

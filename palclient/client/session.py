@@ -268,32 +268,19 @@ class Session:
             self._listeners.add(lease_id, on_event)
 
     def start_lease(
-        self,
-        request: CheckoutRequest,
-        result: flows.CheckoutResult,
-        new_lease: Callable[[LeaseRecord], NewLease],
-        *,
-        reacquire: bool,
-        may_borrow: bool = False,
+        self, record: LeaseRecord, new_lease: Callable[[LeaseRecord], NewLease]
     ) -> NewLease:
         """Start to renew granted seats. Raises ClientClosed if the client was closed meanwhile."""
-        record = LeaseRecord(
-            result.grant,
-            request,
-            sent_at=result.sent_at,
-            reacquire=reacquire,
-            may_borrow=may_borrow,
-        )
         # Add, discard, then check: a concurrent ``close_flow`` finds the id in one of the two
         # collections, or this thread sees that the session is closed.
         self.leases.add(record)
-        self.returns.requested.discard(request.id)
+        self.returns.requested.discard(record.grant.id)
         if self.is_closed:
             raise make_closed_error()
         self.renewal_thread.start()
         self._tally.add(checkouts=1)
         lease = new_lease(record)
-        self._report(Acquired(lease_id=request.id, grant=record.grant, lease_ref=ref(lease)))
+        self._report(Acquired(lease_id=record.id, grant=record.grant, lease_ref=ref(lease)))
         return lease
 
     def start_borrowed(
@@ -301,15 +288,14 @@ class Session:
         request: CheckoutRequest,
         new_lease: Callable[[LeaseRecord], NewLease],
         reasons: list[str],
-        *,
-        reacquire: bool = False,
+        new_record: Callable[..., LeaseRecord],
     ) -> NewLease | None:
         """Check out a borrowed seat, if one fits; append to ``reasons`` why others do not."""
         # If the process is out of file descriptors, behave as if no seat were borrowed.
         with suppress(ImportError, OSError):
             from palclient.client.loans.use import use_seat
 
-            lease = use_seat(self, request, new_lease, reasons, reacquire=reacquire)
+            lease = use_seat(self, request, new_lease, reasons, new_record=new_record)
             if lease is not None and self._announce_unserved(request.id, lease):
                 return lease
         return None
@@ -343,8 +329,8 @@ class Session:
         """Let leases that are about to be lost go on with another source. Reads files."""
         has_loans = self.has_loans()
         for record in records:
-            if record.keeper is not None:
-                record.keeper.go_on(record, has_loans=has_loans)
+            if record.origin is not None:
+                record.origin.move_without_request(record, has_loans=has_loans)
 
     def watch_moved(self, lease_id: str, events: Sequence[Event] = ()) -> None:
         """Keep a lease that has moved to another source or to this session, and report that."""

@@ -20,8 +20,7 @@ from palclient.client.default_clients import find_default
 from palclient.client.lease import Lease
 from palclient.core.checkout import WaitLimits
 from palclient.core.flow import Flow, Step
-from palclient.core.lease_states import LeaseEvent, Phase
-from palclient.core.lease_table import LeaseRecord
+from palclient.core.lease_states import Phase
 from palclient.errors import PalError, TriadUnavailable
 from palclient.formats.access_key import AccessKey
 from palclient.models import ServerName
@@ -230,11 +229,7 @@ class SharedLease(Lease):
 
     def checkin(self, *, wait: bool = True) -> None:  # noqa: ARG002 - as in Lease
         """End this use. Calling this twice is harmless; ``wait`` has no effect."""
-        record = self._record
-        ended = LeaseRecord(record.grant, record.request(), sent_at=record.confirmed_at)
-        ended.id = record.id
-        ended.step(LeaseEvent.RETURNED)
-        self._first_session, self._record = self._session, ended
+        self._first_session, self._record = self._session, self._record.copy_as_returned()
         self._shared.leave(self._user)
 
     def _drop(self) -> None:

@@ -14,10 +14,10 @@ from palclient.models import Grant, LeaseState
 RENEWABLE = (Phase.HELD, Phase.SUSPECT)
 
 
-class LeaseKeeper(Protocol):
+class LeaseOrigin(Protocol):
     """Finds a lease another source. The methods read files, and are called without a lock."""
 
-    def go_on(self, record: LeaseRecord, *, has_loans: bool) -> None:
+    def move_without_request(self, record: LeaseRecord, *, has_loans: bool) -> None:
         """Move a lease that is not valid to a source that needs no request, if there is one."""
 
     def prepare_claim(self, record: LeaseRecord) -> bool:
@@ -33,8 +33,8 @@ class LeaseKeeper(Protocol):
 class LeaseRecord:
     """The state of one lease; a client may hold ten thousand.
 
-    Changed by ``LeaseTable`` alone, under its lock; but its holder sets ``touched_at`` and
-    ``busy``.
+    Only ``LeaseTable`` changes a record, under its lock; tests/test_architecture.py checks that.
+    The exceptions are the marks of activity, ``touched_at`` and ``busy``, which the holder sets.
 
     Attributes:
         id: What the application knows the lease by. Servers know it by ``grant.id``, which is the
@@ -46,17 +46,18 @@ class LeaseRecord:
         denial: The name of the problem with which the master refused the last claim.
         reacquire: Claim the seats also after they were lost.
         may_borrow: Go on with a borrowed seat rather than be lost.
-        is_converting: A loan that is asked for may have taken the seats over.
+        change: The object that is turning the seats into a loan or back; else None.
         busy: How many computations count as activity just now.
         error: Why the servers last gave this lease no seat; None since they have given one.
         is_asked: A server may hold seats, or a place in its queue, under ``grant.id``, although the
             lease has no seats from it.
         queues: Claims join the queue of a full pool.
-        keeper: The `LeaseKeeper`; None for a lease that has no other source than its servers.
+        origin: The `LeaseOrigin`; None for a lease that has no other source than its servers.
     """
 
     __slots__ = (
         "busy",
+        "change",
         "claim_at",
         "confirmed_at",
         "count",
@@ -67,10 +68,9 @@ class LeaseRecord:
         "holder",
         "id",
         "is_asked",
-        "is_converting",
-        "keeper",
         "lost_reason",
         "may_borrow",
+        "origin",
         "phase",
         "queues",
         "reacquire",
@@ -92,22 +92,38 @@ class LeaseRecord:
         sent_at: float,
         reacquire: bool = False,
         may_borrow: bool = False,
+        lease_id: str = "",
+        origin: LeaseOrigin | None = None,
+        until: float | None = None,
+        error: PalError | None = None,
     ) -> None:
-        self.id, self.returned_id = grant.id, ""
+        """``until`` is the fixed end of a loan or local license."""
+        self.id = lease_id or grant.id
+        self.returned_id = ""
         # Members of the request that the grant lacks; a claim needs them.
         self.version, self.holder = request.version, request.holder
         self.count, self.requested_ttl_s = request.count, request.ttl_s
-        self.reacquire, self.may_borrow, self.is_converting = reacquire, may_borrow, False
+        self.reacquire = reacquire
+        self.may_borrow = may_borrow
+        self.change: object = None
         self.touched_at, self.tried_at = inf, 0.0
         self.busy = 0
         self.is_asked = self.queues = False
-        self.error: PalError | None = None
-        self.keeper: Any = None
+        self.error = error
+        self.origin: Any = origin
         self.phase = Phase.HELD
         self.lost_reason = self.denial = ""
         self.claim_at = 0.0
         self.due_at = self.suspect_at = sent_at
         self.take(grant, sent_at=sent_at)
+        if until is not None:
+            self.valid_until = until
+
+    def copy_as_returned(self) -> LeaseRecord:
+        """Return a record of the same grant that is returned, and belongs to no table."""
+        ended = LeaseRecord(self.grant, self.request(), sent_at=self.confirmed_at, lease_id=self.id)
+        ended.step(LeaseEvent.RETURNED)
+        return ended
 
     def take(self, grant: Grant, *, sent_at: float) -> None:
         """Hold this grant, which answers a request that was sent at ``sent_at``."""

@@ -131,7 +131,7 @@ class LeaseTable:
 
     def states(self, now: float) -> dict[str, LeaseState]:
         """Return the state of each lease by its id."""
-        self._rescue_expired(now)
+        self._move_expired(now)
         with self.lock:
             records = dict(self.records)
         records |= {lease_id: lease.record for lease_id, lease in tuple(self.borrowed.items())}
@@ -224,6 +224,32 @@ class LeaseTable:
                 record.claim_at = claim_at
         self.wake()
 
+    def begin_change(self, record: LeaseRecord, change: object) -> bool:
+        """Let a change own the seats of a lease; False if another change owns them."""
+        with self.lock:
+            if record.change is None:
+                record.change = change
+            return record.change is change
+
+    def end_change(self, record: LeaseRecord, change: object) -> None:
+        """Let other changes begin, if this one owns the seats of the lease."""
+        with self.lock:
+            if record.change is change:
+                record.change = None
+
+    def shorten(self, record: LeaseRecord, by_s: float) -> None:
+        """Bring the end of a loan or local license nearer: the date has jumped, or it is gone."""
+        with self.lock:
+            if record.id in self.borrowed:
+                record.valid_until -= by_s
+                record.claim_at -= by_s
+        self.wake()
+
+    def cancel_claim(self, record: LeaseRecord) -> None:
+        """Claim no seat for a lease with a loan or local license, until it ends or moves."""
+        with self.lock:
+            record.claim_at = inf
+
     def add_borrowed(self, lease_id: str, lease: BorrowedLease) -> None:
         """Watch a lease that uses a borrowed seat or a local license."""
         with self.lock:
@@ -251,7 +277,8 @@ class LeaseTable:
         for lease_id in tuple(self.records):
             record = self.remove(lease_id)
             if record is not None:
-                record.lost_reason = reason
+                with self.lock:
+                    record.lost_reason = reason
                 self.give_up(record.grant.id, now=now)
                 self.emit(Lost(lease_id=lease_id, reason=reason))
                 self.emit(Returned(lease_id=lease_id, confirmed=False))
@@ -312,9 +339,12 @@ class LeaseTable:
         self._revive(record, LeaseEvent.GRANTED)
         self._insert(record)
 
-    def hold_local(self, use: BorrowedLease, grant: Grant, until: float, now: float) -> None:
-        """Let a lease that was taken out use a local license."""
+    def hold_local(
+        self, use: BorrowedLease, grant: Grant, until: float, now: float, error: PalError | None
+    ) -> None:
+        """Let a lease that was taken out use a local license; see `LeaseRecord` for ``error``."""
         record = use.record
+        record.error = error
         record.grant, record.valid_until = grant, until
         record.confirmed_at, record.ttl_s = now, grant.ttl_s
         self._revive(record, LeaseEvent.GRANTED)
@@ -431,7 +461,7 @@ class LeaseTable:
         with self.lock:
             record = self._get_renewable(lease_id, sent_at)
             # A renewal sent at the same time as a granted claim was served before it: ignore it.
-            if record is None or sent_at == record.confirmed_at or record.is_converting:
+            if record is None or sent_at == record.confirmed_at or record.change is not None:
                 return
             record.step(LeaseEvent.UNKNOWN)
             record.claim_at = -inf
@@ -483,7 +513,7 @@ class LeaseTable:
 
     def update_states(self, now: float) -> None:
         """Update and report the leases that became suspect or idle, or ended."""
-        self._rescue_expired(now)
+        self._move_expired(now)
         events: list[Event] = []
         ended: list[BorrowedLease] = []
         with self.lock:
@@ -515,7 +545,7 @@ class LeaseTable:
             lease.end()
         self._report(events)
 
-    def _rescue_expired(self, now: float) -> None:
+    def _move_expired(self, now: float) -> None:
         with self.lock:
             held = [*(record for _, record in self._iter_renewable()), *self._list_borrowed()]
             expired = [record for record in held if now >= record.valid_until]
@@ -592,6 +622,21 @@ class LeaseTable:
         is_back = record.returned_id and record.returned_id not in self.returns
         return -inf if is_back else record.claim_at
 
+    def begin_claim(self, record: LeaseRecord) -> bool:
+        """Note that seats are about to be asked for under ``grant.id``; return if they were before.
+
+        This comes before the request, since the lease may be returned or moved while the request is
+        on its way, and that id must then be returned.
+        """
+        with self.lock:
+            was_asked, record.is_asked = record.is_asked, True
+            return was_asked
+
+    def undo_claim(self, record: LeaseRecord) -> None:
+        """Note that no server holds anything under ``grant.id``, so that it needs no return."""
+        with self.lock:
+            record.is_asked = False
+
     def accept_claim(
         self, record: LeaseRecord, served: Served, granted: Granted, *, is_news: bool = True
     ) -> None:
@@ -633,7 +678,8 @@ class LeaseTable:
                 self.note_error(record, error, now)
             return
         claim_at = inf if is_final else now + (pause_s or self._draw_pause_s(record))
-        record.error = error
+        with self.lock:
+            record.error = error
         if not is_final:
             self.find_sources([record])
         with self.lock:

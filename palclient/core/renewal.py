@@ -114,8 +114,8 @@ def keep_claiming(leases: LeaseTable, context: RequestContext, *, now: float) ->
             event = yield Step(wake_at=_as_wake_time(claim_at))
             now = event.now
         elif record.phase in RENEWABLE and not record.grant.is_local:
-            record.keeper.end_loan(record)
-        elif not record.grant.is_local or record.keeper.prepare_claim(record):
+            record.origin.end_loan(record)
+        elif not record.grant.is_local or record.origin.prepare_claim(record):
             now = yield from _claim(record, leases, make_renewal_context(context, leases), now)
 
 
@@ -127,8 +127,7 @@ def _claim(
     failures = 0 if record.phase is Phase.CLAIMING else MOST_TWELFTHS
     round_trip_s = context.knowledge.topology.round_trip_s
     deadline = now + attempt_s(context.ttl_s, failures, round_trip_s)
-    # Set before the request, since the lease may be returned or moved while it is on its way.
-    was_asked, record.is_asked = record.is_asked, True
+    was_asked = leases.begin_claim(record)
     ended = yield from ask_master(request, context, now=now, deadline=deadline)
     reply = None if isinstance(ended, Unanswered) else ended.reply
     if isinstance(ended, Served) and isinstance(reply, Granted):
@@ -140,7 +139,8 @@ def _claim(
         return ended.now
     if not leases.has_id(record, request.id):
         return ended.now
-    record.is_asked &= was_asked or ended.may_have_acted or isinstance(reply, Queued)
+    if not (was_asked or ended.may_have_acted or isinstance(reply, Queued)):
+        leases.undo_claim(record)
     error = explain_no_seat(request, ended, master_answered=False)
     refuse = partial(leases.refuse_claim, record, now=ended.now, error=error)
     if reply is None:

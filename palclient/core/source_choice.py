@@ -49,7 +49,7 @@ _ALLOW_TRIAL = frozenset({Answer.UNSET, Answer.SILENT, Answer.UNLICENSED, Answer
 _NOTHING_BOUGHT = frozenset({"missing", "no-line"})
 
 
-class Terms(Value):
+class AllowedSources(Value):
     """What a lease may use.
 
     Attributes:
@@ -71,25 +71,29 @@ class Terms(Value):
     held: Source | None = None
 
 
-def choose_source(terms: Terms, tried: Collection[Source], answer: Answer | None) -> Source | None:
+def choose_source(
+    allowed: AllowedSources, tried: Collection[Source], answer: Answer | None
+) -> Source | None:
     """Return the source to try next; None if none is left.
 
     ``answer`` is the latest one of the servers, or None if they have not been asked.
     """
     # A valid seat is not given up for a loan, and nothing that was paid for is for a trial.
-    may_borrow = terms.has_loans and terms.offline != "never" and terms.held is not Source.SERVER
-    may_try = terms.has_trial and terms.held in {None, Source.TRIAL}
+    may_borrow = (
+        allowed.has_loans and allowed.offline != "never" and allowed.held is not Source.SERVER
+    )
+    may_try = allowed.has_trial and allowed.held in {None, Source.TRIAL}
     # Nobody waits in the queue while a seat of their own is unused, or behind their own seat.
-    queues_at_once = terms.may_wait and not may_borrow and terms.held is not Source.SERVER
+    queues_at_once = allowed.may_wait and not may_borrow and allowed.held is not Source.SERVER
     # A group takes one seat of the pool, whether that is borrowed or not.
-    prefers_loan = terms.offline == "prefer" or terms.shares_loan
+    prefers_loan = allowed.offline == "prefer" or allowed.shares_loan
     ranking = (
-        (Source.FILE, terms.has_file),
+        (Source.FILE, allowed.has_file),
         # A lease that has its loan must not take a second seat from the pool.
-        (Source.LOAN, terms.held is Source.LOAN or (may_borrow and prefers_loan)),
+        (Source.LOAN, allowed.held is Source.LOAN or (may_borrow and prefers_loan)),
         (Source.QUEUE if queues_at_once else Source.SERVER, answer is None),
         (Source.LOAN, may_borrow and answer in _ALLOW_LOAN),
-        (Source.QUEUE, terms.may_wait and answer is Answer.FULL),
+        (Source.QUEUE, allowed.may_wait and answer is Answer.FULL),
         (Source.TRIAL, may_try and answer in _ALLOW_TRIAL),
     )
     # Not a generator: Python ignores a KeyboardInterrupt that comes while it closes one.

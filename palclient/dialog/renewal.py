@@ -125,6 +125,6 @@ def _end_local_license(lease: Lease) -> None:
     leases, record = lease._session.leases, lease._record  # noqa: SLF001 - the same package
     with leases.lock:
         if record.grant.is_local:
-            record.valid_until = min(record.valid_until, monotonic())
+            leases.shorten(record, max(0.0, record.valid_until - monotonic()))
     leases.update_states(monotonic())
     leases.wake()

@@ -17,7 +17,7 @@ from palclient.runtime.threads import run
 
 def recall_arguments(lease: Lease) -> dict[str, Any]:
     """Return the arguments of ``checkout`` that say where a lease looks for its license."""
-    origin: Origin = lease._record.keeper
+    origin: Origin = lease._record.origin
     sources = origin.sources
     arguments = {key: sources.search[key] for key in ("servers", "ini", "app", "ini_names")}
     if isinstance(typed := arguments["servers"], TypedServers):

@@ -274,7 +274,7 @@ def test_a_claim_is_put_off_if_the_trial_has_just_ended_and_no_server_is_set(loc
         thread.join(LIMIT_S)
         local_license.trial_path.unlink()
         record.valid_until = record.claim_at = ended_at = monotonic()
-        assert not record.keeper.prepare_claim(record)
+        assert not record.origin.prepare_claim(record)
         assert lease._session.leases.next_claim()[0] > ended_at
 
 

@@ -275,7 +275,7 @@ class Days:
         for program in self.programs:
             if program.computer is computer and self.has_license(computer):
                 self.office.running = program
-                if self.rng.random() < 0.7 and not program.lease._record.is_converting:
+                if self.rng.random() < 0.7 and program.lease._record.change is None:
                     program.lease.refresh()
                     assert program.lease.valid, "refresh() does not find the license"
 

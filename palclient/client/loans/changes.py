@@ -28,6 +28,7 @@ from palclient.client.loans import use as loans
 from palclient.client.loans.extension import extend, settle_extension
 from palclient.client.loans.files import GONE, StoredSeat, get_owner, new_file, read_seats
 from palclient.client.loans.handover import Handover
+from palclient.client.loans.lease_change import LeaseChange
 from palclient.client.loans.requests import (
     LoanServers,
     explain_failure,
@@ -79,21 +80,16 @@ def borrow_flow(
     yield from _return_unfinished(servers, asked.feature)
     asked = replace(asked, nonce=get_owner().nonce(asked.id))
     record = record or _find_lease(session.leases, asked)
-    if record is None:
-        return (yield from _borrow(servers, BorrowRequest(checkout=asked, for_s=for_s)))
-    yield from servers.wait_for_turn(partial(_begin_change, session.leases, record), asked.feature)
-    # The next start of the program asks for the version of this lease again.
-    asked = replace(asked, version=max(record.version, asked.version, key=version_key))
+    if record is not None:
+        # The next start of the program asks for the version of this lease again.
+        asked = replace(asked, version=max(record.version, asked.version, key=version_key))
     request = BorrowRequest(checkout=asked, for_s=for_s)
-    try:
-        extended = yield from _extend_own_loan(servers, request, record)
-    except BaseException:
-        record.is_converting = False
-        raise
-    if extended is None:
-        return (yield from _borrow(servers, request, record))
-    record.is_converting = False
-    return extended
+    with LeaseChange(servers, record) as change:
+        yield from change.begin()
+        extended = (
+            None if record is None else (yield from _extend_own_loan(servers, request, record))
+        )
+        return extended or (yield from _borrow(servers, request, record, change))
 
 
 def _find_lease(leases: LeaseTable, asked: CheckoutRequest) -> LeaseRecord | None:
@@ -109,18 +105,11 @@ def _find_lease(leases: LeaseTable, asked: CheckoutRequest) -> LeaseRecord | Non
             and record.is_valid(now)
             and (record.grant.feature, record.count, record.holder) == wanted
         ]
-    return min(fitting, key=lambda record: record.is_converting, default=None)
+    return min(fitting, key=lambda record: record.change is not None, default=None)
 
 
 def _list_uses(leases: LeaseTable) -> list[BorrowedUse]:
     return [use for use in tuple(leases.borrowed.values()) if isinstance(use, BorrowedUse)]
-
-
-def _begin_change(leases: LeaseTable, record: LeaseRecord) -> bool:
-    """Set ``is_converting``; return False if another change of this lease has set it."""
-    with leases.lock:
-        was_converting, record.is_converting = record.is_converting, True
-    return not was_converting
 
 
 def _extend_own_loan(
@@ -163,9 +152,9 @@ def _move(session: BorrowingSession, record: LeaseRecord, stored: StoredSeat) ->
 
 
 def _borrow(
-    servers: LoanServers, request: BorrowRequest, record: LeaseRecord | None = None
+    servers: LoanServers, request: BorrowRequest, record: LeaseRecord | None, change: LeaseChange
 ) -> Flow[BorrowedSeat]:
-    """Make a new loan, of the seats of ``record`` if it has any. Ends the change of that lease."""
+    """Make a new loan, of the seats of ``record`` if it has any."""
     session, asked = servers.session, request.checkout
     if record is not None and record.id in session.leases.records:
         request = replace(request, replaces=record.grant.id)
@@ -198,12 +187,10 @@ def _borrow(
     except BaseException:
         if record is not None and request.replaces and stored and _is_unconfirmed(stored):
             # The master may have made the lease a loan, or may still do so.
-            Handover(session, record, stored).repeat_in_background(servers)
-            record, is_passed_on = None, True
+            Handover(session, record, stored).repeat_in_background(change)
+            is_passed_on = True
         raise
     finally:
-        if record is not None:
-            record.is_converting = False
         if stored is not None and not is_passed_on:
             stored.release()
     return shown
@@ -396,24 +383,21 @@ def _return_locked(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
 
 def _return_used(servers: LoanServers, record: LeaseRecord, only_id: str = "") -> Flow[None]:
     """Make a loan the seats of the lease that uses it; with ``only_id``, not if it was extended."""
-    session, feature = servers.session, record.grant.feature
-    yield from servers.wait_for_turn(partial(_begin_change, session.leases, record), feature)
-    try:
+    session = servers.session
+    with LeaseChange(servers, record) as change:
+        yield from change.begin()
         stored = yield from _leave_loan(servers, record, only_id)
-    except BaseException:
-        record.is_converting = False
-        raise
-    handover, seat = Handover(session, record, stored), stored.seat
-    try:
-        stored.write(replace(seat, is_returning=True))
-        yield from handover.attempt(servers)
-    except BaseException as error:
-        if handover.may_have_acted or not _resume_loan(session, record, stored, seat):
-            handover.repeat_in_background(servers)
-            if isinstance(error, PalError):
-                error.advice = f"The return is repeated in the background. {error.advice}"
-        raise
-    handover.end()
+        handover, seat = Handover(session, record, stored), stored.seat
+        try:
+            stored.write(replace(seat, is_returning=True))
+            yield from handover.attempt(servers)
+        except BaseException as error:
+            if handover.may_have_acted or not _resume_loan(session, record, stored, seat):
+                handover.repeat_in_background(change)
+                if isinstance(error, PalError):
+                    error.advice = f"The return is repeated in the background. {error.advice}"
+            raise
+        handover.end()
     # With an older server the lease is claiming its seats now.
     yield from servers.wait_for(lambda: record.phase is not Phase.CLAIMING)
 
@@ -460,7 +444,8 @@ def _take_from_lease(
         use = _get_use(session, record)
         if not stored.take():
             if not stored.join(stored.group):
-                record.valid_until = monotonic()  # another group has got the seat in this moment
+                # Another group has got the seat in this moment.
+                session.leases.shorten(record, record.valid_until - monotonic())
             raise _explain_unreturnable(stored.path)
         if isinstance(stored.content, str):
             # The administrator has removed the loan, or the user its file.
@@ -485,7 +470,6 @@ def _resume_loan(
     stored.end_change()
     if not (stored.share(seat.group(record.holder)) and _move(session, record, stored)):
         stored.release()
-    record.is_converting = False
     return True
 
 

@@ -6,6 +6,7 @@ from math import inf
 
 from palclient import logs
 from palclient.client.loans.files import StoredSeat
+from palclient.client.loans.lease_change import LeaseChange
 from palclient.client.loans.requests import LoanServers, explain_failure
 from palclient.client.loans.use import BorrowingSession
 from palclient.core.borrowing import TakeBackRequest, TakenBack
@@ -96,12 +97,12 @@ class Handover:
         else:
             leases.give_up(grant.id, now=served.now)
 
-    def repeat_in_background(self, servers: LoanServers) -> None:
-        """Repeat the attempt in the background, and call `end`."""
+    def repeat_in_background(self, change: LeaseChange) -> None:
+        """Have the change repeat the attempt in the background, and call `end`."""
         self._is_in_background = True
         # A client that closes returns these ids, after it has ended its leases.
         self._session.returns.requested.add(self._seat.id)
-        servers.repeat_later(self.attempt, self.end)
+        change.finish_in_background(self.attempt, self.end)
 
     def end(self) -> None:
         """Let the lease claim seats as any other does, and unlock the files."""
@@ -109,5 +110,4 @@ class Handover:
         if must_claim and not self._session.is_foreign and self._is_wanted:
             # Before the files are unlocked: another program may then return the loan.
             self._session.leases.suspend(self._record, claim_at=-inf)
-        self._record.is_converting = False
         self._stored.release()

@@ -140,7 +140,7 @@ def use_seat(
     new_lease: Callable[[LeaseRecord], NewLease],
     reasons: list[str],
     *,
-    reacquire: bool,
+    new_record: Callable[..., LeaseRecord],
 ) -> NewLease | None:
     """Check out a borrowed seat that fits; None if there is none.
 
@@ -150,11 +150,10 @@ def use_seat(
     if stored is None:
         return None
     grant, until = _read_grant(session, stored, request)
-    record = LeaseRecord(grant, request, sent_at=monotonic(), reacquire=reacquire, may_borrow=True)
-    record.valid_until = until
+    record = new_record(grant, request, sent_at=monotonic(), until=until)
     # Create the lease first: after KeyboardInterrupt its finalizer releases the seat.
     lease = new_lease(record)
-    session.leases.add_borrowed(request.id, BorrowedUse(session, stored, record))
+    session.leases.add_borrowed(record.id, BorrowedUse(session, stored, record))
     return lease
 
 

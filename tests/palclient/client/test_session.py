@@ -9,7 +9,6 @@ import pytest
 from palclient import Client, ClientClosed, LeaseState
 from palclient.client.lease import Lease
 from palclient.client.session import Session
-from palclient.core.checkout import CheckoutResult
 from palclient.core.flow import Call
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.topology import NodeAnswered
@@ -70,8 +69,8 @@ class RecordingTransport(Transport):
 def keep_granted(session: Session) -> Lease:
     """Have the session keep a lease that was granted just now."""
     own = Grant(**grant("id-1"), node="27000@lic1", role=None, cluster="one", term=7)
-    result = CheckoutResult(grant=own, sent_at=monotonic())
-    return session.start_lease(request(), result, partial(Lease, session), reacquire=False)
+    record = LeaseRecord(own, request(), sent_at=monotonic())
+    return session.start_lease(record, partial(Lease, session))
 
 
 def test_a_grant_after_close_raises_client_closed() -> None:

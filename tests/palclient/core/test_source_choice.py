@@ -2,22 +2,22 @@
 
 import pytest
 
-from palclient.core.source_choice import Answer, Source, Terms, choose_source
+from palclient.core.source_choice import AllowedSources, Answer, Source, choose_source
 
 ALL = {"has_file": True, "has_trial": True, "has_loans": True}
 
 
-def order(answer, **terms):
+def order(answer, **allowed):
     """Return the sources that are tried if none gives a seat, and the servers always answer so."""
     tried, last = [], None
-    while source := choose_source(Terms(**terms), tried, last):
+    while source := choose_source(AllowedSources(**allowed), tried, last):
         tried.append(source)
         last = answer if source in {Source.SERVER, Source.QUEUE} else last
     return " ".join(source.value for source in tried)
 
 
 @pytest.mark.parametrize(
-    "answer, terms, expected",
+    "answer, allowed, expected",
     [
         (Answer.SILENT, {}, "server"),
         (Answer.SILENT, ALL, "file server loan trial"),
@@ -37,5 +37,5 @@ def order(answer, **terms):
         (Answer.SILENT, ALL | {"held": Source.TRIAL}, "file server loan trial"),
     ],
 )
-def test_the_order_of_the_sources(answer, terms, expected):
-    assert order(answer, **terms) == expected
+def test_the_order_of_the_sources(answer, allowed, expected):
+    assert order(answer, **allowed) == expected
