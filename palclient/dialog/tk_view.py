@@ -225,7 +225,8 @@ class _Window:
         self._scrollbar = ttk.Scrollbar(self._list, command=table.yview, takefocus=False)
         table.configure(yscrollcommand=self._scrollbar.set)
         for number, share in enumerate((0.24, 0.26, 0.42)):
-            table.column(number, width=int(self._width * share))
+            # Columns that stretch would widen the window whenever the rows change.
+            table.column(number, width=int(self._width * share), stretch=False)
         table.grid(row=0, column=0, sticky="ew")
         self._scrollbar.grid(row=0, column=1, sticky="ns")
 
