@@ -15,13 +15,19 @@ def write_style_sheet(colors: Colors, line: int) -> str:
         #problem {{ color: {colors.problem}; }}
         #card {{ background: {colors.band}; border-radius: 7px; }}
         #note {{ background: {colors.caution}; border-radius: 7px; padding: {line * 2 // 3}px; }}
-        QLineEdit, QTreeWidget {{
+        QLineEdit, QComboBox, QTreeWidget {{
             background: {colors.surface}; color: {colors.text};
             border: 1px solid {colors.edge}; border-radius: 5px; padding: {line // 3 + 1}px;
             selection-background-color: {colors.accent}; selection-color: {colors.on_accent};
         }}
-        QLineEdit:focus, QTreeWidget:focus {{
+        QLineEdit:focus, QComboBox:focus, QTreeWidget:focus {{
             border: 2px solid {colors.accent}; padding: {line // 3}px;
+        }}
+        QComboBox {{ combobox-popup: 0; }}
+        QComboBox::drop-down {{ border: none; }}
+        QComboBox QAbstractItemView {{
+            background: {colors.surface}; color: {colors.text};
+            selection-background-color: {colors.accent}; selection-color: {colors.on_accent};
         }}
         QTreeWidget::item {{ height: {line * 3 // 2}px; }}
         QHeaderView, QHeaderView::section {{

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import sys
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
-from importlib import import_module
+from functools import partial
 from itertools import pairwise
 from typing import Any
 
 from palclient.dialog.colors import choose_colors
-from palclient.dialog.icons import draw_icon, load_logo
+from palclient.dialog.icons import draw_arrow, draw_icon, load_logo
 from palclient.dialog.page import Action, Page
 from palclient.dialog.qt_style import write_style_sheet
 from palclient.errors import ConfigError
@@ -120,7 +121,8 @@ class _Window:
 
     def __init__(self, core: Any, widgets: Any, parent: Any, pressed: deque[Action]) -> None:
         self._qt, self._widgets, self._pressed = core.Qt, widgets, pressed
-        self._gui = import_module(widgets.__name__.replace("QtWidgets", "QtGui"))
+        # QtWidgets has imported it.
+        self._gui = sys.modules[widgets.__name__.replace("QtWidgets", "QtGui")]
         self._page: Page | None = None
         self.dialog = dialog = widgets.QDialog(parent)
         dialog.setModal(True)
@@ -132,7 +134,8 @@ class _Window:
         # A style sheet of the program changes the font and the palette only then.
         dialog.ensurePolished()
         metrics = dialog.fontMetrics()
-        self._width, self._line = metrics.horizontalAdvance("0") * WIDTH_CHARS, metrics.height()
+        self._width = metrics.horizontalAdvance("0") * WIDTH_CHARS
+        self._line = metrics.height() * 8 // 7
         self._colors = choose_colors(dialog.palette().window().color().name())
         line = self._line
         body = self._make_box("QHBoxLayout", "body", *[line * 3 // 2] * 4)
@@ -206,6 +209,12 @@ class _Window:
     def _add_form(self) -> None:
         self._field_label = self._make_label("muted", wraps=False)
         self._entry, self._choice = self._widgets.QLineEdit(), self._widgets.QComboBox()
+        # A style sheet takes its pictures only from files, so the arrow is a label.
+        arrow, colors = self._make_label(wraps=False), self._colors
+        arrow.setPixmap(self._draw(partial(draw_arrow, color=colors.muted), self._line))
+        inside = self._widgets.QHBoxLayout(self._choice)
+        inside.setContentsMargins(0, 0, self._line // 2, 0)
+        inside.addWidget(arrow, 0, self._qt.AlignmentFlag.AlignRight)
         self._choice.setMinimumHeight(self._line * 2)
         self._form = self._make_box("QGridLayout")
         grid = self._form.layout()
@@ -236,13 +245,19 @@ class _Window:
         if path and load_logo(path, self._logo.loadFromData):
             self.dialog.setWindowIcon(self._gui.QIcon(self._logo))
 
+    def _draw(self, draw: Callable[..., bytes], size: int) -> Any:
+        """Return a picture of ``icons``, with as many pixels as the screen has for this size."""
+        picture, ratio = self._gui.QPixmap(), self.dialog.devicePixelRatioF()
+        picture.loadFromData(draw(size=round(size * ratio), background=self._colors.surface))
+        picture.setDevicePixelRatio(ratio)
+        return picture
+
     def _draw_icon(self, icon: str) -> None:
         """Show the publisher's logo with a small icon, or else a large icon."""
         size, ratio = self._line * 7 // 2, self.dialog.devicePixelRatioF()
-        has_logo, picture = not self._logo.isNull(), self._gui.QPixmap()
+        has_logo = not self._logo.isNull()
         side = size // 2 if has_logo else size
-        picture.loadFromData(draw_icon(icon, round(side * ratio), self._colors.surface))
-        picture.setDevicePixelRatio(ratio)
+        picture = self._draw(partial(draw_icon, icon), side)
         self._badge.setVisible(has_logo and icon != "information")
         if has_logo:
             self._badge.setPixmap(picture)
