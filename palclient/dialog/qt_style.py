@@ -34,6 +34,10 @@ def write_style_sheet(colors: Colors, line: int) -> str:
             background: {colors.surface}; color: {colors.muted}; border: none;
         }}
         QHeaderView::section {{ padding: {line // 4}px 3px; }}
+        QScrollBar {{ background: {colors.surface}; border: none; width: 6px; height: 6px; }}
+        QScrollBar::handle {{ background: {colors.edge}; border-radius: 3px; min-height: 20px; }}
+        QScrollBar::add-line, QScrollBar::sub-line {{ width: 0; height: 0; }}
+        QScrollBar::add-page, QScrollBar::sub-page {{ background: none; }}
         QProgressBar {{ background: {colors.line}; border: none; }}
         QProgressBar::chunk {{ background: {colors.accent}; }}
     """

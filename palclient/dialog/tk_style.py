@@ -38,6 +38,7 @@ class Look:
         if f"{self._prefix}Main" not in self._style.element_names():
             self._add_buttons()
             self._add_inputs()
+            self._add_scrollbar()
 
     def name(self, kind: str, widget_class: str) -> str:
         """Return the name of a style, such as that of the ``Main`` ``TButton``."""
@@ -125,6 +126,16 @@ class Look:
         self._style.layout(f"{table}.Heading", [("padding", {"children": [("text", _FILL)]})])
         heading = {"font": "TkDefaultFont", "padding": (4, line // 4)}
         self._style.configure(f"{table}.Heading", foreground=colors.muted, **heading)
+
+    def _add_scrollbar(self) -> None:
+        colors = self.colors
+        # A scrollbar finds its parts by the ends of their names.
+        trough = self._add_box("Bar.trough", colors.surface, {"": []})
+        thumb = self._add_box("Bar.thumb", colors.surface, {"": [(colors.edge, 4)]})
+        self._style.layout(
+            self.name("Bar", "Vertical.TScrollbar"),
+            [(trough, {**_FILL, "children": [(thumb, _FILL)]})],
+        )
 
 
 class Emblem:

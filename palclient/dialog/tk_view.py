@@ -223,6 +223,7 @@ class _Window:
             style=self._look.name("Table", "Treeview"),
         )
         self._scrollbar = ttk.Scrollbar(self._list, command=table.yview, takefocus=False)
+        self._scrollbar.configure(style=self._look.name("Bar", "Vertical.TScrollbar"))
         table.configure(yscrollcommand=self._scrollbar.set)
         for number, share in enumerate((0.24, 0.26, 0.42)):
             # Columns that stretch would widen the window whenever the rows change.

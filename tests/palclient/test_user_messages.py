@@ -70,5 +70,5 @@ def test_a_wrong_placeholder_gives_the_english_text(wrong):
     ],
 )
 def test_the_network_is_not_blamed_for_a_server_that_answers(outcome, words):
-    probes = [SimpleNamespace(outcome=each.value) for each in (Outcome.REFUSED, outcome)]
+    probes = [SimpleNamespace(outcome=each.value, detail="") for each in (Outcome.REFUSED, outcome)]
     assert words in errors.NoServerReachable("", probes=probes).user_message
