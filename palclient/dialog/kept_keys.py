@@ -44,6 +44,7 @@ class KeptKey(Value):
         product: The name of the product in whose window it was typed.
         features: Those of its latest license.
         signatures: Those of the lines that it has brought into ``license_file``.
+        replaced: The signatures of the lines that its latest license has replaced.
         version: The highest version of the program that has sent it to the shop.
         asked_at: When the latest call began.
         is_answered: Whether the latest call has ended. A program may exit before that.
@@ -56,6 +57,7 @@ class KeptKey(Value):
     product: str
     features: tuple[str, ...] = ()
     signatures: tuple[str, ...] = field(default=(), repr=False)
+    replaced: tuple[str, ...] = field(default=(), repr=False)
     version: str = "0"
     asked_at: float = 0.0
     is_answered: bool = True
@@ -121,6 +123,7 @@ def _decode(members: Any) -> KeptKey:
         product=str(members["product"]),
         features=tuple(map(str, members["features"])),
         signatures=tuple(map(str, members["signatures"])),
+        replaced=tuple(map(str, members["replaced"])),
         version=str(members["version"]),
         asked_at=float(members["asked_at"]),
         is_answered=bool(members["is_answered"]),
@@ -137,6 +140,7 @@ def _encode(kept: KeptKey) -> dict[str, object]:
         "product": kept.product,
         "features": kept.features,
         "signatures": kept.signatures,
+        "replaced": kept.replaced,
         "version": kept.version,
         "asked_at": kept.asked_at,
         "is_answered": kept.is_answered,

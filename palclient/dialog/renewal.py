@@ -6,6 +6,7 @@ import weakref
 from contextlib import suppress
 from functools import partial
 
+from palclient import logs
 from palclient.client import borrowing
 from palclient.client.lease import Lease
 from palclient.client.local_license import LocalLicense
@@ -75,15 +76,21 @@ class DailyRenewal:
         if now >= self._rests_until and abs(by_date - self._looked_at) >= LOOK_S:
             self._looked_at = by_date
             # On another thread, so that a call that hangs does not prevent tomorrow's call.
-            BackgroundCall(self._look)
+            with suppress(RuntimeError):  # no thread is left, or the program is exiting
+                BackgroundCall(self._look)
         return True
 
     def _look(self) -> None:
-        if (kept := self._claim()) is not None:
-            self._shop.renew(kept)
-        # Also without a call: another program of the user may have made the day's call.
-        if self._shop.kept is not None and (lease := self._find_lease()) is not None:
-            self._take_up(lease)
+        try:
+            if (kept := self._claim()) is not None:
+                self._shop.renew(kept)
+            # Also without a call: another program of the user may have made the day's call.
+            if self._shop.kept is not None and (lease := self._find_lease()) is not None:
+                self._take_up(lease)
+        except Exception as error:
+            # Nobody takes the result of this thread.
+            logs.write("error", "the license is not renewed: %s", type(error).__name__)
+            raise
 
     def _claim(self) -> KeptKey | None:
         lease = self._find_lease()

@@ -14,6 +14,7 @@ from functools import partial
 
 from palclient import logs
 from palclient.client import borrowing
+from palclient.client.first_and_last_use import FirstAndLastUse
 from palclient.client.install import install_for, remove_lines
 from palclient.client.local_license import (
     DAY_S,
@@ -269,10 +270,13 @@ class Shop:
         with suppress(ConfigError):
             choose = partial(self._list_covered, signatures - added, added)
             signatures &= remove_lines(self._file, choose)
+        # One renewal late, since a lease writes the record once more when it leaves its line.
+        _forget_uses(set(kept.replaced) - signatures)
         return replace(
             kept,
             features=tuple(sorted({line.name for line in new.features})),
             signatures=tuple(sorted(signatures)),
+            replaced=tuple(sorted(set(kept.signatures) - signatures)),
             is_answered=True,
             answered_at=borrowing.read_clock(),
             outcome=Outcome.ACCEPTED,
@@ -320,6 +324,13 @@ def _call(name: str, function: Callable[[str, str], object], key: str) -> object
         raise
     except Exception as error:
         raise ShopUnreachable(f"{name} raised {type(error).__name__}: {error}") from error
+
+
+def _forget_uses(signatures: Collection[str]) -> None:
+    """Delete the records of the use of these lines. Each renewal would leave one more file."""
+    with suppress(ConfigError, OSError):
+        for path in FirstAndLastUse(*signatures).read():
+            path.unlink(missing_ok=True)
 
 
 def _is_under_way(kept: KeptKey | None) -> bool:

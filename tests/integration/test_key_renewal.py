@@ -168,7 +168,8 @@ def test_the_first_format_of_the_key_file_opens(world, key_files):
     world.activate()
     key_files()[0].write_text(
         '{"palclient_keys": 1, "keys": [{"key": "OLD-KEY", "product": "Sketch", "features": ["F"],'
-        ' "signatures": [], "version": "1.0", "asked_at": 1790000000.5, "is_answered": true,'
+        ' "signatures": [], "replaced": [], "version": "1.0", "asked_at": 1790000000.5,'
+        ' "is_answered": true,'
         ' "answered_at": 1790000001.0, "outcome": "refused", "words": "No.", "detail": "No."}]}'
     )
     world.run_once()
@@ -286,6 +287,14 @@ def test_a_running_lease_follows_each_renewal_and_no_lines_pile_up(world):
     lease.checkin()
     world.pass_days(1)
     assert (len(world.calls), world.ticks) == (2, [])
+
+
+def test_the_records_of_use_do_not_pile_up(world, tmp_path):
+    world.activate()
+    for _ in range(5):
+        world.pass_days(1)
+        world.run_once()
+    assert len(list(tmp_path.rglob("palclient/local/*.json"))) == 2
 
 
 def test_a_renewal_with_the_same_terms_is_no_event(world):
