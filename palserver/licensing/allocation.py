@@ -22,9 +22,10 @@ from palserver.licensing.eligibility import describe_fitting, eligible_seats, li
 from palserver.licensing.free_seats import FreeSeats, Offer
 from palserver.licensing.option_rules import OptionRules
 from palserver.licensing.queue import QUEUED_PREFIX, WaitQueue
-from palserver.licensing.seat_choice import Move, SeatChoice, shortfall_s
+from palserver.licensing.seat_choice import Move, SeatChoice, serves, shortfall_s
 from palserver.licensing.seat_counts import SeatCounts
 from palserver.licensing.sharing import (
+    FOLLOWERS_LIMIT,
     SUITE_PREFIX,
     Groups,
     feature_of,
@@ -33,14 +34,18 @@ from palserver.licensing.sharing import (
 )
 from palserver.model import timing
 from palserver.model.fast_dataclass import fast_dataclass
-from palserver.model.license_lines import Span, count_seats, has_rivals, lines_at
+from palserver.model.license_lines import (
+    LicensedLine,
+    Span,
+    count_seats,
+    covers,
+    has_rivals,
+    lines_at,
+)
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import Outcome, problem
 from palserver.model.requests import Checkout
 from palserver.model.seats import Grant, SeatRecord, Table, grant_of
-
-FOLLOWERS_LIMIT = 100
-"""How many checkouts can stay on a seat that is lent. All their records must fit into one write."""
 
 
 @fast_dataclass
@@ -48,20 +53,27 @@ class Allocation:
     """The seats that a checkout gets in one pool. A component of a suite has two of these.
 
     Attributes:
-        indexes: The seats that it adds to those in use; none if its group has enough.
+        indexes: The seats that it takes; none if its group has enough.
         group: Its group (DUP_GROUP), or empty.
         owner: The first seat that this group holds already.
+        left: The seats that a group gives up for some of ``indexes``, since they do not fit.
         moves: The holders who leave some of these seats for others.
-        followers: The checkouts that shared these seats with the one that it replaces. They become
-            its guests.
+        followers: The checkouts that become its guests, since they shared seats with the one that
+            it replaces; or the guests of ``owner``, if the group gets other seats or another name.
     """
 
     request: Checkout
     indexes: list[int]
     group: str = ""
     owner: SeatRecord | None = None
+    left: Sequence[int] = ()
     moves: Sequence[Move] = ()
     followers: Sequence[SeatRecord] = ()
+
+    @property
+    def added(self) -> int:
+        """How many more seats are held for this checkout than its group had."""
+        return len(self.indexes) - (len(self.left) if self.owner else 0)
 
 
 @fast_dataclass
@@ -94,7 +106,7 @@ class Allocator:
         possible = [
             (
                 all(span.line.rival for span in spans) or self._fills_rival(way[0]),
-                sum(len(allocation.indexes) for allocation in way),
+                sum(allocation.added for allocation in way),
                 way,
             )
             for way, spans in zip(ways, eligible.values(), strict=True)
@@ -123,7 +135,7 @@ class Allocator:
         """
         if not request.for_s:
             usual = self.plan(request, eligible)
-            if isinstance(usual, list) and not any(allocation.indexes for allocation in usual):
+            if isinstance(usual, list) and not any(allocation.added for allocation in usual):
                 return None
         of_suite = self.table.holding(SUITE_PREFIX + request.replaces)
         suite = feature_of(of_suite) if of_suite else ""
@@ -163,17 +175,14 @@ class Allocator:
         if not may_take_over(request, grant):
             return None
         licensed = self._licensed(feature)
-        # The license has shrunk below its use. No seat is granted anew until the two fit again.
-        if self.table.in_use(feature) > count_seats(licensed):
+        if not self._may_keep_count(request, grant, licensed):
             return None
-        if not grant.borrowed_until and self._exceeds_loans(request, licensed):
-            return None
-        if self.counts is not None:
-            # No seat is added to those in use, so MAX refuses only a holder who is already over it.
-            lent = 0 if grant.borrowed_until else request.count
-            refused = self._refuse_by_counts(replace(request, count=0), self.counts, licensed)
-            if refused := refused or self._below_lowwater(replace(request, count=lent), licensed):
-                return refused
+        # No seat is added to those in use, so MAX refuses only a holder who is already over it.
+        if refused := self._refuse_by_counts(replace(request, count=0)):
+            return refused
+        lent = 0 if grant.borrowed_until else request.count
+        if refused := self._below_lowwater(replace(request, count=lent), licensed):
+            return refused
         if self.groups.is_shared(held[0]):
             return self._convert_shared(request, spans, grant)
         if request.for_s:
@@ -192,6 +201,22 @@ class Allocator:
         group = self._new_group(request, spans, found[0]) if may_share else ""
         return Allocation(request=request, indexes=found[0], moves=found[1], group=group)
 
+    def _may_keep_count(self, request: Checkout, replaced: Grant, licensed: list[Span]) -> bool:
+        """Whether the lines have seats for a checkout in the place of the one that it replaces.
+
+        They have none if the license has shrunk below its use, or lends no further seat. A held
+        number proves nothing, since a new license may have given it to another line.
+        """
+        owner = self.groups.owner(replaced.group)
+        grant = grant_of(owner) if owner else replaced
+        # The guests that stay on these seats may run a higher version.
+        versions = [version for version, _ in self.groups.uses_of(grant)]
+        if self.groups.count_guests(replaced.group):
+            request = replace(request, version=max(request.version, *versions, key=version_key))
+        free_seats = FreeSeats(self.table, self.groups, request.feature, licensed, None)
+        free_seats.release(grant)
+        return free_seats.offer(request).free >= grant.count
+
     def _convert_shared(
         self, request: Checkout, spans: list[Span], replaced: Grant
     ) -> Allocation | None:
@@ -208,17 +233,35 @@ class Allocator:
         for other in map(grant_of, followers):
             if other.borrowed_until or not is_same_user_and_host(request, other):
                 return None
-        indexes = sorted(seat.index for seat in self.table.seats_of(grant_of(owner).id))
-        if not all(any(index in span.seats for span in spans) for index in indexes):
+        licensed = self._licensed(request.feature)
+        held = sorted(seat.index for seat in self.table.seats_of(grant_of(owner).id))
+        if unfit := [index for index in held if not any(index in e.seats for e in spans)]:
+            former = lines_at(licensed, unfit)
+            spans = [
+                span
+                for span in self._list_successors(spans, former, followers)
+                if all(span.line.shared_by == line.shared_by for line in former)
+                and all(covers(span.line, grant_of(each).version) for each in followers)
+            ]
+        choice = self._offer_choice(request, licensed, spans, held, grant_of(owner))
+        found = spans and choice.complete(chain(choice.own_in(spans), choice.free()), request.count)
+        if not found:
             return None
+        indexes, moves = found
         # A loan serves any display of its user's computer. A program on a second display could use
         # it while the followers use the same seat, for which this line demands two seats.
         if any("display" in (line.shared_by or ()) for line in lines_at(spans, indexes)):
             return None
         may_share = request.may_share and not request.for_s
         group = self._new_group(request, spans, indexes) if may_share else ""
-        group = group or loan_group_name(request.id)
-        return Allocation(request=request, indexes=indexes, group=group, followers=followers)
+        return Allocation(
+            request=request,
+            indexes=indexes,
+            group=group or loan_group_name(request.id),
+            left=sorted({*held} - {*indexes}),
+            moves=moves,
+            followers=followers,
+        )
 
     def _list_parts(
         self, request: Checkout, suite: str, spans: list[Span]
@@ -251,29 +294,104 @@ class Allocator:
 
     def _allocate(self, request: Checkout, spans: list[Span]) -> Allocation | Outcome:
         """Join a group that holds seats, or else take seats of its own."""
-        groups: dict[str, list[Span]] = {}
+        sharing: dict[tuple[str, ...], list[Span]] = {}
         for span in spans if request.may_share and not request.for_s else ():
-            if group := self.groups.name_for(request.feature, span.line, request.holder):
-                groups.setdefault(group, []).append(span)
+            if span.line.shared_by is not None:
+                sharing.setdefault(span.line.shared_by, []).append(span)
         # Seats that its group holds do not lift a checkout over its own MAX.
-        if groups and (alone := self._over_max(request, None)):
+        if sharing and (alone := self._over_max(request, None)):
             return alone
+        pool = self.config.lines.get(request.feature, ())
+        groups = [
+            (owner, shared)
+            for shared in sharing.values()
+            for owner in self.groups.find(request.feature, shared[0].line, pool, request.holder)
+        ]
+        for owner, shared in groups:
+            if self._has_enough(request, owner, shared):
+                group = grant_of(owner).group
+                return Allocation(request=request, indexes=[], group=group, owner=owner)
         refused = None
-        for group, shared in groups.items():
-            if owner := self.groups.owner(group):
-                lacking = request.count - grant_of(owner).count
-                more: Allocation | Outcome = Allocation(request=request, indexes=[])
-                if lacking > 0:
-                    more = self._take(replace(request, count=lacking), shared)
-                if isinstance(more, Allocation):
-                    return replace(more, request=request, group=group, owner=owner)
-                refused = more
+        for owner, shared in groups:
+            joined = self._join(request, owner, shared)
+            if isinstance(joined, Allocation):
+                return joined
+            refused = joined
         allocation = self._take(request, spans)
         if isinstance(allocation, Outcome):
             return refused or allocation
-        if groups:
+        if sharing:
             return replace(allocation, group=self._new_group(request, spans, allocation.indexes))
         return allocation
+
+    def _has_enough(self, request: Checkout, owner: SeatRecord, spans: list[Span]) -> bool:
+        """Whether a group counts for the seats of a checkout already, so that it takes nothing."""
+        grant = grant_of(owner)
+        others = [span.line for span in self._licensed(request.feature) if span not in spans]
+        if request.id.startswith(SUITE_PREFIX) and others:
+            # The seat of a suite is recorded without a version. Only its number tells its line.
+            seats = self.table.seats_of(grant.id)
+            return sum(any(e.index in s.seats for s in spans) for e in seats) >= request.count
+        too_old = [line for line in others if not covers(line, request.version)]
+        return request.count <= sum(
+            seats
+            for (version, _), seats in self.groups.uses_of(grant).items()
+            if not any(covers(line, version) for line in too_old)
+        )
+
+    def _join(
+        self, request: Checkout, owner: SeatRecord, spans: list[Span]
+    ) -> Allocation | Outcome | None:
+        """Join a group that needs more seats for this checkout, or seats of a higher version.
+
+        The group exchanges the seats that do not fit. So the order in which a user opens two
+        versions makes no difference. None if no line can take the group over.
+        """
+        grant = grant_of(owner)
+        licensed = self._licensed(request.feature)
+
+        def rank(index: int) -> tuple[object, ...]:
+            versions = [version_key(line.version) for line in lines_at(licensed, [index])]
+            return any(index in span.seats for span in spans), versions
+
+        held = sorted((e.index for e in self.table.seats_of(grant.id)), key=rank, reverse=True)
+        offered = held[: request.count]
+        # A larger group, as under DUP_GROUP=SITE, keeps its name, and its guests keep their ends.
+        is_small = self.groups.count_guests(grant.group) <= FOLLOWERS_LIMIT
+        guests = self.groups.guests(grant.group) if is_small else []
+        if unfit := sorted(index for index in offered if not rank(index)[0]):
+            spans = self._list_successors(spans, lines_at(licensed, unfit), [owner, *guests])
+            if not spans:
+                return None
+        taken = self._take(request, spans, grant, offered)
+        if isinstance(taken, Outcome):
+            return taken
+        left = [index for index in offered if index not in taken.indexes]
+        seats = sorted({*held, *taken.indexes} - {*left})
+        group = (is_small and self._new_group(request, licensed, seats)) or grant.group
+        return replace(
+            taken,
+            indexes=[index for index in taken.indexes if index not in held],
+            group=group,
+            owner=owner,
+            left=left,
+            followers=guests if left or group != grant.group else (),
+        )
+
+    def _list_successors(
+        self, spans: list[Span], former: list[LicensedLine], members: list[SeatRecord]
+    ) -> list[Span]:
+        """Return the seats to which the members of a group can go from their ``former`` lines.
+
+        Their programs go on with the VENDOR_STRING that they were told, and with their components.
+        """
+        of_suite = [e for e in map(grant_of, members) if e.id.startswith(SUITE_PREFIX)]
+        return [
+            span
+            for span in spans
+            if all(line.vendor_string == span.line.vendor_string for line in former)
+            and all(serves(span.line, grant, self.table, self.config.lines) for grant in of_suite)
+        ]
 
     def _new_group(self, request: Checkout, spans: list[Span], indexes: list[int]) -> str:
         """Return the group that may share these seats: all their lines must allow it."""
@@ -283,67 +401,76 @@ class Allocator:
         is_alike = all(line.shared_by == lowest.shared_by for line in lines)
         return group if is_alike and self.groups.owner(group) is None else ""
 
-    def _take(self, request: Checkout, spans: list[Span]) -> Allocation | Outcome:
-        """Choose seats that no group gives: those that linger for this holder, then free ones."""
+    def _take(
+        self,
+        request: Checkout,
+        spans: list[Span],
+        owner: Grant | None = None,
+        offered: Sequence[int] = (),
+    ) -> Allocation | Outcome:
+        """Choose the seats of a checkout: those of its group, those that linger, then free ones.
+
+        Args:
+            request: The checkout.
+            spans: The seats that it may take.
+            owner: The owner of the group that it joins.
+            offered: The seats of that group which it keeps if they fit, and else exchanges.
+        """
         feature = request.feature
         counts = self.counts
         licensed = self._licensed(feature)
+        added = replace(request, count=request.count - len(offered)) if offered else request
         own: list[int] = []
+        if refused := self._refuse_by_counts(added) or self._below_lowwater(added, licensed):
+            return refused
         if counts is not None:
-            if refused := self._refuse_by_counts(request, counts, licensed):
-                return refused
             lingering = counts.lingering(feature, request.holder)
             own = sorted(index for index in lingering if any(index in s.seats for s in spans))
-        free_seats = FreeSeats(self.table, feature, licensed, counts, own)
-        offer = free_seats.offer(request)
-        if offer.allowed < request.count <= offer.free:
-            return self._refuse_as_reserved(request, offer, licensed)
+        free_seats = FreeSeats(self.table, self.groups, feature, licensed, counts, own=own)
+        offer = free_seats.offer(added)
+        if offer.allowed < added.count <= offer.free:
+            return self._refuse_as_reserved(added, offer, licensed)
         # Set seats aside for those who were queued earlier, or a newcomer would take each seat that
         # is returned between their polls. A long queue means a full pool, so this loop is usually
         # short.
-        for other in self._queued_ahead(request) if offer.allowed >= request.count else ():
+        is_open = offer.free > 0 and offer.allowed >= added.count
+        for other in self._queued_ahead(request) if is_open else ():
             theirs = free_seats.offer(other)
             # One that RESERVE holds back does not block those behind it.
             if theirs.allowed > 0 and not theirs.allowed < other.count <= theirs.free:
                 free_seats.promise(other, min(other.count, theirs.allowed))
-                if (offer := free_seats.offer(request)).allowed < request.count:
+                if (offer := free_seats.offer(added)).allowed < added.count:
                     break
-        choice = self._offer_choice(request, licensed, spans, own)
-        if (
-            offer.allowed >= request.count
-            and not self._exceeds_loans(request, licensed)
-            and (found := choice.complete(chain(own, choice.free(offer.kept)), request.count))
-        ):
+        is_allowed = offer.allowed >= added.count
+        if owner is not None:
+            free_seats.release(owner)
+            is_allowed = is_allowed and free_seats.fits_version(request, offer.kept)
+        choice = self._offer_choice(request, licensed, spans, [*offered, *own], owner)
+        kept = [index for index in offered if any(index in span.seats for span in spans)]
+        seats = chain(kept, own, choice.free(offer.kept))
+        if is_allowed and (found := choice.complete(seats, request.count)):
             return Allocation(request=request, indexes=found[0], moves=found[1])
         return self._refuse_as_taken(request, choice)
 
     def _offer_choice(
-        self, request: Checkout, licensed: list[Span], fitting: list[Span], own: list[int]
+        self,
+        request: Checkout,
+        licensed: list[Span],
+        fitting: list[Span],
+        own: list[int],
+        owner: Grant | None = None,
     ) -> SeatChoice:
         return SeatChoice(
             table=self.table,
             groups=self.groups,
             lines=self.config.lines,
             feature=request.feature,
-            holder=request.holder,
+            holder=None if request.for_s else request.holder,
             licensed=licensed,
             fitting=fitting,
             own=own,
+            joined=owner.group if owner else "",
         )
-
-    def _exceeds_loans(self, request: Checkout, licensed: list[Span]) -> bool:
-        """Whether this loan would make rival orders lend more seats than their lines allow.
-
-        A free number on a line with BORROW does not prove that the line can lend one more. Each new
-        order renumbers the seats of the rivals, while the running loans keep their old numbers. So
-        the loans are counted.
-        """
-        if not (request.for_s and has_rivals(span.line for span in licensed)):
-            return False
-        held = self.table.held_in(request.feature)
-        lent = sum(1 for seat in held if grant_of(seat).borrowed_until)
-        lending = [span for span in licensed if span.line.borrow_s]
-        return lent + request.count > count_seats(lending, licensed)
 
     def _licensed(self, feature: str) -> list[Span]:
         return licensed_spans(feature, self.config, self.rules, self.wall_s)
@@ -358,7 +485,9 @@ class Allocator:
             total = that_fit
             fitting = describe_fitting(request)
             free = sum(self.table.count_free(feature, span.seats) for span in choice.fitting)
-            offer = FreeSeats(self.table, feature, choice.licensed, None).offer(request)
+            offer = FreeSeats(self.table, self.groups, feature, choice.licensed, None).offer(
+                request
+            )
             in_use = total - max(0, min(free, offer.free))
         detail = (
             f"{in_use} of {total} seats of {feature!r}{fitting} are in use,"
@@ -413,22 +542,22 @@ class Allocator:
             for suite in suites
         )
 
-    def _refuse_by_counts(
-        self, request: Checkout, counts: SeatCounts, licensed: list[Span]
-    ) -> Outcome | None:
-        """Refuse what MAX or BORROW_LOWWATER does not allow."""
+    def _refuse_by_counts(self, request: Checkout) -> Outcome | None:
+        """Refuse what MAX does not allow."""
+        counts = self.counts
+        if counts is None:
+            return None
         # With only some holders counted, a limit could be exceeded, or a reserved seat given away.
         if not counts.is_complete and counts.rules.needs_counts_of(request.feature):
             detail = "This new master still counts who holds which seats, for its options file."
             return self._refuse_for_now("overloaded", detail)
-        return self._over_max(request, counts) or self._below_lowwater(request, licensed)
+        return self._over_max(request, counts)
 
     def _below_lowwater(self, request: Checkout, licensed: list[Span]) -> Outcome | None:
-        counts = self.counts
-        if counts is None or not request.for_s:
+        if self.rules is None or not request.for_s:
             return None
         total = count_seats(span for span in licensed if not span.line.is_overdraft)
-        return below_lowwater(request, total, counts.borrowed[request.feature], counts.rules)
+        return below_lowwater(request, total, self.table.borrowed(request.feature), self.rules)
 
     def _is_held_back(self, request: Checkout) -> bool:
         """Whether MAX or RESERVE of the options file does not allow a checkout now."""
@@ -438,7 +567,8 @@ class Allocator:
             return False
         if self._over_max(request, counts):
             return True
-        offer = FreeSeats(self.table, feature, self._licensed(feature), counts).offer(request)
+        licensed = self._licensed(feature)
+        offer = FreeSeats(self.table, self.groups, feature, licensed, counts).offer(request)
         return offer.allowed < request.count <= offer.free
 
     def _over_max(self, request: Checkout, counts: SeatCounts | None) -> Outcome | None:

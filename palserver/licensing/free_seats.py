@@ -1,31 +1,40 @@
 """Count how many seats of a pool a checkout may take, given the license, RESERVE and the queue.
 
-A free seat number is not enough for a grant. After a line has expired or shrunk, its holders keep
-numbers that no valid line has, and the free numbers of the other lines would let use exceed the
-license. So this module counts held seats against licensed ones, for each version, and `seat_choice`
+A free seat number is not enough for a grant. After a line has expired or shrunk, or a new license
+has renumbered the seats, holders keep numbers of lines that do not fit them. The free numbers of
+their own lines would then let use exceed the license. So this module counts, and `seat_choice`
 picks the numbers afterwards.
+
+There is one count (`FreeSeats._spare`): the holders that can use only certain lines must not
+outnumber the seats of those lines. A holder is kept from a line by its version, and a loan also by
+a lack of BORROW.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from palclient.licenses.versions import version_key
 from palserver.licensing.option_rules import Holder
 from palserver.licensing.reservations import ReserveLines
 from palserver.licensing.seat_counts import SeatCounts
+from palserver.licensing.sharing import Groups
 from palserver.model.license_lines import Span, count_seats
+from palserver.model.occupancy import Use
 from palserver.model.requests import Checkout
-from palserver.model.seats import Table, grant_of
+from palserver.model.seats import Grant, Table, grant_of
+
+_Version = tuple[int, ...]
+_BELOW_ALL: _Version = ()
 
 
 class Offer(NamedTuple):
     """How many seats a pool has for one checkout.
 
     Attributes:
-        free: The free seats for its version.
+        free: The free seats for its version; for a loan, those that may be borrowed.
         allowed: How many of the free seats are not reserved for others.
         kept: How many seats of the highest versions must stay free for reservations.
     """
@@ -46,38 +55,52 @@ class FreeSeats:
     def __init__(
         self,
         table: Table,
+        groups: Groups,
         feature: str,
         licensed: Sequence[Span],
         counts: SeatCounts | None,
+        *,
         own: Sequence[int] = (),
     ) -> None:
         self._feature = feature
+        self._groups = groups
+        self._licensed = licensed
         self._counts = counts if counts and counts.rules.reservations(feature) else None
         self._free = count_seats(licensed) - table.in_use(feature)
         self._pending = Counter[ReserveLines]()
         self._versions = {version_key(span.line.version) for span in licensed}
-        self._by_version = Counter[tuple[int, ...]]()
-        if len(self._versions) > 1:
-            # Each version gets the seats that its lines add to those of the higher versions.
-            for version in sorted(self._versions, reverse=True):
-                covering = [span for span in licensed if version_key(span.line.version) >= version]
-                higher = self._by_version.total()
-                self._by_version[version] = count_seats(covering, licensed) - higher
-            for held, seats in table.in_use_by_version(feature).items():
-                self._by_version[version_key(held)] -= seats
+        lends = {bool(span.line.borrow_s) for span in licensed}
+        self._lends_in_part = len(lends) > 1
+        # If all lines fit everybody, the total decides.
+        is_uniform = len(self._versions) < 2 and not self._lends_in_part
+        self._uses = Counter[Use]() if is_uniform else groups.uses(feature)
         for seat in filter(None, [table.seat(feature, index) for index in own]):
             grant = grant_of(seat)
-            self._count(grant.version, self._lines_of(grant.client), -1)
+            self._count({grant.use: 1}, self._lines_of(grant.client), -1)
 
     def promise(self, request: Checkout, seats: int) -> None:
         """Count seats as held that a checkout further ahead in the queue will take."""
-        self._count(request.version, self._lines_of(request.client), seats)
+        use = request.version, bool(request.for_s)
+        self._count({use: seats}, self._lines_of(request.client), 1)
+
+    def release(self, owner: Grant) -> None:
+        """Count the seats of a checkout and its guests as free: the next offer takes them over."""
+        self._count(self._groups.uses_of(owner), (), -1)
+
+    def fits_version(self, request: Checkout, kept: int) -> bool:
+        """Whether the lines for a checkout's version have its seats, beside ``kept`` ones."""
+        of_version = self._free_for(request.version)
+        if of_version is not None and of_version - kept < request.count:
+            return False
+        return self._free_beside_loans(request) >= request.count
 
     def offer(self, request: Checkout) -> Offer:
         """Count the seats for a checkout. A reservation keeps a seat of the highest version."""
         of_version = self._free_for(request.version)
         counts = self._counts
-        free = min(self._free, self._free if of_version is None else of_version)
+        free = self._free_beside_loans(request)
+        if of_version is not None:
+            free = min(free, of_version)
         if counts is None or free <= 0:
             return Offer(free, free)
         reservations = counts.reservations(self._feature)
@@ -104,21 +127,53 @@ class FreeSeats:
         result holds. Holders of older versions are left out, since they can make way.
         """
         asked = version_key(version)
-        above = 0
-        found = []
-        for older in sorted(self._by_version, reverse=True):
-            if older < asked and older in self._versions:
-                found.append(above)
-            above += self._by_version[older]
-        return min(found, default=None)
+        return min((self._spare(old, old) for old in self._versions if old < asked), default=None)
 
-    def _count(self, version: str, lines: ReserveLines, seats: int) -> None:
-        """Count further seats as held, or as free if ``seats`` is negative."""
-        self._free -= seats
-        if len(self._versions) > 1:
-            self._by_version[version_key(version)] -= seats
-        if lines:
-            self._pending[lines] += seats
+    def _free_beside_loans(self, request: Checkout) -> int:
+        """Count the free seats, given that loans need lines with BORROW.
+
+        A loan of an old version cannot make way to a line without BORROW. So it also counts
+        against the higher lines, unless older lines can lend its seat.
+        """
+        if not self._lends_in_part or not (request.for_s or any(lent for _, lent in self._uses)):
+            return self._free
+        lines = [span.line for span in self._licensed]
+        lending = {_BELOW_ALL, *(version_key(line.version) for line in lines if line.borrow_s)}
+        others = {version_key(line.version) for line in lines if not line.borrow_s}
+        asked = version_key(request.version)
+        found = [
+            self._spare(leases, loans)
+            for leases in others
+            for loans in lending
+            if loans < leases and asked > (loans if request.for_s else leases)
+        ]
+        # Loans that a new license could not lend must not keep leases from the higher versions.
+        excess = 0 if request.for_s else max(0, *(-self._spare(None, loans) for loans in lending))
+        return min([self._free, *(seats + excess for seats in found)])
+
+    def _spare(self, leases: _Version | None, loans: _Version) -> int:
+        """Count the seats that the leases and the loans above these versions leave of their lines.
+
+        With None, no leases are counted. The result is negative if the holders exceed their lines.
+        """
+
+        def is_above(version: str, *, is_loan: bool) -> bool:
+            floor = loans if is_loan else leases
+            return floor is not None and version_key(version) > floor
+
+        spans = [e for e in self._licensed if is_above(e.line.version, is_loan=e.line.borrow_s > 0)]
+        held = sum(
+            n for (version, lent), n in self._uses.items() if is_above(version, is_loan=lent)
+        )
+        return count_seats(spans, self._licensed) - held
+
+    def _count(self, uses: Mapping[Use, int], lines: ReserveLines, sign: int) -> None:
+        """Count further seats as held, or as free if ``sign`` is negative."""
+        for use, seats in uses.items():
+            self._free -= sign * seats
+            self._uses[use] += sign * seats
+            if lines:
+                self._pending[lines] += sign * seats
 
     def _lines_of(self, holder: Holder) -> ReserveLines:
         return self._counts.rules.kind(self._feature, holder).reserves if self._counts else ()

@@ -29,7 +29,7 @@ Holder = Mapping[str, object]
 _MEMBERS = ("user", "host", "display", ADDRESS_MEMBER)
 _line = attrgetter("line")
 
-COUNTING = ("MAX", "RESERVE", "LINGER", "BORROW_LOWWATER")
+COUNTING = ("MAX", "RESERVE", "LINGER")
 """The keywords whose effect depends on who holds which seats."""
 
 DEFAULT_ADDRESS = "127.0.0.1"

@@ -15,7 +15,15 @@ from dataclasses import replace
 from itertools import chain, islice
 
 from palclient.licenses.versions import version_key
-from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, group_name
+from palserver.licensing.sharing import (
+    FOLLOWERS_LIMIT,
+    SUITE_PREFIX,
+    Groups,
+    feature_of,
+    group_name,
+    name_after_move,
+    suite_of,
+)
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import (
     LicensedLine,
@@ -68,6 +76,19 @@ def shortfall_s(line: LicensedLine, request: Checkout, wall_s: float) -> float:
     return max(0.0, request.for_s - min(line.borrow_s, line.until_s - wall_s))
 
 
+def serves(
+    line: LicensedLine, grant: Grant, table: Table, lines: Mapping[str, Sequence[LicensedLine]]
+) -> bool:
+    """Whether a line covers a checkout; for the seat of a suite, the component in use."""
+    if not grant.id.startswith(SUITE_PREFIX):
+        return covers(line, grant.version)
+    component = table.holding(grant.id.removeprefix(SUITE_PREFIX))
+    return component is not None and any(
+        each.source == line.source and covers(each, grant_of(component).version)
+        for each in lines.get(feature_of(component), ())
+    )
+
+
 @fast_dataclass
 class _Plan:
     """What the search for the seats of one checkout has decided so far.
@@ -91,21 +112,23 @@ class SeatChoice:
 
     Attributes:
         lines: The license lines of all pools.
-        holder: Who asks for the checkout.
+        holder: Who asks for the checkout; None for a loan, which founds no group.
         licensed: All seats that are valid now.
         fitting: The seats that the checkout may take, in the order of use.
         own: Held seats that count as free for it: they linger for its holder, or belong to the
-            checkout that it replaces.
+            checkout that it replaces or to the group that it joins.
+        joined: That group, or empty.
     """
 
     table: Table
     groups: Groups
     lines: Mapping[str, Sequence[LicensedLine]]
     feature: str
-    holder: Mapping[str, object]
+    holder: Mapping[str, object] | None
     licensed: Sequence[Span]
     fitting: Sequence[Span]
     own: Collection[int] = ()
+    joined: str = ""
 
     def free(self, kept: int = 0) -> Iterator[int]:
         """Yield the free seats that fit; last, the ``kept`` ones of the highest versions."""
@@ -254,17 +277,14 @@ class SeatChoice:
         the seats of a suite and of its components move.
         """
         grant = grant_of(seat)
-        if not self._serves(to, grant) or (grant.borrowed_until and not to.borrow_s):
-            return False
-        of_suite = self.table.holding(SUITE_PREFIX + grant.id)
-        if to.suite != (feature_of(of_suite) if of_suite else ""):
+        is_unfit = not self._serves(to, grant) or (grant.borrowed_until and not to.borrow_s)
+        if is_unfit or to.suite != suite_of(self.table, grant):
             return False
         is_among_rivals = bool(line.rivalry or to.rivalry)
-        if (of_suite or grant.id.startswith(SUITE_PREFIX)) and not is_among_rivals:
+        if (to.suite or grant.id.startswith(SUITE_PREFIX)) and not is_among_rivals:
             return False
         # A checkout that joins a group takes over its seats, so it must not get them a second time.
-        joined = (self.groups.name_for(self.feature, e.line, self.holder) for e in self.fitting)
-        if grant.group and grant.group in joined:
+        if grant.group and grant.group == self.joined:
             return False
         ends = grant.borrowed_until or grant.license_ends
         for guest in map(grant_of, self.groups.guests(grant.group)):
@@ -273,8 +293,11 @@ class SeatChoice:
             # The guests of a loan keep its seats when it ends.
             ends = ends if is_among_rivals else max(ends, guest.license_ends)
         if not grant.borrowed_until:
-            if grant.group and grant.group != group_name(self.feature, to, grant.holder):
-                return is_among_rivals and self._may_move_group(grant, to, left)
+            if grant.group != name_after_move(self.feature, grant, to, self.lines[self.feature]):
+                is_small = self.groups.count_guests(grant.group) <= FOLLOWERS_LIMIT
+                may_regroup = is_among_rivals or (is_small and to.shared_by == line.shared_by)
+                if not (may_regroup and self._may_move_group(grant, to, left)):
+                    return False
             # The winner is used first and ends last. If its holders could not move to a line that
             # ends earlier, users of an old version would keep the users of an upgrade out.
             if is_among_rivals:
@@ -282,14 +305,7 @@ class SeatChoice:
         return to.until_s >= min(ends, line.until_s)
 
     def _serves(self, line: LicensedLine, grant: Grant) -> bool:
-        """Whether a line covers a checkout; for the seat of a suite, the component in use."""
-        if not grant.id.startswith(SUITE_PREFIX):
-            return covers(line, grant.version)
-        component = self.table.holding(grant.id.removeprefix(SUITE_PREFIX))
-        return component is not None and any(
-            each.source == line.source and covers(each, grant_of(component).version)
-            for each in self.lines.get(feature_of(component), ())
-        )
+        return serves(line, grant, self.table, self.lines)
 
     def _may_move_group(self, owner: Grant, to: LicensedLine, left: Collection[int]) -> bool:
         """Whether the checkouts that share seats can become a group of another line.
@@ -306,10 +322,10 @@ class SeatChoice:
             lines = lines_at(self.licensed, indexes)
             if not all(e.shared_by == to.shared_by and covers(e, to.version) for e in lines):
                 return False
-        name = self.groups.name_for(self.feature, to, owner.holder)
+        name = group_name(self.feature, to, owner.holder)
         moving = (self.table.seat(self.feature, index) for index in left)
         others = (seat.grant for seat in moving if seat and seat.grant and seat.grant != owner)
-        holders = [self.holder, *(grant.holder for grant in others)]
+        holders = [e for e in (self.holder, *(grant.holder for grant in others)) if e is not None]
         return not name or (
             self.groups.owner(name) is None
             and all(group_name(self.feature, to, holder) != name for holder in holders)

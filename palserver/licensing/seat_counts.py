@@ -1,4 +1,4 @@
-"""Keep running counts of the held seats for MAX, RESERVE, LINGER and BORROW_LOWWATER.
+"""Keep running counts of the held seats for MAX, RESERVE and LINGER.
 
 Without them, each checkout under such a rule would scan the seat table.
 """
@@ -22,14 +22,10 @@ class SeatCounts:
 
     A large table is counted in steps, so that the server goes on answering: call `count_some` until
     `is_complete`.
-
-    Attributes:
-        borrowed: The borrowed seats of each feature.
     """
 
     def __init__(self, rules: OptionRules, table: Table) -> None:
         self.rules = rules
-        self.borrowed = Counter[str]()
         self._table = table
         self._limited = Counter[tuple[str, Limit]]()
         self._reservations: dict[str, Reservations] = {}
@@ -95,7 +91,5 @@ class SeatCounts:
                 self._limited[feature, limit] += change
                 if not self._limited[feature, limit]:
                     del self._limited[feature, limit]
-        if grant.borrowed_until:
-            self.borrowed[feature] += change
         if is_lingering(grant):
             self._lingering.flip(feature, client, seat.index)

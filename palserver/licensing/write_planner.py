@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from functools import partial
 from operator import attrgetter
 
 from palclient.licenses.versions import version_key
@@ -19,7 +18,7 @@ from palserver.licensing.lingering import LINGER_PREFIX, lingering_grant
 from palserver.licensing.option_rules import OptionRules
 from palserver.licensing.queue import QUEUED_PREFIX
 from palserver.licensing.removal import REMOVED_PREFIX
-from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, group_name, is_guest
+from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, is_guest, name_after_move
 from palserver.licensing.usage_log import UsageEvent, seat_event
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import LicensedLine, all_spans, covers, lines_at
@@ -67,9 +66,11 @@ class WritePlanner:
             lent_until: The end of a loan that this one extends. The new one never ends earlier.
         """
         first = allocations[0]
-        indexes = self._indexes(first.owner) + first.indexes
-        line = self._line(first.request.feature, first.request.version, indexes)
+        line = self._line(first.request.feature, first.request.version, self._seats(first))
         ends = line.until_s if line and notes_end else NEVER
+        if first.owner and not first.indexes:
+            # A guest inherits its group's seats. With a later end it would keep an expired seat.
+            ends = min(ends, grant_of(first.owner).license_ends)
         until = min([self._borrowed_until(allocation) for allocation in allocations])
         until = until and max(until, lent_until)
         records: list[SeatRecord] = []
@@ -86,19 +87,24 @@ class WritePlanner:
                 nonce=request.nonce,
                 borrowed_until=until,
             )
-            records += self._taken(allocation, grant)
+            # Those who move with their group must not outlast the seats that they now have.
+            moved_ends = ends if allocation.left else NEVER
+            records += self._taken(allocation, grant, moved_ends)
+            records += self._freed(allocation)
             if allocation.moves:
                 records += self._moved(allocation, notes_end=notes_end)
-            records += map(partial(self._followed, allocation.group), allocation.followers)
+            records += [
+                self._followed(allocation.group, e, moved_ends) for e in allocation.followers
+            ]
             seq = records[0].seq
             # The seats of an owner that becomes a guest were in use already.
-            seats = len(allocation.indexes) if all(map(is_guest, allocation.followers)) else 0
+            seats = allocation.added if all(map(is_guest, allocation.followers)) else 0
             usage.append(seat_event("OUT", request.feature, grant, seq=seq, seats=seats))
         return records, usage, line
 
-    def _followed(self, group: str, seat: SeatRecord) -> SeatRecord:
+    def _followed(self, group: str, seat: SeatRecord, ends: float) -> SeatRecord:
         """Return the record that makes a member of a group a guest of the seats' new owner."""
-        grant = _regroup(grant_of(seat), group, grant_of(seat).license_ends)
+        grant = _regroup(grant_of(seat), group, min(grant_of(seat).license_ends, ends))
         if is_guest(seat):
             return replace(seat, version=self.version, grant=grant)
         return self.groups.guest_record(grant, seat.feature, self.version, seat.seq)
@@ -106,24 +112,27 @@ class WritePlanner:
     def _moved(self, allocation: Allocation, *, notes_end: bool) -> list[SeatRecord]:
         """Return the records of the holders who make way.
 
-        Among rival orders, a lease takes the end and the group of its new line, in all its
-        records. With the later end of its old line it would outlast the seats that it now has.
-        The guests of a loan take only the end, since no checkout may join their group.
+        A lease takes the group of its new line, in all its records. Among rival orders it also
+        takes the end: with the later end of its old line it would outlast the seats that it now
+        has. The guests of a loan take only the end, since no checkout may join their group.
         """
         feature = allocation.request.feature
         moves = allocation.moves
-        spans = all_spans(self.config.lines.get(feature, ()))
+        pool = self.config.lines.get(feature, ())
+        spans = all_spans(pool)
         grants: dict[str, Grant] = {}
         # Lower versions come last: a group whose seats go to several lines is named by the lowest.
         for seat, index in sorted(
             moves, key=lambda move: version_key(lines_at(spans, move[1:])[0].version), reverse=True
         ):
             grant = seat.grant
-            is_of_order = any(line.rivalry for line in lines_at(spans, sorted([seat.index, index])))
-            if not (grant and is_of_order):
+            if grant is None:
                 continue
+            is_of_order = any(line.rivalry for line in lines_at(spans, sorted([seat.index, index])))
             (line,) = lines_at(spans, [index])
-            group = grant.group and group_name(feature, line, grant.holder)
+            group = name_after_move(feature, grants.get(grant.id, grant), line, pool)
+            if not is_of_order and (grant.borrowed_until or group == grant.group):
+                continue
             leases = [grant_of(guest) for guest in self.groups.guests(grant.group)]
             if grant.borrowed_until:
                 group = grant.group
@@ -146,20 +155,38 @@ class WritePlanner:
             for seat, index in (*moves, *staying)
         ]
 
-    def _taken(self, allocation: Allocation, grant: Grant) -> tuple[SeatRecord, ...]:
+    def _taken(self, allocation: Allocation, grant: Grant, moved_ends: float) -> list[SeatRecord]:
         """Return the records that make a checkout the holder of seats, or a guest of its group."""
         feature = allocation.request.feature
         owner = allocation.owner
         version = self.version
-        if not allocation.indexes:
-            return (self.groups.guest_record(grant, feature, version, self.table.seq + 1),)
-        seats = self.table.granted(
-            grant, feature, version, self._indexes(owner) + allocation.indexes
-        )
+        seats = self._seats(allocation)
         if owner is None:
-            return seats
-        # The new checkout is the largest of its group, so the former owner becomes a guest.
-        return (*seats, self.groups.guest_record(grant_of(owner), feature, version, owner.seq))
+            return [*self.table.granted(grant, feature, version, seats)]
+        former = grant_of(owner)
+        if allocation.left or allocation.group != former.group:
+            former = _regroup(former, allocation.group, min(former.license_ends, moved_ends))
+        if grant.count > former.count:
+            # The new checkout is the largest of its group, so the former owner becomes a guest.
+            records = [*self.table.granted(grant, feature, version, seats)]
+            records.append(self.groups.guest_record(former, feature, version, owner.seq))
+        else:
+            records = [self.groups.guest_record(grant, feature, version, self.table.seq + 1)]
+            if former is not owner.grant:
+                records += [replace(owner, index=e, version=version, grant=former) for e in seats]
+        return records
+
+    def _freed(self, allocation: Allocation) -> list[SeatRecord]:
+        """Return the records that free the seats which a group leaves."""
+        # A seat that passes to a holder who makes way must not get a second record that frees it.
+        freed = sorted({*allocation.left} - {index for _, index in allocation.moves})
+        seats = (self.table.seat(allocation.request.feature, index) for index in freed)
+        return [replace(seat, version=self.version, grant=None) for seat in seats if seat]
+
+    def _seats(self, allocation: Allocation) -> list[int]:
+        """Return all seats that a checkout will use, with those that its group keeps."""
+        kept = [index for index in self._indexes(allocation.owner) if index not in allocation.left]
+        return kept + allocation.indexes
 
     def _borrowed_until(self, allocation: Allocation) -> float:
         request = allocation.request

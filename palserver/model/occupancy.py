@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+Use = tuple[str, bool]
+"""What a held seat needs of a license line: this version, and whether it needs BORROW."""
+
 
 class Occupancy:
     """Which seat numbers of a pool are held, as one byte for each: searching 100,000 takes 1 us.
@@ -12,37 +15,37 @@ class Occupancy:
 
     Attributes:
         count: The held seats.
-        by_version: The same, by the version that they were granted for.
+        by_use: The same, by what they were granted for.
     """
 
     def __init__(self) -> None:
         self.count = 0
-        self.by_version: dict[str, int] = {}
+        self.by_use: dict[Use, int] = {}
         self._held = bytearray()
 
     def copy(self) -> Occupancy:
         """Return an independent copy."""
         made = Occupancy()
         made.count = self.count
-        made.by_version = self.by_version.copy()
+        made.by_use = self.by_use.copy()
         made._held = self._held.copy()
         return made
 
-    def add(self, index: int, version: str) -> None:
+    def add(self, index: int, use: Use) -> None:
         """Note that a free seat is held now."""
         if index >= len(self._held):
             self._held += bytes(index + 1 - len(self._held))
         self._held[index] = 1
         self.count += 1
-        self.by_version[version] = self.by_version.get(version, 0) + 1
+        self.by_use[use] = self.by_use.get(use, 0) + 1
 
-    def remove(self, index: int, version: str) -> None:
+    def remove(self, index: int, use: Use) -> None:
         """Note that a held seat is free now."""
         self._held[index] = 0
         self.count -= 1
-        self.by_version[version] -= 1
-        if not self.by_version[version]:
-            del self.by_version[version]
+        self.by_use[use] -= 1
+        if not self.by_use[use]:
+            del self.by_use[use]
 
     def free(self, among: range) -> Iterator[int]:
         """Yield the numbers of the free seats, lowest first."""

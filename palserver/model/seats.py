@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.json_fields import from_json, to_json
 from palserver.model.limits import NUMBER_LIMIT
-from palserver.model.occupancy import Occupancy
+from palserver.model.occupancy import Occupancy, Use
 from palserver.model.timing import NEVER
 
 GROUP_DIGITS = 24
@@ -72,6 +72,11 @@ class Grant:
     def group(self) -> str:
         """With whom the seats are shared, or empty. Not decoded: a new master asks every seat."""
         return self.holder_json[_GROUP] if self.holder_json.startswith(_GROUP_START) else ""
+
+    @property
+    def use(self) -> Use:
+        """The version of the seats, and whether they are borrowed."""
+        return self.version, bool(self.borrowed_until)
 
     @property
     def license_ends(self) -> float:
@@ -244,7 +249,7 @@ class Table:
         copy._update_held({seat.grant.id: [] for seat in seats if seat.grant is not None})
         for seat in seats:
             if seat.grant is not None:
-                copy._pools[seat.feature].remove(seat.index, seat.grant.version)
+                copy._pools[seat.feature].remove(seat.index, seat.grant.use)
         return copy
 
     # --- reading ----------------------------------------------------------------------------------
@@ -309,9 +314,13 @@ class Table:
         """How many seats of a pool are held."""
         return self._pools.get(feature, _UNUSED).count
 
-    def in_use_by_version(self, feature: str) -> Mapping[str, int]:
-        """The same, by the version that they were granted for."""
-        return self._pools.get(feature, _UNUSED).by_version
+    def uses(self, feature: str) -> Mapping[Use, int]:
+        """The held seats of a pool, by the version and the kind of the checkouts that hold them."""
+        return self._pools.get(feature, _UNUSED).by_use
+
+    def borrowed(self, feature: str) -> int:
+        """How many seats of a pool are borrowed."""
+        return sum(seats for (_, is_loan), seats in self.uses(feature).items() if is_loan)
 
     def other_pools(self) -> tuple[str, ...]:
         """The pools that the license lacks: former features, queues, guests and tombstones."""
@@ -367,12 +376,12 @@ class Table:
             before = known.grant if known else None
             if before is not None:
                 touched.setdefault(before.id, [])
-                self._pools[record.feature].remove(record.index, before.version)
+                self._pools[record.feature].remove(record.index, before.use)
             seats[record.index] = record
             self.seq = max(self.seq, record.seq)
             if grant is None:
                 continue
-            self._pools[record.feature].add(record.index, grant.version)
+            self._pools[record.feature].add(record.index, grant.use)
             self.has_groups = self.has_groups or bool(grant.group)
             if grant.count == 1 and grant.id not in self._held:
                 self._held[grant.id] = record

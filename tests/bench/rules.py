@@ -9,6 +9,7 @@ from contextlib import redirect_stderr
 from pathlib import Path
 
 from tests.bench.pairs import Figure
+from tests.palserver.licensing.test_rivals import Orders
 from tests.palserver.virtual_site import Site
 
 LINES, HOLDERS, CHECKOUTS = 400, 100, 100
@@ -21,6 +22,7 @@ CASES = {
     "INCLUDE with wildcards": ("INCLUDE F USER u#*\n", 5),
     "groups": ("GROUP g# u#\nMAX 2 F GROUP g#\n", 5),
 }
+SHARED_CASES = {"a window of the higher version": {"version": "2.0"}, "a loan": {"for_s": 60}}
 GOALS = {"reread": "12", "takeover": "12", "checkout": "1.5"}
 
 
@@ -34,7 +36,32 @@ def growth(rounds):
                 ratio = statistics.median(large[what] / small[what] for small, large in pairs)
                 title = f"{name}, 10 times the lines and holders: {what}"
                 figures.append(Figure(what=title, ours=round(ratio, 1), unit="x", goal=goal))
+        for name, ask in SHARED_CASES.items():
+            pairs = [(_measure_shared(ask, 1), _measure_shared(ask, 10)) for _ in range(rounds)]
+            ratio = statistics.median(large / small for small, large in pairs)
+            title = f"shared seats of two versions, 10 times the holders: {name}"
+            figures.append(Figure(what=title, ours=round(ratio, 1), unit="x", goal="1.5"))
     return figures
+
+
+def _measure_shared(ask, factor):
+    """Each holder runs version 1.0 in two windows, and an upgrade has seats to spare."""
+    holders = 5 * HOLDERS * factor
+    master = Orders(
+        [
+            f"FEATURE A acme 1.0 permanent {holders + CHECKOUTS} DUP_GROUP=UH",
+            f"FEATURE A acme 2.0 31-dec-2030 {CHECKOUTS} DUP_GROUP=UH BORROW",
+        ]
+    )
+    for number in range(2 * holders):
+        assert master.take(f"old{number}", f"u{number // 2}", version="1.0") == 201
+    numbers = iter(range(CHECKOUTS))
+
+    def check_out():
+        number = next(numbers)
+        assert master.take(f"new{number}", f"u{number}", **ask) == 201
+
+    return _cpu_s(*[check_out] * CHECKOUTS)
 
 
 def _measure(line, seats, factor):

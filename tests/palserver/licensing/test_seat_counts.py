@@ -74,11 +74,12 @@ def counts_of(triad: VirtualTriad) -> tuple[int, int, int, int, int]:
         found.count_some()
     assert kept._limited == found._limited
     assert kept.reservations(POOL).by_line() == found.reservations(POOL).by_line()
-    assert +kept.borrowed == +found.borrowed
+    borrowed = sum(bool(seat.grant.borrowed_until) for seat in kept._table.held_in(POOL))
+    assert kept._table.borrowed(POOL) == borrowed
     assert kept._lingering == found._lingering
     limits = [kept.rules.kind(POOL, holder).limits[-1] for holder in (ANN, BOB, CARL)]
     ann, bob, carl = (kept.limited(POOL, limit, besides={}) for limit in limits)
-    return ann, bob, carl, kept.borrowed[POOL], len(kept.lingering(POOL, BOB))
+    return ann, bob, carl, borrowed, len(kept.lingering(POOL, BOB))
 
 
 def test_counts_follow_each_change_of_the_table() -> None:
