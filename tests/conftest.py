@@ -9,6 +9,7 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 from signal import SIG_IGN, SIGINT, Signals, default_int_handler, getsignal, signal
 
+import certifi
 import pytest
 
 from fakeserver.pytest_plugin import TriadCache
@@ -96,6 +97,17 @@ def pytest_runtest_call() -> Generator[None, None, None]:
     finally:
         after = signal(SIGINT, before)
     assert after is before, "The handler of SIGINT was not restored."
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _one_authority() -> Iterator[None]:
+    """Save each TLS client 0.1 s for the system's authorities. httpx refuses an empty file."""
+    first = certifi.contents().partition("-----END CERTIFICATE-----")[:2]
+    with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
+        Path(folder).chmod(0o755)  # some tests become another user
+        (path := Path(folder, "one.pem")).write_text("".join(first), "ascii")
+        patch.setenv("SSL_CERT_FILE", str(path))
+        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

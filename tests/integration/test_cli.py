@@ -27,6 +27,7 @@ from palclient import Client, cli, read_lmstat
 from palclient.cli import output
 from palclient.cli.config import run as run_config
 from palclient.environment import Environment
+from palclient.platforms import REFUSAL_S
 from tests import hostile
 from tests.children import BRISK_S, LIMIT_S, ROOT, STEADY_S, Child, clean_environment, wait_until
 
@@ -247,12 +248,8 @@ def test_status_exits_with_5_if_no_server_answers(
         ports = [stack.enter_context(hostile.closed_port()) for _ in range(2)]
         ports.append(stack.enter_context(hostile.Server(hostile.is_silent)).port)
         servername = ",".join(f"{port}@127.0.0.1" for port in ports)
-        assert (
-            cli.main(
-                ["status", "--servers", servername, "--timeout", "0.3", "--usage", *json_option]
-            )
-            == 5
-        )
+        flags = ["--servers", servername, "--timeout", str(0.3 + REFUSAL_S), "--usage"]
+        assert cli.main(["status", *flags, *json_option]) == 5
     printed = capsys.readouterr().out
     assert all(f"{port}@127.0.0.1" in printed for port in ports)
     assert printed.count("refused: ") == 2

@@ -43,7 +43,7 @@ from palclient import (
     ServerNameError,
 )
 from palclient.events import Event
-from palclient.platforms import MAX_WAIT_S
+from palclient.platforms import MAX_WAIT_S, REFUSAL_S
 from palclient.platforms.clock import monotonic
 from palclient.runtime import thread_loop
 from palclient.runtime.thread_loop import LONG_SLICE_S
@@ -342,9 +342,10 @@ def test_unreachable_servers_are_reported_before_the_deadline(tmp_path: Path) ->
             client.checkout("X", timeout=0.6)
         check_each_server_is_listed(caught.value, servername)
         assert caught.value.code == -15
-        assert {(probe.outcome, probe.answered) for probe in caught.value.probes} == {
-            ("refused", False)
-        }
+        # A checkout does not wait until Windows reports a refusal.
+        outcome = "timed out" if REFUSAL_S else "refused"
+        assert {(each.outcome, each.answered) for each in caught.value.probes} == {(outcome, False)}
+        assert ("too short for Windows" in str(caught.value)) == bool(REFUSAL_S)
         with pytest.raises(NoServerReachable):
             client.checkout("X", timeout=0)
 
@@ -936,13 +937,15 @@ def test_a_lease_without_renewals_is_lost_in_time_and_reported() -> None:
 
 
 WITHOUT_GLOBALS = """
-import atexit, sys
+import atexit, sys, threading
 from palclient import checkout
 from palclient.runtime.process_exit import close_all
 
 lease = checkout("X", servers=sys.argv[1])
 close_all()
 atexit.unregister(close_all)
+for thread in threading.enumerate()[1:]:  # at a real end, no other thread runs any more
+    thread.join()
 for name, module in list(sys.modules.items()):
     if name.startswith("palclient"):
         vars(module).update(dict.fromkeys(vars(module)))

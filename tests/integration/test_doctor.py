@@ -130,7 +130,8 @@ def test_the_first_failure_names_the_fault(fault: str, triad: FakeTriad) -> None
         # A node notices after the failover time.
         nodes = triad.nodes if play is isolate_all else [triad.tertiary]
         wait_until(lambda: all(node.state == "no_quorum" for node in nodes), fault)
-    assert first(doctor(servers=triad.servername, timeout=TIMEOUT_S)) == (code, reason)
+    timeout_s = LIMIT_S if reason == "refused" else TIMEOUT_S  # Windows takes 2 s to refuse
+    assert first(doctor(servers=triad.servername, timeout=timeout_s)) == (code, reason)
 
 
 def test_two_servers_that_do_not_reach_each_other_are_named(triad: FakeTriad) -> None:
@@ -203,13 +204,14 @@ def test_a_triad_with_tls_and_signatures(tmp_path: Path) -> None:
         assert first(frozen) == ("PAL-D06", "silent")
 
 
-def test_a_server_without_a_quorum_is_asked_over_tls(tmp_path: Path) -> None:
+def test_a_server_without_a_quorum_is_asked_over_tls(tmp_path: Path, monkeypatch) -> None:
     """The TLS settings of the INI file apply to every request."""
+    # A server that answered slowly is not asked.
+    monkeypatch.setattr("palclient.diagnosis.gather.PROMPT_S", LIMIT_S)
     with FakeTriad(features={"X": 3}, in_process=True, tls=True, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(45)
         triad.tertiary.disk_full()
         ini = triad.write_ini(tmp_path / "x.ini")
-        # A server that answered slowly is not asked.
         wait_until(lambda: "disk of this node is full" in str(doctor(ini=ini)), "it gives a reason")
 
 
@@ -376,7 +378,7 @@ def test_a_redacted_bundle_quotes_no_file_variable_or_certificate(
     monkeypatch.setenv("LM_LICENSE_FILE", "Ann Smith.lic")
     with FakeTriad(features={"X": 1}, in_process=True, tls=True, heartbeat_s=STEADY_S) as triad:
         triad.tertiary.other_name()
-        served = doctor(ini=triad.write_ini(tmp_path / "x.ini"))
+        served = doctor(ini=triad.write_ini(tmp_path / "x.ini"), timeout=LIMIT_S)
     for diagnosis, names in (
         (served, ["other.example", "Smith"]),
         (doctor(servers="9@127.0.0.1", license_file=tmp_path / "x.lic"), ["oldhost", "strayword"]),

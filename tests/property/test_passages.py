@@ -364,6 +364,7 @@ def story(seed, folder, patch, dup_group):
             raise
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_passage_doubles_a_seat_or_strands_a_program(seed, tmp_path, monkeypatch):
     """``PALCLIENT_SEEDS=100`` plays more stories."""
@@ -374,6 +375,7 @@ def test_no_passage_doubles_a_seat_or_strands_a_program(seed, tmp_path, monkeypa
     assert days.seen["start"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_loan_doubles_a_seat_that_windows_share(seed, tmp_path, monkeypatch):
     """Each round begins with a loan that one of several windows asks for."""
