@@ -87,6 +87,7 @@ MENU = {
     ],
     "Reference": [
         "reference/api",
+        "reference/tools-api",
         "reference/docstrings",
         "reference/cli",
         "reference/palserver",

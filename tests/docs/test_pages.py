@@ -31,9 +31,9 @@ from tests.children import LIMIT_S, STEADY_S
 from tests.systems import IS_WINDOWS
 from tools.markdown import PAGES, ROOT, Block, anchors, blocks, links, run_blocks
 
-API, FAKE, CLI = (
+API, TOOLS, FAKE, CLI = (
     (ROOT / "docs" / "reference" / name).read_text(encoding="utf-8")
-    for name in ("api.md", "fake-triad.md", "cli.md")
+    for name in ("api.md", "tools-api.md", "fake-triad.md", "cli.md")
 )
 RUN_LIMIT_S = 120.0
 BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]
@@ -143,7 +143,7 @@ def run_python(block: Block, triad: FakeTriad, parent: Path) -> None:
 
 def test_there_are_examples() -> None:
     """The search for examples finds some."""
-    assert {"README.md", "docs/tutorial.md", "docs/reference/api.md"} <= set(PYTHON_PAGES)
+    assert {"README.md", "docs/tutorial.md", "docs/reference/tools-api.md"} <= set(PYTHON_PAGES)
     assert sum(block.prints is not None for block in PYTHON) >= 2
 
 
@@ -311,12 +311,12 @@ def test_each_member_is_documented(owner: type) -> None:
 
 
 def test_each_public_name_is_documented() -> None:
-    """api.md: what `from palclient import` offers."""
+    """api.md and tools-api.md: what `from palclient import` offers."""
     missing = [
         name
         for name in palclient.__all__
         if not name.startswith("__")
-        and not re.search(rf"(`|^ *|^## ){name}\b", API, flags=re.MULTILINE)
+        and not re.search(rf"(`|^ *|^## ){name}\b", API + TOOLS, flags=re.MULTILINE)
     ]
     assert not missing
     assert not [name for name in fakeserver.__all__ if not re.search(rf"`{name}\b", FAKE)]
