@@ -13,6 +13,8 @@ from tests.integration.test_wheel import install, wheel  # noqa: F401
 from tests.servers import Wire
 from tools.markdown import ROOT
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def installed(wheel, tmp_path_factory):  # noqa: F811

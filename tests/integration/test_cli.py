@@ -516,6 +516,7 @@ with urlopen(sys.argv[1] + "control/events") as events:
 """
 
 
+@pytest.mark.long
 def test_the_demo_keeps_every_promise(tmp_path: Path) -> None:
     """API, the command line: exit code 0 only if every promise held.
 

@@ -554,6 +554,7 @@ def test_a_failover_longer_than_a_lease_is_warned_of_once(
 # --- many leases ----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_hundreds_of_leases_share_a_thread_and_use_at_most_1_kib_each() -> None:
     """Measured with 300 leases.
 

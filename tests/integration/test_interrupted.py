@@ -24,6 +24,8 @@ from tests import hostile
 from tests.canned import CannedMaster
 from tests.children import LIMIT_S, Child, wait_until
 
+pytestmark = pytest.mark.long
+
 PACKAGE = palclient.__path__[0]
 SET_MEMBERS = Value.__init__.__code__
 ROOM = 5000  # seats: more than there are points to interrupt

@@ -187,6 +187,7 @@ def losses(pool):
 # --- lease to loan --------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", [TODAY, V3, V2])
 @pytest.mark.parametrize("fault", ["lost", "late"])
 def test_a_lease_keeps_its_seat_if_its_loan_is_not_answered(pool, version, fault):
@@ -496,6 +497,7 @@ lease.return_borrowed(timeout=60) if change == "return" else lease.borrow(for_s=
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "change, when, loan_days",
     [
@@ -635,6 +637,7 @@ except palclient.ConfigError as error:
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", [V3, V2])
 def test_a_released_client_reads_an_extended_loan_and_returns_it_only_when_unused(pool, version):
     def run_released():

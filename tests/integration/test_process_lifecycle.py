@@ -24,7 +24,7 @@ from tests.children import BRISK_S, LIMIT_S, READ_LINE, STEADY_S, Child, wait_un
 if sys.platform == "win32":
     pytest.skip("POSIX only: fork and signals", allow_module_level=True)
 
-pytestmark = [pytest.mark.real]
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 
 @pytest.fixture(scope="module")

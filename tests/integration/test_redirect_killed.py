@@ -19,6 +19,7 @@ from palclient.redirect.results import Status
 from tests.children import clean_environment
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.real,
     pytest.mark.skipif(os.name != "posix", reason="Windows has no SIGKILL"),
 ]

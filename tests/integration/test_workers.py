@@ -25,6 +25,7 @@ def running():
     return {thread for thread in threading.enumerate() if thread.name == "palclient-call"}
 
 
+@pytest.mark.long
 def test_a_thousand_stuck_checkouts_have_few_threads_and_delay_no_renewal():
     """The transport holds every checkout but the first."""
     answer, is_open, others = fakeserver.answer({"X": 2000}), threading.Event(), running()

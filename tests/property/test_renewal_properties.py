@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -32,6 +33,8 @@ from tests.palclient.core.script import (
 )
 from tests.palclient.core.virtual_renewal import VirtualRenewer
 from tests.palclient.core.virtual_runner import Reply
+
+pytestmark = pytest.mark.long
 
 # Requests to one address in one second: four flows share it, and the shortest lease is renewed ten
 # times in a second.

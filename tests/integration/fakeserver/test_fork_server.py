@@ -38,7 +38,7 @@ from tests.privileges import as_nobody
 if shared_fork_server() is None:
     pytest.skip("needs fork and pidfd of Linux 5.3", allow_module_level=True)
 
-pytestmark = [pytest.mark.real]
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 LIMIT_S = 45.0
 ROOT = Path(__file__).resolve().parents[3]

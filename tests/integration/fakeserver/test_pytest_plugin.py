@@ -25,6 +25,8 @@ from palclient import Client
 from tests.compat.releases import home
 from tests.integration.fakeserver.test_triad import in_use, take_seat
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs" / "howto" / "test-your-application.md"
 LIMIT_S = 50.0

@@ -14,6 +14,8 @@ from tests.proof.real_triad.profiles import PROFILES
 from tests.proof.simulation.clients import WALL_S
 from tests.proof.simulation.history import FEATURE
 
+pytestmark = pytest.mark.long
+
 
 class Site:
     """Three servers without faults."""

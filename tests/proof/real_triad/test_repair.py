@@ -1,9 +1,13 @@
 """Directed histories of a restored etcd."""
 
+import pytest
+
 from palserver.triad.clocks import PRECISION_S, REPEAT_S
 from tests.proof.real_triad.history import prepared
 from tests.proof.real_triad.profiles import PROFILES
 from tests.proof.simulation.history import FEATURE
+
+pytestmark = pytest.mark.long
 
 
 def test_a_repair_that_is_interrupted_brings_no_returned_seat_back():

@@ -207,6 +207,7 @@ def test_histories_contain_grants_and_changes_of_master() -> None:
     assert sum(outcome.masters for outcome in outcomes) > HISTORIES
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", DIRECTED)
 def test_a_directed_scenario_finds_nothing(scenario: str) -> None:
     """G3, G6, E1, E2 and the refusal of a stale master, which random faults do not reach."""
