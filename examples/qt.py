@@ -40,6 +40,7 @@ class Editor(QMainWindow):
         self.lease = lease = acquire(
             self,
             "SKETCH",
+            version="1",
             product=SKETCH,
             app="Sketch",
             servers=servers or None,

@@ -41,6 +41,7 @@ def main(servers: str = "", *keys: str) -> None:
     lease = acquire(
         root,
         "SKETCH",
+        version="1",
         product=SKETCH,
         app="Sketch",
         servers=servers or None,

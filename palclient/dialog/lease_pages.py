@@ -65,6 +65,7 @@ def compose_thanks(now: Situation) -> Page:
         heading=translate("Thank you"),
         text=now.notice or text,
         facts=_list_terms(now, now.standing) if is_bought else (),
+        status=_promise_renewals(now, now.standing),
         offers=(Action.ENTER_LICENSE,) if now.damage else (),
         default=now.cancel,
     )
@@ -92,14 +93,19 @@ def _list_terms(now: Situation, standing: Standing) -> tuple[Row, ...]:
         facts.insert(0, Row(label=translate("Licensed to:"), value=licensee))
     if terms is not None and _is_followed(now, standing):
         facts.append(_name_last_day(translate("Renewed until:"), terms.last_day))
-    if is_bought and _renews_itself(now, standing):
-        facts.append(Row(label=translate("Renewal:"), value=translate("automatic")))
     return tuple(facts)
 
 
 def _renews_itself(now: Situation, standing: Standing) -> bool:
     is_due = standing.last_day is not None and not _is_ending(now, standing)
     return is_due and now.renewal in (Outcome.ACCEPTED, Outcome.UNREACHABLE)
+
+
+def _promise_renewals(now: Situation, standing: Standing) -> str:
+    if standing.kind is not Kind.LOCAL or not _renews_itself(now, standing):
+        return ""
+    # Only the shop knows whether the key is of a subscription, so this must hold for any key.
+    return translate("Each renewal that you have paid for arrives by itself.")
 
 
 def _choose_main(page: Page, now: Situation, purchase: Action | None, *, retries: bool) -> Page:
@@ -173,6 +179,7 @@ def _compose_local(now: Situation, standing: Standing) -> Page:
         state=now.state,
         icon="success",
         heading=translate("{feature} is licensed on this computer", feature=name),
+        text=_promise_renewals(now, standing),
         facts=_list_terms(now, standing),
     )
     purchase = now.offer_purchase(Action.RENEW)

@@ -252,7 +252,7 @@ def shop(begin, local_license):
     shop = Subscription(local_license)
     reach(dialog := begin("F", shop.product, **local_license.arguments), State.NO_LICENSE)
     dialog.press(Action.ACTIVATE, "KEY-12345")
-    reach(dialog, State.THANKS, "automatic")
+    reach(dialog, State.THANKS, "arrives by itself")
     finish(dialog).checkin()
     return shop
 
@@ -273,7 +273,7 @@ def test_a_subscriber_without_a_network_is_told_to_connect_and_not_to_buy(
     shop.error, shop.days = None, 60
     dialog.press(Action.RETRY)
     if state is State.LEASE:
-        assert find_purchase(reach(dialog, State.LEASE, "automatic")) is None
+        assert find_purchase(reach(dialog, State.LEASE, "arrives by itself")) is None
     else:
         finish(dialog).checkin()
 
