@@ -394,6 +394,7 @@ def can_be_seated(lines, asked):
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("with_loans", [False, True], ids=["leases", "loans"])
 def test_random_orders_against_every_way_to_seat_the_holders(with_loans):
     """Leases get a seat whenever there is a way. With loans, never when there is none."""

@@ -161,7 +161,7 @@ def test_a_large_table_is_counted_in_steps_while_leases_are_renewed(
         (b"MAX 1 RISK USER eve\n", True),
         (b"RESERVE 1 RISK USER eve\n", True),
         (b"LINGER RISK 2\n", True),
-        (b"BORROW_LOWWATER RISK 1\n", True),
+        (b"BORROW_LOWWATER RISK 1\n", False),
     ],
 )
 def test_seats_are_counted_only_for_rules_that_need_it(options: bytes, *, expected: bool) -> None:

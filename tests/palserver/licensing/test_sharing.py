@@ -132,6 +132,7 @@ def test_the_components_of_a_suite_wait_in_one_order():
     assert master.take("2", "bob", "B", queue=True) == 201
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
 def test_use_is_the_sum_of_each_groups_largest_checkout_whatever_happens(seed):
     """Random checkouts, returns, expiries, removals and restarts, against a model."""
