@@ -238,6 +238,9 @@ def test_the_outputs_of_a_single_server_are_kept(commit, today, tmp_path):
         assert any(fact.startswith(".idle_s = 900") for fact in old["checkout"])
     for use in ("csv", "report"):
         old[use] = set(with_one_unlicensed_row(old[use]))
+    if commit not in DESKTOP_RELEASES:
+        # In the column `no_seat`, 0.2.0 left out the jobs that gave up their place in the queue.
+        old["csv"] = {fact for fact in old["csv"] if not re.search(r"'G', '\w*'\] 9:", fact)}
     assert_none_is_gone(old, today)
 
 
