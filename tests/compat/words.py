@@ -13,13 +13,16 @@ WORD = r"[A-Za-z][A-Za-z0-9_.-]*[A-Za-z0-9]"
 @cache
 def texts_in_code(code):
     """Return the string constants of a module; of ``"a b".split()`` also the words."""
-    texts = set()
-    for node in ast.walk(ast.parse(code)):
-        match node:
+    texts, nodes = set(), [ast.parse(code)]
+    while nodes:
+        match node := nodes.pop():
+            case ast.Assign([ast.Name("__slots__")]):
+                continue  # private attributes, which may be renamed
             case ast.Constant(str(text)):
                 texts.add(text)
             case ast.Attribute(ast.Constant(str(text)), "split"):
                 texts.update(text.split())
+        nodes += ast.iter_child_nodes(node)
     return texts
 
 
