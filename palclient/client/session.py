@@ -17,6 +17,7 @@ from weakref import ref
 from palclient import logs
 from palclient.client.arguments import CheckoutArguments, describe_process, make_closed_error
 from palclient.client.listeners import Listeners, Tally
+from palclient.client.local_causes import name_own_seats, name_site_servers
 from palclient.client.name_log import NameLog
 from palclient.client.returns import CHECKIN_S, Returns
 from palclient.config import Config
@@ -417,8 +418,12 @@ class Session:
         except TriadUnavailable as error:
             findings = yield from reports.explain_names(error, self.context, now=monotonic())
             self._names.check_silent(findings)
+            name_site_servers(error, self.config)
             if isinstance(error, NoServerReachable) and self.config.proxy.hint:
                 error.advice += f" {self.config.proxy.hint}"
+            raise
+        except SeatsTaken as error:
+            name_own_seats(error, self.knowledge.topology.cluster)
             raise
         except CheckoutDenied as error:
             if error.reason == UNAUTHORIZED and self.config.key_warning:
