@@ -91,7 +91,7 @@ def _let_pass(session: Session, use: BorrowedLease, seconds: float) -> None:
         # In real time the lease would have looked for a seat just before its end.
         with suppress(PalError):
             choice = Refresh(record, WaitLimits(timeout_s=HANDOVER_TIMEOUT_S), None)
-            run(choice.flow(), choice.target.transport)
+            run(choice.flow(), session.transport)
     with session.leases.lock:
         if session.leases.borrowed.get(record.id) is use:
             session.leases.shorten(record, seconds)

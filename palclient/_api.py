@@ -33,7 +33,7 @@ def checkout(
     """Check out ``count`` seats of ``feature``, and renew them until the lease is returned.
 
     SERVERNAME is taken from ``servers``, from the INI file ``ini``, or from the default places.
-    All checkouts of the process with the same server list share one client. Blocks for at
+    All checkouts of the process with the same settings share one client. Blocks for at
     most ``timeout`` plus ``wait`` seconds.
 
     Args:

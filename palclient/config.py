@@ -50,6 +50,7 @@ VARIABLES = (
     PROXY_VARIABLE,
     ACCESS_KEY_VARIABLE,
 )
+PATH_VARIABLES = (INI_VARIABLE, _CA_VARIABLE)
 _YES = frozenset({"yes", "true", "on", "1"})
 _NO = frozenset({"no", "false", "off", "0"})
 

@@ -66,9 +66,10 @@ class MasterChanged(Value):
 
 
 class Reacquired(Value):
-    """The master had lost the lease and granted it again under the same id.
+    """The lease has a new grant: after a loss, from another source, or because its loan changed.
 
-    ``same_seat`` is False if somebody else may have held the seat in between.
+    ``same_seat`` is False if somebody else may have held the seat in between. ``grant.seq``
+    compares only within one ``grant.cluster``.
     """
 
     lease_id: str

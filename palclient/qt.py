@@ -18,7 +18,8 @@ from palclient.dialog.loop import run_dialog
 from palclient.dialog.qt_view import QtView
 from palclient.dialog.states import Acquisition
 from palclient.errors import ConfigError
-from palclient.models import LeaseState
+from palclient.models import Grant, LeaseState
+from palclient.platforms.clock import monotonic
 from palclient.product import Product
 from palclient.runtime.threads import run
 
@@ -92,7 +93,8 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
 
     The argument of each signal is the id of the lease. ``suspect``: a renewal is late, and the seat
     is still held; ``recovered`` follows, or ``lost``. After ``lost`` comes ``held`` if the seat was
-    taken again.
+    taken again. ``changed``: the lease has another source, or its license or loan another end, as
+    when a trial was bought or a seat borrowed.
 
     Args:
         watched: A lease, or a client, all of whose leases are watched. May be asynchronous.
@@ -104,16 +106,19 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
     lost = Signal(str)
     recovered = Signal(str)
     returned = Signal(str)
-    _changed = Signal()
+    changed = Signal(str)
+    _woken = Signal()
 
     def __init__(self, watched: BaseClient[Any] | BaseLease, parent: Any = None) -> None:
         super().__init__(parent)
         self._watched = watched
         self._states: dict[str, LeaseState] = {}
+        self._sources: dict[str, object] = {}
         # Queued: the client reports on its own threads.
-        self._changed.connect(self._report, QtCore.Qt.ConnectionType.QueuedConnection)
+        self._woken.connect(self._report, QtCore.Qt.ConnectionType.QueuedConnection)
         self._watcher = _WeakWatcher(self)
         if isinstance(watched, BaseLease):
+            self._sources[watched.id] = _describe_source(watched.grant)
             self._watcher.attach(watched._session)  # noqa: SLF001 - the same package
         else:
             # Opening it here would read files and import httpx on the thread of the windows.
@@ -131,17 +136,21 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
             run(session.close_flow(0.0, is_followed=True), session.transport)
             session.close_later()
 
-    def _read_states(self) -> dict[str, LeaseState]:
-        if isinstance(self._watched, BaseLease):
-            return {self._watched.id: self._watched.state}
+    def _read_leases(self) -> dict[str, tuple[LeaseState, Grant]]:
+        if isinstance(lease := self._watched, BaseLease):
+            return {lease.id: (lease.state, lease.grant)}
         session = self._watcher.session
-        return {} if session is None else session.states()
+        records, now = [] if session is None else session.list_records(), monotonic()
+        return {record.id: (record.state(now), record.grant) for record in records}
 
     def _report(self) -> None:
         """Emit what has changed since the last call."""
-        before, self._states = self._states, self._read_states()
-        for lease_id in {**before, **self._states}:
-            old = before.get(lease_id)
+        leases = self._read_leases()
+        states, self._states = self._states, {key: state for key, (state, _) in leases.items()}
+        now = {key: _describe_source(grant) for key, (_, grant) in leases.items()}
+        sources, self._sources = self._sources, now
+        for lease_id in {**states, **self._states}:
+            old = states.get(lease_id)
             new = self._states.get(lease_id, LeaseState.RETURNED)
             if new is old:
                 continue
@@ -150,6 +159,15 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
             else:
                 signal = getattr(self, new.value, self.lost)
             signal.emit(lease_id)
+        for lease_id, source in now.items():
+            if sources.get(lease_id, source) != source:
+                self.changed.emit(lease_id)
+
+
+def _describe_source(grant: Grant) -> object:
+    """Return what a status bar shows of a grant. A new seat of the same servers changes nothing."""
+    terms = (grant.version, grant.license_expires, grant.vendor_string)
+    return grant.cluster, grant.is_local, grant.is_trial, grant.borrowed_until, terms
 
 
 class _WeakWatcher:
@@ -162,17 +180,17 @@ class _WeakWatcher:
     def attach(self, session: Session) -> None:
         """Watch this session from now on. From any thread."""
         self.session = session
-        session.watchers.add(self)
+        session.family.watchers.add(self)
         self()
 
     def __call__(self) -> None:
         monitor = self._monitor()
         try:
             if monitor is not None:
-                monitor._changed.emit()  # noqa: SLF001 - defined above
+                monitor._woken.emit()  # noqa: SLF001 - defined above
                 return
         except RuntimeError:
             # Qt has deleted its half of the object.
             pass
         if self.session is not None:
-            self.session.watchers.discard(self)
+            self.session.family.watchers.discard(self)

@@ -19,6 +19,7 @@ from palclient.client.arguments import (
 )
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.default_clients import list_default_sessions
+from palclient.client.following import borrow_flow
 from palclient.client.lease_view import BaseLease
 from palclient.client.returns import CHECKIN_S
 from palclient.core.flow import Flow, Step
@@ -34,6 +35,7 @@ from palclient.transport.httpx_adapter import (
     AsyncHttpxClient,
     AsyncHttpxTransport,
     AsyncTransport,
+    LastLoop,
     check_transport,
 )
 from palclient.transport.tls import Trust
@@ -56,7 +58,8 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
     def _adapter_for(
         self, injected: AsyncTransport | AsyncHttpxClient
     ) -> Callable[[Trust | None], AnyTransport]:
-        return partial(AsyncHttpxTransport, check_transport(injected, is_async=True))
+        checked = check_transport(injected, is_async=True)
+        return partial(AsyncHttpxTransport, checked, last_loop=LastLoop())
 
     def checkout(
         self,
@@ -125,9 +128,14 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         """Borrow seats for ``for_s`` seconds. See `Client.borrow`."""
         session, defaults = self._shared.open(), self._defaults
         arguments = check_arguments(
-            defaults, session.holder, feature=feature, version=version, count=count, timeout=timeout
+            defaults,
+            session.family.holder,
+            feature=feature,
+            version=version,
+            count=count,
+            timeout=timeout,
         )
-        flow = session.borrow_flow(arguments, defaults.retry, check_borrow_time(for_s))
+        flow = borrow_flow(session, arguments, defaults.retry, check_borrow_time(for_s))
         return await run(flow, session.transport, session.runs)
 
     async def borrowed(self) -> tuple[BorrowedSeat, ...]:
@@ -223,11 +231,11 @@ class AsyncLease(BaseLease):
         """
         until = monotonic() + (float("inf") if timeout is None else check_timeout(timeout))
         waiting = LoopRun(self._wait_while_held(until), self._session.transport)
-        self._session.watchers.add(waiting.wake)
+        self._session.family.watchers.add(waiting.wake)
         try:
             await waiting.result()
         finally:
-            self._session.watchers.discard(waiting.wake)
+            self._session.family.watchers.discard(waiting.wake)
         return not self.valid
 
     def _wait_while_held(self, until: float) -> Flow[None]:

@@ -14,8 +14,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from palclient.client.arguments import CheckoutArguments, make_closed_error, new_id
+from palclient.client.following import ask_following, choose_session
 from palclient.client.origin import Origin
-from palclient.client.session import Session
+from palclient.client.route import Route
+from palclient.client.session import Session, open_session
+from palclient.client.settings import Settings
 from palclient.config import TypedServers
 from palclient.core.checkout import (
     LEAST_POLL_S,
@@ -41,7 +44,6 @@ from palclient.errors import (
     ConfigError,
     LocalLicenseRefused,
     PalError,
-    SeatsTaken,
     TriadUnavailable,
 )
 from palclient.events import Listener, Reacquired
@@ -52,6 +54,9 @@ if TYPE_CHECKING:
     from palclient.client.local_license import LocalLicense
 
 NewLease = TypeVar("NewLease")
+_ONLY_SERVERS = AllowedSources()
+# How long ``refresh()`` of a lease with a loan waits for servers, whose user may be on the road.
+LOAN_REFRESH_S = 2.0
 
 
 class SourceFinder(Origin):
@@ -66,28 +71,36 @@ class SourceFinder(Origin):
             with suppress(ImportError, OSError):
                 _MoveWithoutRequest(record, has_loans=has_loans).try_without_request()
 
-    def prepare_claim(self, record: LeaseRecord) -> bool:
-        """Return whether this session is to claim seats now for a lease with a local license."""
-        session, now, grant = self.session, monotonic(), record.grant
-        # A license that was installed meanwhile goes before a seat.
-        self.move_without_request(record, has_loans=False)
-        if record.grant is not grant:
-            return False
-        if now < record.valid_until <= now + HANDOVER_S and self._is_renewed(record):
-            session.leases.cancel_claim(record)
-            return False
-        try:
-            # A server may have been set since the checkout.
-            found = self.sources.find_session(self.sources.search, session)
-        except PalError as error:
+    def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
+        """See ``LeaseOrigin``. A lease with a local license asks the servers that are set now."""
+        session, grant = self.session, record.grant
+        if grant.is_local:
+            # A license that was installed meanwhile goes before a seat.
+            self.move_without_request(record, has_loans=False)
+            if record.grant is not grant:
+                return False, now
+            if now < record.valid_until <= now + HANDOVER_S and self._is_renewed(record):
+                session.leases.cancel_claim(record)
+                return False, now
+        yield from session.read_key_flow()
+        now = monotonic()
+        return not grant.is_local or self._stays(record, session, now), now
+
+    def _stays(self, record: LeaseRecord, session: Session, now: float) -> bool:
+        """Bring a lease with a local license to the servers that are set; True if it is there."""
+        settings = session.settings
+        error: PalError | None = session.config_error and (settings.error or session.config_error)
+        route = settings.route
+        if route is not None and route is not session.route and session.may_follow(route):
+            try:
+                self.hand_over(record, session, open_session(session.family, route, settings))
+            except PalError as closed:
+                error = closed
+            else:
+                return False
+        if error is not None:
             session.leases.refuse_claim(record, "", now=now, is_final=False, error=copy(error))
-            return False
-        if found is not session:
-            with session.leases.lock:
-                if self.session is session and session.leases.hand_over(record, found.leases, now):
-                    self.session = found
-            found.watch_moved(record.id)
-        return found is session
+        return error is None
 
     def end_loan(self, record: LeaseRecord) -> None:
         """Have the renewal thread look for the source that follows a loan."""
@@ -129,16 +142,38 @@ def get_local_license(record: LeaseRecord) -> LocalLicense | None:
 class _Choice:
     """One pass through the sources. Subclasses say what it means to use each of them."""
 
-    def __init__(self, origin: Origin, request: CheckoutRequest, allowed: AllowedSources) -> None:
+    def __init__(self, origin: Origin, request: CheckoutRequest) -> None:
         self.origin = origin
         self.request = request
-        self.allowed = allowed
+        self.allowed = _ONLY_SERVERS
         self.tried: set[Source] = set()
         # Why the servers gave no seat, and what that means for the other sources.
         self.error: PalError | None = None
         self.answer: Answer | None = None
         self.refusals: dict[Source, LocalLicenseRefused] = {}
         self.loan_problems: list[str] = []
+
+    def allow(
+        self,
+        offline: str,
+        *,
+        may_wait: bool = False,
+        held: Source | None = None,
+        uses_files: bool = True,
+        has_loans: bool | None = None,
+    ) -> None:
+        """Say which sources this pass may use; see `AllowedSources`. Looks for the user's loans."""
+        sources = self.origin.sources
+        if has_loans is None:
+            has_loans = offline != "never" and self.origin.session.has_loans()
+        self.allowed = AllowedSources(
+            has_file=uses_files and sources.license_file is not None,
+            has_trial=uses_files and sources.trial_file is not None,
+            has_loans=has_loans,
+            offline=offline,
+            may_wait=may_wait,
+            held=held,
+        )
 
     def use_local(self, found: LocalLicense, source: Source) -> bool:
         raise NotImplementedError
@@ -216,7 +251,7 @@ class _Choice:
 
 
 class Checkout(_Choice, Generic[NewLease]):
-    """The choice for a new lease."""
+    """The choice for a new lease. ``request`` has another id once the checkout has followed."""
 
     def __init__(
         self,
@@ -224,67 +259,83 @@ class Checkout(_Choice, Generic[NewLease]):
         arguments: CheckoutArguments,
         kind: Callable[[Session, LeaseRecord], NewLease],
     ) -> None:
-        sources, session = origin.sources, origin.session
-        has_loans = arguments.offline != "never" and session.has_loans()
-        allowed = AllowedSources(
-            has_file=sources.license_file is not None,
-            has_trial=sources.trial_file is not None,
-            has_loans=has_loans,
-            shares_loan=has_loans and session.shares_loan(arguments.request),
-            offline=arguments.offline,
-            may_wait=arguments.limits.wait_s > 0,
-        )
-        super().__init__(origin, arguments.request, allowed)
-        self._session = session
+        super().__init__(origin, arguments.request)
+        self._lease_id = arguments.request.id
         self._arguments = arguments
         self._kind = kind
         self._progress = CheckoutProgress()
-        self._last_sent = session.transport.last_sent
+        self._route = origin.session.route
+        self._last_sent = self._route.last_sent
         self._leases: list[NewLease] = []
         self._new_record = partial(
             LeaseRecord,
-            lease_id=arguments.request.id,
+            lease_id=self._lease_id,
             origin=origin,
             reacquire=arguments.reacquire,
             may_borrow=arguments.offline != "never",
         )
+        self.allow(arguments.offline, may_wait=arguments.limits.wait_s > 0)
+        if self.allowed.has_loans and origin.session.shares_loan(self.request):
+            self.allowed = replace(self.allowed, shares_loan=True)
 
     def flow(self, on_event: Listener | None) -> Flow[NewLease]:
-        """Return the flow of the checkout."""
-        return self._session.checkout_flow(self.request.id, self._progress, on_event, self._run())
+        """Run the checkout. If it ends early, return what a master may have granted."""
+        listeners = self.origin.session.family.listeners
+        try:
+            listener = listeners.bind(on_event)
+            self.origin.session.register(self.request.id)
+            if listener is not None:
+                listeners.add(self._lease_id, listener)
+            yield from self.take_any(self._arguments.limits)
+            return self._leases.pop()
+        except BaseException as error:
+            session, can_wait = self.origin.session, not isinstance(error, GeneratorExit)
+            listeners.remove(self._lease_id)
+            yield from session.abandon_flow(
+                self.request.id, may_be_taken=self._may_be_taken, can_wait=can_wait
+            )
+            if session.is_closed and isinstance(error, PalError):
+                # The master refused the checkout because ``close_flow`` had returned its id.
+                raise make_closed_error() from error
+            raise
 
-    def _run(self) -> Flow[NewLease]:
-        yield from self.take_any(self._arguments.limits)
-        return self._leases.pop()
+    @property
+    def _may_be_taken(self) -> bool:
+        """Whether a master may hold seats or a place in its queue; never if nothing was sent."""
+        route = self.origin.session.route
+        has_sent = route is not self._route or route.last_sent is not self._last_sent
+        return self._progress.may_be_taken and has_sent
 
     def _new_lease(self, record: LeaseRecord) -> NewLease:
-        return self._kind(self._session, record)
+        return self._kind(self.origin.session, record)
 
     def _withdraw(self) -> None:
         """Return the seats that a master may have granted without its answer arriving."""
-        if self._progress.may_be_taken and self._session.transport.last_sent is not self._last_sent:
-            self._session.give_up(self.request.id)
+        if self._may_be_taken:
+            self.origin.session.give_up(self.request.id)
+        self.origin.session.returns.requested.discard(self.request.id)
 
     def use_local(self, found: LocalLicense, source: Source) -> bool:
         """See `_Choice`."""
         from palclient.client.local_license import LocalUse
 
+        session = self.origin.session
         # Servers refuse an id that was returned, so a later claim needs another.
-        was_asked = self.error is not None and self._session.config_error is None
+        was_asked = self.error is not None and session.config_error is None
         request = replace(self.request, id=new_id()) if was_asked else self.request
         grant, until = LocalUse.make_grant(found, request)
         record = self._new_record(
             grant, request, sent_at=monotonic(), until=until, error=self.explain_trial(source)
         )
-        self._leases.append(self._session.start_local(LocalUse(found, record), self._new_lease))
+        self._leases.append(session.start_local(LocalUse(found, record), self._new_lease))
         self._withdraw()
         return True
 
     def use_loan(self) -> bool:
         """See `_Choice`."""
-        session = self._session
+        session, request = self.origin.session, replace(self.request, id=self._lease_id)
         lease = session.start_borrowed(
-            self.request, self._new_lease, self.loan_problems, self._new_record
+            request, self._new_lease, self.loan_problems, self._new_record
         )
         if lease is None:
             return False
@@ -296,28 +347,46 @@ class Checkout(_Choice, Generic[NewLease]):
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
         """See `_Choice`."""
-        session, request, policy = self._session, self.request, self.origin.policy
+        session = self.origin.session
         if session.config_error is not None:
             return copy(session.config_error)
-        has_loans = self.allowed.has_loans
+        session.settings.read_if_changed()
         try:
-            result = yield from session.ask_flow(
-                request, policy, self._progress, limits, has_loans=has_loans and not limits.wait_s
-            )
+            result = yield from ask_following(session, limits, self._ask)
         except PalError as error:
             return error
-        record = self._new_record(result.grant, request, sent_at=result.sent_at)
+        session = self.origin.session
+        record = self._new_record(result.grant, self.request, sent_at=result.sent_at)
         self._leases.append(session.start_lease(record, self._new_lease))
-        if has_loans:
-            session.check_loans_later(request.feature, policy)
+        if self.allowed.has_loans:
+            session.check_loans_later(self.request.feature, self.origin.policy)
         return None
+
+    def _ask(self, session: Session, limits: WaitLimits) -> Flow[CheckoutResult]:
+        if session is not self.origin.session:
+            self._withdraw()
+            # The names of the former servers may come to lead to the new ones, where the return
+            # of the former id must then not free the seat.
+            self.request = replace(self.request, id=new_id())
+            self._progress = CheckoutProgress()
+            self.origin.session = session
+            session.register(self.request.id)
+        return session.ask_flow(
+            self.request,
+            self.origin.policy,
+            self._progress,
+            limits,
+            has_loans=self.allowed.has_loans and not limits.wait_s,
+            lease_id=self._lease_id,
+            may_leave=True,
+        )
 
 
 class _Move(_Choice):
     """The choice for a lease that exists."""
 
-    def __init__(self, record: LeaseRecord, allowed: AllowedSources) -> None:
-        super().__init__(record.origin, replace(record.request(), reclaim=None), allowed)
+    def __init__(self, record: LeaseRecord) -> None:
+        super().__init__(record.origin, replace(record.request(), reclaim=None))
         self.record = record
 
     def use_local(self, found: LocalLicense, source: Source) -> bool:
@@ -361,20 +430,17 @@ class _MoveWithoutRequest(_Move):
     """The choice for a lease whose source has ended, or whose claim has failed."""
 
     def __init__(self, record: LeaseRecord, *, has_loans: bool) -> None:
-        sources, session = record.origin.sources, record.origin.session
+        super().__init__(record)
         may_borrow = record.may_borrow or bool(record.grant.borrowed_until)
-        allowed = AllowedSources(
-            has_file=record.reacquire and sources.license_file is not None,
-            has_trial=record.reacquire and sources.trial_file is not None,
-            has_loans=has_loans,
-            # A loan leaves no invalid moment, as a request would.
-            offline="prefer" if may_borrow else "never",
-        )
-        super().__init__(record, allowed)
-        self.error = record.error or session.config_error
+        # A loan leaves no invalid moment, as a request would.
+        offline = "prefer" if may_borrow else "never"
+        self.allow(offline, uses_files=record.reacquire, has_loans=has_loans)
+        self.error = record.error or self.origin.session.config_error
         # A lease that ran out without an overdue renewal has slept: the servers may be well.
         if record.phase is Phase.SUSPECT:
             self.error = TriadUnavailable(f"{record.grant.feature}: no master renewed the seat.")
+        # A site whose new servers answer, if only with a full pool, has not lost its servers.
+        self.error = self.origin.successor_error or self.error
         self.answer = read_answer(self.error)
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:
@@ -387,133 +453,131 @@ class _MoveWithoutRequest(_Move):
 
 
 class _MoveWithRequest(_Move):
-    """A move that may ask the servers of ``target``, on whose transport its flow runs."""
-
-    def __init__(self, record: LeaseRecord) -> None:
-        super().__init__(record, AllowedSources())
-        self.target: Session = record.origin.session
-        self._config_error: ConfigError | None = None
+    """A move that may ask servers."""
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:  # noqa: ARG002
         """See `_Move`."""
         return self.record.change is None
 
-    def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """See `_Choice`."""
-        record, target = self.record, self.target
-        if self._config_error is not None:
-            return copy(self._config_error)
+    def take_seat(
+        self, target: Session, limits: WaitLimits, *, may_leave: bool = False
+    ) -> Flow[None]:
+        """Move the lease to seats of the servers of ``target``. Raises what a checkout raises."""
+        record = self.record
         is_home = target is self.origin.session
         if is_home and _find_held(record) is Source.SERVER:
-            return None
+            return
         # The id that the renewal thread claims under may have a seat already, or a place in the
         # queue. Another id would have to wait behind it.
         is_claimed = is_home and _find_held(record) is None and target.leases.is_claimed(record)
         asked, progress = record.grant, CheckoutProgress()
         request = record.request() if is_claimed else replace(self.request, id=new_id())
+
+        def is_wanted() -> bool:
+            # The renewal thread may have been faster, and has then reported the move itself.
+            has_moved = record.grant is not asked and (is_claimed or self.origin.session is target)
+            return record.change is None and not (has_moved and _find_held(record) is Source.SERVER)
+
         is_kept = False
         try:
             if is_claimed:
                 target.leases.begin_claim(record)
             result = yield from target.ask_flow(
-                request, self.origin.policy, progress, limits, lease_id=record.id
+                request,
+                self.origin.policy,
+                progress,
+                limits,
+                lease_id=record.id,
+                may_leave=may_leave,
             )
             if not is_claimed or record.grant is asked:
-                is_kept = self._hold(result)
-        except PalError as error:
-            is_own_seat = isinstance(error, SeatsTaken) and self._take_seat_along()
-            return None if is_own_seat else error
+                is_kept = self.origin.take_granted(record, target, result, is_wanted)
         finally:
             is_in_use = is_kept or (is_claimed and target.leases.has_id(record, request.id))
             if progress.may_be_taken and not is_in_use:
                 target.give_up(request.id)
-        return None
-
-    def _hold(self, result: CheckoutResult) -> bool:
-        """Let the lease go on with granted seats; False if it was returned meanwhile."""
-        record, target, grant = self.record, self.target, result.grant
-        with target.leases.lock:
-            leases = self.origin.session.leases
-            if not leases.has(record) or record.change is not None:
-                return False
-            same_seat = (grant.cluster, grant.seq) == (record.grant.cluster, record.grant.seq)
-            former = leases.take_out(record, monotonic(), keeps_id=grant.id == record.grant.id)
-            self.origin.session = target
-            target.leases.hold_granted(record, grant, result.sent_at)
-        if former is not None:
-            former.end()
-        target.watch_moved(
-            record.id, [Reacquired(lease_id=record.id, grant=grant, same_seat=same_seat)]
-        )
-        return True
-
-    def _take_seat_along(self) -> bool:
-        """Keep the seat if the new settings lead to the servers that granted it, as TLS does."""
-        record, target = self.record, self.target
-        with target.leases.lock:
-            is_same = target.knowledge.topology.cluster == record.grant.cluster
-            if not is_same or _find_held(record) is not Source.SERVER:
-                return False
-            self.origin.session.leases.hand_over(record, target.leases, monotonic())
-            self.origin.session = target
-        target.watch_moved(record.id)
-        return True
 
 
 class Refresh(_MoveWithRequest):
     """The choice of ``lease.refresh()``.
 
-    The constructor reads the configuration. With ``typed``, servers that are not saved yet are the
-    only source.
+    The constructor reads the configuration, with the variables as they are now. With ``typed``,
+    servers that are not saved yet are the only source.
     """
 
     def __init__(self, record: LeaseRecord, limits: WaitLimits, typed: TypedServers | None) -> None:
         super().__init__(record)
-        sources = self.origin.sources
-        search = sources.search if typed is None else {**sources.search, "servers": typed}
+        session = self.origin.session
+        self._settings = Settings(session.settings.search, session.family)
+        self._route: Route | ConfigError
         try:
-            self.target = sources.find_session(search, self.target)
+            self._route = self._settings.read_first(typed=typed)
         except ConfigError as error:
-            self._config_error = copy(error)
+            self._route = copy(error)
         self._limits = limits
+        self._began = monotonic()
         self._is_typed = typed is not None
-
-    def _read_allowed(self) -> AllowedSources:
-        origin, held, may_wait = self.origin, _find_held(self.record), self._limits.wait_s > 0
-        if self._is_typed:
-            return AllowedSources(may_wait=may_wait, held=held if held is Source.SERVER else None)
-        return AllowedSources(
-            has_file=origin.sources.license_file is not None,
-            has_trial=origin.sources.trial_file is not None,
-            has_loans=origin.session.has_loans(),
-            offline=origin.offline,
-            may_wait=may_wait,
-            held=held,
-        )
 
     def flow(self) -> Flow[None]:
         """Move the lease to the first source that gives seats. Raises what a checkout raises."""
-        record, began = self.record, monotonic()
-        # While seats become a loan or the reverse, only that change knows where they are.
-        while record.change is not None:
-            if (now := monotonic()) >= began + self._limits.timeout_s:
-                raise CheckoutTimeout(
-                    f"{record.grant.feature}: the seat is being borrowed or returned, and no"
-                    " license server has confirmed that yet.",
-                    advice="Try again when the license servers can be reached.",
-                )
-            yield from sleep(now, now + LEAST_POLL_S)
-        self.allowed = self._read_allowed()
+        record, limits = self.record, self._limits
+        if record.change is not None or _find_held(record) is Source.LOAN:
+            # A loan needs no server now, but its change, extension and return need the new route.
+            with suppress(PalError):
+                yield from self._choose_session(min(limits.timeout_s, LOAN_REFRESH_S))
+        yield from self._wait_for_change()
+        held, may_wait = _find_held(record), limits.wait_s > 0
+        if self._is_typed:
+            held = held if held is Source.SERVER else None
+            self.allow("never", may_wait=may_wait, held=held, uses_files=False)
+        else:
+            self.allow(self.origin.offline, may_wait=may_wait, held=held)
         try:
-            yield from self.take_any(self._limits)
+            yield from self.take_any(limits)
         except PalError as error:
-            if self.target.is_closed:
+            if self.origin.session.is_closed:
                 raise make_closed_error() from error
-            if self.allowed.held is None and record.is_valid(monotonic()) and not self._is_typed:
+            if held is None and record.is_valid(monotonic()) and not self._is_typed:
                 return  # a claim of the renewal thread was faster
             if record.grant.is_local and not self._is_typed:
                 self.origin.session.leases.note_error(record, copy(error), monotonic())
             raise
+
+    def _wait_for_change(self) -> Flow[None]:
+        """Wait while seats become a loan or the reverse: only that change knows where they are."""
+        until = self._began + self._limits.timeout_s
+        while self.record.change is not None:
+            if (now := monotonic()) >= until:
+                raise CheckoutTimeout(
+                    f"{self.record.grant.feature}: the seat is being borrowed or returned, and no"
+                    " license server has confirmed that yet.",
+                    advice="Try again when the license servers can be reached.",
+                )
+            yield from sleep(now, now + LEAST_POLL_S)
+
+    def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
+        """See `_Choice`."""
+        try:
+            began = monotonic()
+            target = yield from self._choose_session(limits.timeout_s)
+            if target is not self.origin.session and limits.timeout_s:
+                left_s = max(LEAST_POLL_S, began + limits.timeout_s - monotonic())
+                limits = replace(limits, timeout_s=left_s)
+            yield from self.take_seat(target, limits)
+        except PalError as error:
+            return error
+        return None
+
+    def _choose_session(self, timeout_s: float) -> Flow[Session]:
+        """Return the session for the servers of the settings. Raises PalError."""
+        route, session = self._route, self.origin.session
+        if isinstance(route, ConfigError):
+            raise copy(route)
+        if route is not session.route and self.record.grant.is_local:
+            # Without a seat there is none that the same servers could give twice.
+            return open_session(session.family, route, self._settings)
+        successor = yield from choose_session(session, route, self._settings, timeout_s)
+        return session if successor is None else successor.session
 
 
 class _LoanEnd(_MoveWithRequest):
@@ -521,24 +585,28 @@ class _LoanEnd(_MoveWithRequest):
 
     def flow(self) -> Flow[None]:
         """Move the lease, unless its loan was extended. Raises nothing."""
-        record = self.record
+        record, session = self.record, self.origin.session
         with suppress(PalError, ImportError, OSError):
             from palclient.client.loans.use import follow_extension
 
-            if not follow_extension(self.target, record) and _find_held(record) is Source.LOAN:
-                self.allowed = AllowedSources(has_file=self.origin.sources.license_file is not None)
+            yield from session.read_key_flow()
+            if not follow_extension(session, record) and _find_held(record) is Source.LOAN:
+                self.allow("never")
                 yield from self.take_any(WaitLimits(timeout_s=HANDOVER_S / 2))
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """See `_Choice`."""
+        """See `_Choice`. An error is raised, since no trial may follow a loan that is valid."""
+        yield from ask_following(self.origin.session, limits, self._ask)
+        return None
+
+    def _ask(self, target: Session, limits: WaitLimits) -> Flow[None]:
         from palclient.client.loans.changes import hand_over_flow
 
-        take_free_seat = super().use_servers(limits)
+        take_free_seat = self.take_seat(target, limits, may_leave=True)
+        if target is not self.origin.session:
+            return take_free_seat
         policy = self.origin.policy
-        yield from hand_over_flow(
-            self.target, self.record, policy, limits.timeout_s, take_free_seat
-        )
-        return None
+        return hand_over_flow(target, self.record, policy, limits.timeout_s, take_free_seat)
 
 
 def _find_held(record: LeaseRecord) -> Source | None:

@@ -20,6 +20,7 @@ from palclient.client.default_clients import (
     get_default,
     list_default_sessions,
 )
+from palclient.client.following import borrow_flow
 from palclient.client.lease import Lease
 from palclient.client.lease_view import BaseLease
 from palclient.client.returns import CHECKIN_S
@@ -145,9 +146,14 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         """
         session, defaults = self._shared.open(), self._defaults
         arguments = check_arguments(
-            defaults, session.holder, feature=feature, version=version, count=count, timeout=timeout
+            defaults,
+            session.family.holder,
+            feature=feature,
+            version=version,
+            count=count,
+            timeout=timeout,
         )
-        flow = session.borrow_flow(arguments, defaults.retry, check_borrow_time(for_s))
+        flow = borrow_flow(session, arguments, defaults.retry, check_borrow_time(for_s))
         return run(flow, session.transport, session.runs)
 
     def borrowed(self) -> tuple[BorrowedSeat, ...]:

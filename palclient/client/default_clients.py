@@ -1,4 +1,4 @@
-"""The clients behind ``palclient.checkout`` and its siblings, one for each configuration."""
+"""The clients behind ``palclient.checkout`` and its siblings, one for each set of arguments."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from typing import Any, TypeVar
 
 from palclient.client.arguments import check_keys, check_license_file
 from palclient.client.client_base import BaseClient
-from palclient.client.current_key import CurrentKey
 from palclient.client.session import Session
+from palclient.client.settings import make_absolute
 from palclient.config import (
+    PATH_VARIABLES,
     VARIABLES,
     Config,
     TypedServers,
@@ -21,7 +22,7 @@ from palclient.config import (
     saved_files,
 )
 from palclient.errors import ConfigError
-from palclient.formats.access_key import ACCESS_KEY_VARIABLE, AccessKey, parse_access_key
+from palclient.formats.access_key import AccessKey, parse_access_key
 from palclient.models import ServerName
 from palclient.runtime.process_exit import Mutex
 
@@ -29,18 +30,13 @@ Kind = TypeVar("Kind", bound="BaseClient[Any]")
 
 
 _default_mutex = Mutex()
-# The clients by class, canonical SERVERNAME, what they trust, proxy, access key and license.
+# The clients by class, arguments and variables.
 _default_clients: dict[object, Any] = {}
 # The configurations by arguments and environment, each with the working directory of its search.
 _default_configs: dict[object, tuple[str, Config]] = {}
 
 
-def get_default(kind: Callable[..., Kind], **arguments: Any) -> Kind:
-    """Return the client of `find_default`."""
-    return find_default(kind, **arguments)[0]
-
-
-def find_default(
+def get_default(
     kind: Callable[..., Kind],
     *,
     servers: str | ServerName | TypedServers | None = None,
@@ -51,19 +47,20 @@ def find_default(
     access_key: str | AccessKey | None = None,
     license_file: str | os.PathLike[str] | None = None,
     trial_file: str | os.PathLike[str] | None = None,
-) -> tuple[Kind, object]:
-    """Return the client of this class that the process shares for this configuration.
+) -> Kind:
+    """Return the client of this class that the process shares for these arguments and variables.
 
-    With it comes a name for the configuration, which a new access key in the file does not change.
     The INI file is read again when its time or size, or the working directory, has changed, and
-    after ``save_servername``. Raises ConfigError.
+    after ``save_servername``. New checkouts then go to the servers that it names, and running
+    leases stay where they are. Raises ConfigError.
     """
     app, ini_names = check_search(app, ini_names)
     # ``ini``, and the variables that name files, may be relative to it.
     folder = _get_working_directory()
     access_key = parse_access_key(access_key)
-    variables = tuple(map(os.environ.get, VARIABLES))
-    key = (str(servers), str(ini), app, ini_names, access_key, variables, len(saved_files))
+    variables = read_variables()
+    named = servers if isinstance(servers, TypedServers) else str(servers)
+    key = (named, str(ini), app, ini_names, access_key, variables, len(saved_files))
     if isinstance(publisher_keys, str) and not publisher_keys:
         # As from a variable that is not set. Released versions accept it, so it is no error.
         what = "publisher_keys is an empty text, so no signature is checked. Pass a list of keys."
@@ -75,64 +72,57 @@ def find_default(
     trial_file = check_license_file(trial_file, keys, "trial_file")
     files = (license_file, trial_file)
     search: dict[str, Any] = {"servers": servers, "ini": ini, "app": app, "ini_names": ini_names}
+    search["access_key"] = access_key
+    # The dialog saves typed servers once they have served, and from then on the files count.
+    typed = servers if isinstance(servers, TypedServers) and not servers.is_alone else None
+    again = {**search, "ini": make_absolute(ini), "servers": None if typed else servers}
+    name = (
+        kind,
+        named,
+        str(again["ini"]),
+        app,
+        ini_names,
+        access_key,
+        variables,
+        keys,
+        files,
+    )
     new_client = partial(
-        kind, publisher_keys=keys, license_file=license_file, trial_file=trial_file
+        kind, **again, publisher_keys=keys, license_file=license_file, trial_file=trial_file
     )
     with _default_mutex.lock:
         read_in, config = _default_configs.get(key, ("", None))
         known = config
         if config is None or read_in != folder or config.is_outdated():
             try:
-                config = find_servername(**search, access_key=access_key)
+                config = find_servername(**search)
             except ConfigError as error:
                 if not any(files):
                     raise
                 # This client raises the error again when it needs a server.
-                unset = (kind, key, str(error), keys, files)
-                return _share(unset, partial(new_client, **search, access_key=access_key)), unset
+                unset = partial(new_client, servers=servers)
+                return _share((name, str(error)), unset)
             _default_configs[key] = folder, config
-        tls, proxy = config.tls.argument, config.proxy.choice
-        if isinstance(tls, str):
-            tls = os.path.join(folder, tls)  # noqa: PTH118
-        servername, found_key = config.servername, config.access_key
-
-        def new_default() -> Kind:
-            client = new_client(servername, tls=tls, proxy=proxy, access_key=found_key)
-            if config.path is not None and access_key is None:
-                followed = CurrentKey(config, partial(find_servername, **search))
-                client._maker.followed_key = followed  # noqa: SLF001 - the same package
-            return client
-
-        # A key that was given must not change with the file of another caller.
-        given = (access_key, os.environ.get(ACCESS_KEY_VARIABLE))
-        name = (kind, str(servername), tls, keys, proxy, given, files)
-        shared = _share((name, found_key), new_default)
-        again = {**search, "access_key": access_key}
-        client = _share(
-            (name, found_key, key, ini and folder), partial(_new_view, shared, again, folder)
-        )
+        client = _share(name, new_client)
+        client._shared.typed, client._shared.found = typed, config  # noqa: SLF001 - the same package
     # Not under the lock: it runs the application's log handlers.
     if config is not known:
         config.report_ignored()
-    return client, name
+    return client
+
+
+def read_variables() -> tuple[str | None, ...]:
+    """Return the variables that affect the settings, with absolute paths."""
+    found = {name: os.environ.get(name) for name in VARIABLES}
+    return tuple(
+        [make_absolute(found[name]) if name in PATH_VARIABLES else found[name] for name in found]
+    )
 
 
 def list_default_sessions() -> list[Session]:
     """Return the sessions of these clients, which the application itself cannot reach."""
     clients = tuple(_default_clients.values())
     return [session for each in clients for session in each._shared.list_sessions()]  # noqa: SLF001
-
-
-def _new_view(shared: Kind, search: dict[str, Any], folder: str) -> Kind:
-    """Return the client for one caller's arguments, with the session of the shared client.
-
-    The shared client knows only the result of a search, which ``refresh()`` must repeat.
-    """
-    if isinstance(search["servers"], TypedServers) and not search["servers"].is_alone:
-        search["servers"] = None  # the dialog saves them once they have served
-    if isinstance(search["ini"], str | os.PathLike):
-        search["ini"] = os.path.join(folder, search["ini"])  # noqa: PTH118
-    return shared._with_search(search)  # noqa: SLF001 - the same package
 
 
 def _share(name: object, new_client: Callable[[], Kind]) -> Kind:

@@ -28,10 +28,12 @@ class Lease(BaseLease):
         """
         until = monotonic() + (float("inf") if timeout is None else check_timeout(timeout))
         while self.valid and (now := monotonic()) < until:
-            with self._session.changing:
+            with self._session.family.changing:
                 if self._record.is_valid(now):
                     left_s = min(until, self._record.valid_until) - now
-                    self._session.changed.wait(min(max(0.001, left_s), LONG_SLICE_S, MAX_WAIT_S))
+                    self._session.family.changed.wait(
+                        min(max(0.001, left_s), LONG_SLICE_S, MAX_WAIT_S)
+                    )
         return not self.valid
 
     def refresh(self, *, timeout: float | None = None, wait: float | None = 0.0) -> None:

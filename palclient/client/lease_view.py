@@ -17,6 +17,7 @@ from palclient.client.arguments import (
     new_id,
 )
 from palclient.client.choosing import Refresh, SourceFinder
+from palclient.client.following import borrow_flow
 from palclient.client.session import Session
 from palclient.config import TypedServers
 from palclient.core.checkout import WaitLimits
@@ -177,6 +178,10 @@ class BaseLease:
     def _find_cause(self) -> str:
         record = self._record
         if not self.is_local:
+            if isinstance(
+                denial := record.origin and record.origin.successor_error, CheckoutDenied
+            ):
+                return denial.reason
             return record.denial or ("loan-ended" if self.is_borrowed else "")
         # A user whose site has the feature, or may have it, is not told to buy it.
         answer = read_answer(record.error)
@@ -205,13 +210,13 @@ class BaseLease:
         """
         record, session = self._record, self._session
         self.touch()
-        with session.changing:
+        with session.family.changing:
             record.busy += 1
         try:
             yield
         finally:
             record.touched_at = monotonic()
-            with session.changing:
+            with session.family.changing:
                 record.busy -= 1
             if record.grant.idle_s and not session.is_foreign:
                 self._session.leases.wake()
@@ -242,7 +247,7 @@ class BaseLease:
             if record.phase is Phase.RETURNED:
                 self.ensure_held()  # another thread has returned the lease meanwhile
 
-        return choice.target, refresh()
+        return self._session, refresh()
 
     def _borrow_flow(self, for_s: float, timeout: float) -> Flow[BorrowedSeat]:
         for_s, limits = check_borrow_time(for_s), WaitLimits(timeout_s=check_timeout(timeout))
@@ -255,7 +260,7 @@ class BaseLease:
         session, record = self._session, self._record
         request = replace(record.request(), id=new_id(), count=self.count, ttl_s=None, reclaim=None)
         arguments = CheckoutArguments(request=request, limits=limits, reacquire=False)
-        return session.borrow_flow(arguments, session.context.policy, for_s, record)
+        return borrow_flow(session, arguments, session.context.policy, for_s, record)
 
     def _return_borrowed_flow(self, timeout: float) -> Flow[None]:
         timeout_s = check_timeout(timeout)

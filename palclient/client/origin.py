@@ -1,32 +1,31 @@
-"""What a lease remembers of its checkout, so that it can choose its source again."""
+"""What a lease remembers of its checkout, and its move from one session to another."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
 from palclient.client.session import Session
+from palclient.core.checkout import CheckoutResult
+from palclient.core.lease_table import LeaseRecord
 from palclient.core.retry import RetryPolicy
-from palclient.values import Value, field
+from palclient.errors import PalError
+from palclient.events import Reacquired
+from palclient.platforms.clock import monotonic
+from palclient.values import Value
 
 
 class Sources(Value):
-    """Where the checkouts of a client look for seats.
+    """Where the checkouts of a client look for seats, besides its servers.
 
     Attributes:
         license_file: An absolute path, or None.
         trial_file: An absolute path, or None.
         keys: The keys of the publisher.
-        search: The arguments with which ``find_servername`` finds the configuration.
-        find_session: Given such arguments and a session of the client, reads the configuration, and
-            returns the client's session for it. Raises ConfigError.
     """
 
     license_file: str | None
     trial_file: str | None
     keys: tuple[bytes, ...]
-    search: Mapping[str, Any] = field(repr=False)
-    find_session: Callable[[Mapping[str, Any], Session], Session] = field(repr=False)
 
     @property
     def has_files(self) -> bool:
@@ -35,9 +34,13 @@ class Sources(Value):
 
 
 class Origin:
-    """The arguments of one checkout, and the session that has its lease now."""
+    """The arguments of one checkout, and the session that has its lease now.
 
-    __slots__ = ("offline", "policy", "session", "sources", "timeout_s")
+    ``successor_error`` is why the servers to which the settings lead now give the lease no seat,
+    while its own servers do not answer; else None.
+    """
+
+    __slots__ = ("offline", "policy", "session", "sources", "successor_error", "timeout_s")
 
     def __init__(
         self,
@@ -52,3 +55,38 @@ class Origin:
         self.policy = policy
         self.offline = offline
         self.timeout_s = timeout_s
+        self.successor_error: PalError | None = None
+
+    def take_granted(
+        self,
+        record: LeaseRecord,
+        target: Session,
+        result: CheckoutResult,
+        is_wanted: Callable[[], bool],
+    ) -> bool:
+        """Let the lease go on with seats that the servers of ``target`` have granted.
+
+        Returns False, and changes nothing, if the lease was returned or ``is_wanted`` says no. That
+        is called under the lock, so that two threads with a grant each do not both move the lease.
+        """
+        grant = result.grant
+        with target.leases.lock:
+            leases = self.session.leases
+            if not (leases.has(record) and is_wanted()):
+                return False
+            same_seat = (grant.cluster, grant.seq) == (record.grant.cluster, record.grant.seq)
+            former = leases.take_out(record, monotonic(), keeps_id=grant.id == record.grant.id)
+            self.session = target
+            target.leases.hold_granted(record, grant, result.sent_at)
+        if former is not None:
+            former.end()
+        moved = Reacquired(lease_id=record.id, grant=grant, same_seat=same_seat)
+        target.watch_moved(record.id, [moved])
+        return True
+
+    def hand_over(self, record: LeaseRecord, former: Session, target: Session) -> None:
+        """Move the lease with its present source to ``target``, if ``former`` still has it."""
+        with target.leases.lock:
+            if former.leases.hand_over(record, target.leases, monotonic()):
+                self.session = target
+        target.watch_moved(record.id)

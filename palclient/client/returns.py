@@ -19,7 +19,8 @@ CHECKIN_S = 2.0
 class Returns:
     """Sends the returns of one session, and reports them.
 
-    ``keep_trying`` has the returns that no master confirmed repeated in the background.
+    ``keep_trying`` has the returns that no master confirmed repeated in the background. A session
+    without a configuration has no servers, and sends nothing.
     """
 
     def __init__(
@@ -28,7 +29,10 @@ class Returns:
         context: RequestContext,
         report: Callable[[Event], None],
         keep_trying: Callable[[], None],
+        *,
+        has_servers: bool,
     ) -> None:
+        self._has_servers = has_servers
         self._leases = leases
         self._context = context
         self._report = report
@@ -44,7 +48,8 @@ class Returns:
 
         That includes what a master may have granted to checkouts that are just being stopped.
         """
-        return bool(self.requested or self._leases.returns) and monotonic() < self.until
+        is_left = self._has_servers and bool(self.requested or self._leases.returns)
+        return is_left and monotonic() < self.until
 
     def send(self, lease_id: str) -> Flow[ReturnResult]:
         """Ask the master to take one lease back, for at most ``CHECKIN_S``."""
@@ -58,8 +63,9 @@ class Returns:
 
     def give_up(self, lease_id: str) -> None:
         """Have the seats returned in the background, until a master confirms it or they expire."""
-        self._leases.give_up(lease_id, now=monotonic())
-        self._keep_trying()
+        if self._has_servers:
+            self._leases.give_up(lease_id, now=monotonic())
+            self._keep_trying()
 
     def send_all(self, until: float) -> Flow[None]:
         """Return all leases and the running checkouts, which masters refuse from then on."""
@@ -71,7 +77,7 @@ class Returns:
             # Queue the return before sending it, so that it is still pending after a timeout.
             leases.give_up(record.grant.id, now=monotonic())
         confirmed = frozenset[str]()
-        while ids and (now := monotonic()) < until:
+        while self._has_servers and ids and (now := monotonic()) < until:
             batch, ids = ids[:MAX_IDS], ids[MAX_IDS:]
             result = yield from give_back(batch, self._context, now=now, timeout_s=until - now)
             leases.confirm_returns(result.ids)

@@ -7,23 +7,24 @@ Nothing here blocks: longer operations are flows, which run on threads and event
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from math import inf
+from typing import TypeVar
 from weakref import ref
 
 from palclient import logs
-from palclient.client.arguments import CheckoutArguments, describe_process, make_closed_error
-from palclient.client.listeners import Listeners, Tally
+from palclient.client.arguments import make_closed_error, new_id
+from palclient.client.family import Family
 from palclient.client.local_causes import name_own_seats, name_site_servers
-from palclient.client.name_log import NameLog
 from palclient.client.returns import CHECKIN_S, Returns
+from palclient.client.route import UNSET, Route
+from palclient.client.settings import Settings
 from palclient.config import Config
 from palclient.core import checkout as flows
 from palclient.core import reports
-from palclient.core.flow import Flow, Result
+from palclient.core.flow import Flow, Result, Step
 from palclient.core.identity import compare_identity
 from palclient.core.lease_table import BorrowedLease, LeaseRecord, LeaseTable
 from palclient.core.protocol import UNAUTHORIZED, CheckoutRequest
@@ -31,7 +32,7 @@ from palclient.core.reports import UsagePage
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
 from palclient.core.signatures import Verifier
-from palclient.core.topology import Knowledge, new_topology
+from palclient.core.topology import Knowledge
 from palclient.errors import (
     CheckoutDenied,
     ConfigError,
@@ -40,113 +41,227 @@ from palclient.errors import (
     SeatsTaken,
     TriadUnavailable,
 )
-from palclient.events import Acquired, Event, Listener, Lost, MasterChanged, Returned, Waiting
+from palclient.events import Acquired, Event, Lost, Returned, Suspect, Waiting
 from palclient.folders import has_borrowed_files
-from palclient.models import BorrowedSeat, Counters, FeatureUsage, LeaseState, TriadStatus
+from palclient.models import BorrowedSeat, Counters, FeatureUsage, TriadStatus
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_lock, start_thread
 from palclient.runtime import process_exit
-from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
-from palclient.runtime.flow_run import Stoppable
-from palclient.runtime.parent_check import new_parent_check
+from palclient.runtime.flow_run import FlowRun, Stoppable
 from palclient.runtime.renewal_thread import RenewalThread
-from palclient.transport import AnyTransport
-from palclient.values import replace
+from palclient.transport.workers import is_urgent
+from palclient.values import Value, replace
 
 # Shorter leases do not shorten the attempts of a caller. T, a twelfth of this ttl, is 1 s.
 MIN_TTL_S = 12.0
 # How long ``close_flow`` waits for the flows of callers to end, and how often it checks.
 STOP_S, STOP_POLL_S = 0.1, 0.001
+# How long a claim waits for the file that may have a new access key.
+KEY_READ_S = 0.1
 NewLease = TypeVar("NewLease")
 
 
-class Session:
-    """The leases, connections and threads of one client in one process, for one configuration.
+class Successor(Value):
+    """The session for the other servers to which the settings led at ``found_at``."""
 
-    A lease follows a changed configuration, while the client's other leases stay with their
-    servers. The client then has several sessions, its ``family``: each is made ``beside`` another,
-    with which it shares listeners, counts and locks, and they close together.
+    session: Session
+    cluster: str
+    found_at: float
+
+
+class Session:
+    """The leases of one client at one cluster of servers, and the thread that renews them.
+
+    Attributes:
+        route: The way to these servers. It changes if the settings give them other names, or TLS.
+        settings: The settings that have led to the route.
+        successor: Set while these servers are silent and the settings lead to others, which serve.
+        config_error: Why there is no configuration, in a session for local licenses; else None.
     """
 
-    def __init__(
-        self,
-        config: Config,
-        policy: RetryPolicy,
-        on_event: Listener | None,
-        transport: AnyTransport,
-        new_dispatcher: Callable[[], AnyDispatcher] = EventDispatcher,
-        *,
-        keeps_orphans: bool = False,
-        beside: Session | None = None,
-    ) -> None:
-        self.config = config
-        # Set if ``config`` is only a placeholder, in a session for local licenses.
+    def __init__(self, family: Family[Session], route: Route, settings: Settings) -> None:
+        self.family = family
+        self.route = route
+        self.settings = settings
+        self.successor: Successor | None = None
         self.config_error: ConfigError | None = None
-        # Equal for sessions that reach the same servers in the same way.
-        self.route: object = None
-        self.transport = transport
-        self.verifier: Verifier | None = getattr(transport, "verifier", None)
-        self.pid = os.getpid()
-        self.holder = describe_process()
-        self.family: list[Session] = beside.family if beside else []
-        self.outlets: tuple[Listeners, Tally] = (
-            beside.outlets if beside else (Listeners(on_event, new_dispatcher), Tally())
-        )
-        self._listeners, self._tally = self.outlets
         self.is_closed = False
         # True once closing has finished: an interrupted checkout must then return its own seats.
         self.has_ended = False
         # True once closing has reported the return of every lease.
         self.has_reported = False
+        # True if a request has found no master since the last look at the settings.
+        self.is_silent = False
         # The running flows of callers; ``close_flow`` stops them.
         self.runs: set[Stoppable] = set()
-        self.changing: Any = beside.changing if beside else new_lock()
-        self.changed: threading.Condition = (
-            beside.changed if beside else threading.Condition(self.changing)
-        )
-        # Called at every event; they must not block.
-        self.watchers: set[Callable[[], None]] = beside.watchers if beside else set()
-        self._names = NameLog()
-        topology = new_topology(config.servername)
-        self.knowledge = Knowledge(
-            topology, new_lock(), self._report, self._on_new_cluster, self._names.check
-        )
-        lock = beside.leases.lock if beside else new_lock()
+        self.loan_lock = family.loan_lock
+        self._listeners = family.listeners
+        self._tally = family.tally
+        # Wakes the flow that follows the settings; None while that flow does not run.
+        self._wake_follower: Callable[[], None] | None = None
         self.leases: LeaseTable = LeaseTable(
-            lock, _random, self._report, self._wake, self.find_sources
+            family.lock, _random, self._report, self._wake, self.find_sources
         )
-        self.moving = new_lock()
-        self.context = RequestContext(knowledge=self.knowledge, policy=policy, random=_random)
-        self.returns = Returns(self.leases, self.context, self._report, self._keep_returning)
-        has_parent = (lambda: True) if keeps_orphans else new_parent_check()
+        self.context = RequestContext(
+            knowledge=route.knowledge,
+            policy=family.policy,
+            random=_random,
+            via=route,
+            get_route=lambda: self.route,
+            # Returns to servers that were left must not keep the settings being read.
+            on_silence=lambda: self.successor is None and self._note_silence(),
+        )
+        self.returns = Returns(
+            self.leases,
+            self.context,
+            self._report,
+            self._keep_returning,
+            has_servers=route.config is not UNSET,
+        )
         self.renewal_thread = RenewalThread(
-            self.transport, self.leases, self.context, self._report, has_parent
+            route, self.leases, self.context, self._report, family.has_parent
         )
-        logs.register()
-        logs.show_if_asked()
         process_exit.register(self)
-        self.family.append(self)
+        family.sessions.append(self)
+
+    @property
+    def transport(self) -> Route:
+        """What a runner sends the calls of this session's flows through."""
+        return self.route
+
+    @property
+    def config(self) -> Config:
+        """The configuration in force."""
+        return self.route.config
+
+    @property
+    def knowledge(self) -> Knowledge:
+        """What is known of the servers."""
+        return self.route.knowledge
+
+    @property
+    def verifier(self) -> Verifier | None:
+        """What checks signed answers; None if unsigned ones count."""
+        return self.route.verifier
 
     @property
     def is_foreign(self) -> bool:
         """Whether this is a forked child, and the session belongs to its parent."""
-        return self.pid != os.getpid()
+        return self.family.pid != os.getpid()
 
     @property
     def counters(self) -> Counters:
         """The current counts."""
         return Counters(
             checkouts=self._tally.checkouts,
-            renewals=sum(each.leases.renewals for each in self.family),
+            renewals=sum(each.leases.renewals for each in self.family.sessions),
             failovers=self._tally.failovers,
             spent_s=self._tally.spent_s,
             events_dropped=self._listeners.dropped,
         )
 
-    def states(self) -> dict[str, LeaseState]:
-        """Return the state of each lease of the client by its id."""
-        tables = [each.leases.states(monotonic()) for each in self.family]
-        return {lease_id: state for table in tables for lease_id, state in table.items()}
+    def list_records(self) -> list[LeaseRecord]:
+        """Return the leases of the client, after those that have ended have tried other sources."""
+        sessions = tuple(self.family.sessions)
+        for each in sessions:
+            each.leases.move_expired(monotonic())
+        with self.family.lock:
+            return [record for each in self.family.sessions for record in each.leases.list_all()]
+
+    # --- the settings; see following.py ---
+
+    def prepare_call(self) -> None:
+        """Take a new access key from the file, and bind the listeners. On the caller's thread."""
+        self._listeners.bind()
+        self.settings.read_if_changed()
+
+    def read_key_flow(self) -> Flow[None]:
+        """Take a new access key from the file, without blocking. Many requests share one read."""
+        return self.settings.read_flow(KEY_READ_S, fresh_s=KEY_READ_S)
+
+    def may_follow(self, route: Route) -> bool:
+        """Return whether to take a route unasked. An edit of a file must not turn TLS off."""
+        return route.has_tls or not self.route.has_tls
+
+    def ask_cluster(self, route: Route, timeout_s: float, feature: str = "") -> Flow[str]:
+        """Return the cluster id of the master at the end of a route. Raises TriadUnavailable.
+
+        With ``feature``, only a server that is licensed for it counts.
+        """
+        context = RequestContext(
+            knowledge=route.knowledge, policy=self.family.policy, random=_random, via=route
+        )
+        return reports.fetch_cluster(
+            context if feature else _isolate(context),
+            new_id(),
+            feature,
+            now=monotonic(),
+            timeout_s=timeout_s,
+        )
+
+    def list_clusters(self) -> set[str]:
+        """Return the cluster of the servers; if none has answered yet, those of the leases."""
+        if (cluster := self.knowledge.topology.cluster) is not None:
+            return {cluster}
+        return {each.grant.cluster for each in self.leases.list_all() if not each.grant.is_local}
+
+    def take_route(self, route: Route, settings: Settings) -> None:
+        """Reach the same servers in another way from now on, also for the requests under way."""
+        logs.write("info", "The license servers are now reached as %s.", route.config.servername)
+        former, self.route = self.route, route
+        self.settings = settings
+        self.successor = None
+        former.drop_connections()
+        self.leases.claim_now()
+
+    def has_successor_since(self, instant: float) -> bool:
+        """Return whether the settings were seen to lead to other servers after this instant."""
+        successor = self.successor
+        return successor is not None and successor.found_at >= instant
+
+    def take_silence(self) -> bool:
+        """Return `is_silent`, and reset it."""
+        was_silent, self.is_silent = self.is_silent, False
+        return was_silent
+
+    def _note_silence(self, leaves_after: float = inf) -> bool:
+        """Have the settings read; return whether they have led elsewhere since ``leaves_after``."""
+        self.is_silent = True
+        self._follow()
+        return self.has_successor_since(leaves_after)
+
+    def _follow(self) -> None:
+        """Start the flow that follows the settings, or wake it. Does not block."""
+        if self.settings.is_fixed or self.is_closed:
+            return
+        with self.family.lock:
+            wake = self._wake_follower
+            self._wake_follower = wake or (lambda: None)
+        if wake is not None:
+            wake()
+        elif run := self.submit(self._run_follower()):
+            with self.family.lock:
+                if self._wake_follower is not None:  # else the flow has ended already
+                    self._wake_follower = run.wake
+
+    def _run_follower(self) -> Flow[None]:
+        try:
+            yield Step()
+            yield from self.family.follow(self)
+        finally:
+            with self.family.lock:
+                self._wake_follower = None
+
+    def submit(self, flow: Flow[None]) -> FlowRun[None] | None:
+        """Have the renewal thread run a flow whose first step is empty, or else close the flow."""
+        next(flow)  # a generator that is closed before its first step runs no ``finally``
+        try:
+            return self.renewal_thread.submit(flow)
+        except PalError:
+            flow.close()
+            return None
+
+    # --- checkouts ---
 
     def has_loans(self) -> bool:
         """Return whether the user has borrowed seats; without a configuration none is checked."""
@@ -160,55 +275,25 @@ class Session:
             return is_used_by_group(self, request)
         return False
 
-    def context_for(self, policy: RetryPolicy) -> RequestContext:
+    def context_for(self, policy: RetryPolicy, *, may_leave: bool = False) -> RequestContext:
         """Return the request context for the flows of a caller.
 
         The ttl of the leases limits the duration of an attempt. Below 12 s it is ignored, since a
-        caller can wait longer than a renewal.
+        caller can wait longer than a renewal. With ``may_leave`` a request that finds no master
+        ends as soon as the session has a successor.
         """
-        ttl_s = self.leases.ttl_s
+        ttl_s, route, on_silence = self.leases.ttl_s, self.route, None
+        if not self.settings.is_fixed:
+            on_silence = partial(self._note_silence, monotonic() if may_leave else inf)
         return RequestContext(
-            knowledge=self.knowledge,
+            knowledge=route.knowledge,
             policy=policy,
             random=_random,
             ttl_s=ttl_s if ttl_s is not None and ttl_s >= MIN_TTL_S else None,
+            via=route,
+            get_route=self.context.get_route,
+            on_silence=on_silence,
         )
-
-    def _isolate_context(self, context: RequestContext) -> RequestContext:
-        """Return the context for a report, which is about no feature.
-
-        Each server that the publisher has licensed may answer it, for whatever feature. Until one
-        with a license for a feature in use has answered, no report changes what the client knows: a
-        wrong term or cluster would make it ignore the real master.
-        """
-        if self.verifier is None or self.verifier.has_used_license:
-            return context
-        return replace(context, knowledge=Knowledge(self.knowledge.topology, new_lock()))
-
-    def checkout_flow(
-        self,
-        lease_id: str,
-        progress: flows.CheckoutProgress,
-        on_event: Listener | None,
-        choice: Flow[NewLease],
-    ) -> Flow[NewLease]:
-        """Run the choice of a new lease's source; if it ends early at any point, return seats."""
-        last_sent = self.transport.last_sent
-        try:
-            self._register(lease_id, self._listeners.bind(on_event))
-            lease = yield from choice
-        except BaseException as error:
-            # An interrupted checkout assumes a grant, but there is none if nothing was sent.
-            progress.may_be_taken &= self.transport.last_sent is not last_sent
-            self._abandon(lease_id, progress)
-            if self.has_ended and progress.may_be_taken and not isinstance(error, GeneratorExit):
-                yield from self._tally.time_flow(self.returns.send(lease_id))
-                self.transport.close()
-            if self.is_closed and isinstance(error, PalError):
-                # The master refused the checkout because ``close_flow`` had returned its id.
-                raise make_closed_error() from error
-            raise
-        return lease
 
     def ask_flow(
         self,
@@ -219,21 +304,23 @@ class Session:
         *,
         has_loans: bool = False,
         lease_id: str = "",
+        may_leave: bool = False,
     ) -> Flow[flows.CheckoutResult]:
         """Ask for seats; if they are taken, learn which loans must not stand in for them.
 
-        ``lease_id`` names the running lease that asks, whose listener gets the places in the queue.
+        ``lease_id`` names the lease that asks, whose listener gets the places in the queue. See
+        `context_for` for ``may_leave``.
         """
 
         def report_place(place: Waiting) -> None:
             self._report(replace(place, lease_id=lease_id or request.id))
 
         def ask() -> Flow[flows.CheckoutResult]:
-            context, now = self.context_for(policy), monotonic()
+            context, now = self.context_for(policy, may_leave=may_leave), monotonic()
             flow = flows.checkout(
                 request, context, limits, progress, now=now, on_waiting=report_place
             )
-            return self._tally.time_flow(self._explain_errors(flow))
+            return self._tally.time_flow(self.explain_errors(flow))
 
         try:
             return (yield from ask())
@@ -259,14 +346,12 @@ class Session:
         """Have the renewal thread return what a master may hold under an id that no lease uses."""
         self.returns.give_up(checkout_id)
 
-    def _register(self, lease_id: str, on_event: Listener | None) -> None:
-        """Register a new checkout and its listener. Raises ClientClosed."""
+    def register(self, checkout_id: str) -> None:
+        """Note the id of a running checkout, which closing returns. Raises ClientClosed."""
         # Before the check, so that a concurrent ``close_flow`` either is noticed or sees the id.
-        self.returns.requested.add(lease_id)
+        self.returns.requested.add(checkout_id)
         if self.is_closed:
             raise make_closed_error()
-        if on_event is not None:
-            self._listeners.add(lease_id, on_event)
 
     def start_lease(
         self, record: LeaseRecord, new_lease: Callable[[LeaseRecord], NewLease]
@@ -328,6 +413,7 @@ class Session:
 
     def find_sources(self, records: Sequence[LeaseRecord]) -> None:
         """Let leases that are about to be lost go on with another source. Reads files."""
+        self._follow()
         has_loans = self.has_loans()
         for record in records:
             if record.origin is not None:
@@ -345,10 +431,12 @@ class Session:
         """Report that a lease has moved to a borrowed seat."""
         for event in events:
             self._report(event)
-        self._wake_waiters()
+        self.family.wake_waiters()
         # A concurrent ``close_flow`` either is noticed here, or sees the seat.
         if self.is_closed:
             self._end_borrowed(lease_id)
+
+    # --- returns ---
 
     def drop(self, lease_id: str) -> None:
         """Return a lease that was garbage-collected. Takes no lock."""
@@ -376,22 +464,25 @@ class Session:
             record, borrowed = self.leases.remove(lease_id), self.leases.remove_borrowed(lease_id)
             moved_to = [
                 each
-                for each in self.family
+                for each in self.family.sessions
                 if lease_id in each.leases.records or lease_id in each.leases.borrowed
             ]
         for other in moved_to:
             other.return_later(lease_id)
         self._end_use(borrowed)
         # Wake the callers of ``wait_lost``.
-        self._wake_waiters()
+        self.family.wake_waiters()
         return "" if record is None else record.grant.id
 
-    def _abandon(self, lease_id: str, progress: flows.CheckoutProgress) -> None:
+    def abandon_flow(self, checkout_id: str, *, may_be_taken: bool, can_wait: bool) -> Flow[None]:
         """End a checkout that failed, and return the seats that a master may have granted."""
-        self._listeners.remove(lease_id)
-        if self.leases.remove(lease_id) is not None or progress.may_be_taken:
-            self.returns.give_up(lease_id)
-        self.returns.requested.discard(lease_id)
+        if self.leases.remove(checkout_id) is not None or may_be_taken:
+            self.returns.give_up(checkout_id)
+        self.returns.requested.discard(checkout_id)
+        if self.has_ended and may_be_taken and can_wait:
+            # The renewal thread of a closed session returns nothing.
+            yield from self._tally.time_flow(self.returns.send(checkout_id))
+            self.transport.close()
 
     def return_flow(self, lease_id: str) -> Flow[None]:
         """Return one lease in at most 2 s; then the renewal thread repeats the request."""
@@ -411,14 +502,17 @@ class Session:
         if checkout_id := self._end_lease(lease_id):
             self.returns.finish(lease_id, checkout_id)
 
-    def _explain_errors(self, flow: Flow[Result]) -> Flow[Result]:
+    def explain_errors(self, flow: Flow[Result]) -> Flow[Result]:
         """Run the flow, and add to its error what is wrong with SERVERNAME or the access key."""
         try:
             return (yield from flow)
         except TriadUnavailable as error:
-            findings = yield from reports.explain_names(error, self.context, now=monotonic())
-            self._names.check_silent(findings)
-            name_site_servers(error, self.config)
+            findings = yield from reports.explain_names(
+                error, self.context.update(), now=monotonic()
+            )
+            self.family.names.check_silent(findings)
+            if not is_urgent.get():  # a file on a share may hang, and must not delay renewals
+                name_site_servers(error, self.settings.config or self.config)
             if isinstance(error, NoServerReachable) and self.config.proxy.hint:
                 error.advice += f" {self.config.proxy.hint}"
             raise
@@ -436,10 +530,12 @@ class Session:
             with suppress(PalError):
                 self.renewal_thread.start()
 
+    # --- reports and loans ---
+
     def status_flow(self, timeout_s: float) -> Flow[TriadStatus]:
         """Return the state of every node."""
         self._listeners.bind()
-        context = self._isolate_context(self.context)
+        context = _isolate(self.context.update())
         return self._check_names(
             reports.fetch_status(context, now=monotonic(), timeout_s=timeout_s)
         )
@@ -447,28 +543,15 @@ class Session:
     def _check_names(self, flow: Flow[TriadStatus]) -> Flow[TriadStatus]:
         """Run the flow, and log what it shows to be wrong with SERVERNAME."""
         status = yield from flow
-        self._names.check_silent(compare_identity(self.config.servername, status.nodes))
+        self.family.names.check_silent(compare_identity(self.config.servername, status.nodes))
         return status
 
     def usage_flow(self, policy: RetryPolicy, timeout_s: float) -> Flow[tuple[FeatureUsage, ...]]:
         """Return the usage report of the master."""
-        self._listeners.bind()
-        context = self._isolate_context(self.context_for(policy))
+        self.prepare_call()
+        context = _isolate(self.context_for(policy))
         flow = reports.fetch_usage(context, now=monotonic(), timeout_s=timeout_s)
-        return self._explain_errors(flow)
-
-    def borrow_flow(
-        self,
-        arguments: CheckoutArguments,
-        policy: RetryPolicy,
-        for_s: float,
-        record: LeaseRecord | None = None,
-    ) -> Flow[BorrowedSeat]:
-        """Borrow seats, and keep them in a file; those of ``record``, if it is given."""
-        from palclient.client.loans.changes import borrow_flow
-
-        self._listeners.bind()
-        return self._explain_errors(borrow_flow(self, arguments, policy, for_s, record))
+        return self.explain_errors(flow)
 
     def return_borrowed_flow(
         self, feature: str, policy: RetryPolicy, timeout_s: float, others: Sequence[Session] = ()
@@ -476,24 +559,26 @@ class Session:
         """Return the borrowed seats of a feature, also if a lease of ``others`` uses them."""
         from palclient.client.loans.changes import return_flow
 
-        self._listeners.bind()
-        users = [*self.family, *others]
-        return self._explain_errors(return_flow(self, feature, policy, timeout_s, users))
+        self.prepare_call()
+        users = [*self.family.sessions, *others]
+        return self.explain_errors(return_flow(self, feature, policy, timeout_s, users))
 
     def return_loan_flow(self, record: LeaseRecord, timeout_s: float) -> Flow[None]:
         """Return the loan of a lease, which goes on with its seats."""
         from palclient.client.loans.changes import return_lease_flow
 
-        self._listeners.bind()
-        return self._explain_errors(return_lease_flow(self, record, self.context.policy, timeout_s))
+        self.prepare_call()
+        return self.explain_errors(return_lease_flow(self, record, self.context.policy, timeout_s))
 
     def usage_page_flow(self, policy: RetryPolicy, timeout_s: float, after: int) -> Flow[UsagePage]:
         """Return a page of the usage report of the master."""
-        self._listeners.bind()
-        context, now = self._isolate_context(self.context_for(policy)), monotonic()
+        self.prepare_call()
+        context, now = _isolate(self.context_for(policy)), monotonic()
         return reports.fetch_usage_page(
             context, after=after, now=now, deadline=now + timeout_s, once=timeout_s <= 0
         )
+
+    # --- the end ---
 
     def close_flow(self, timeout_s: float = CHECKIN_S, *, is_followed: bool = False) -> Flow[None]:
         """Return all seats in few requests, and stop the threads without waiting for them.
@@ -505,6 +590,7 @@ class Session:
         # A signal handler may have interrupted the holder of this lock: that wait does not count.
         with self.leases.lock:
             now = began = monotonic()
+            self.family.is_closed = True
         if not self.is_closed:
             # Set before collecting the ids, so that no checkout can start unnoticed.
             self.is_closed, self.returns.until = True, began + CHECKIN_S
@@ -517,7 +603,7 @@ class Session:
             run.stop(make_closed_error())
         try:
             closing = []
-            for other in [each for each in self.family if not each.is_closed]:
+            for other in [each for each in self.family.sessions if not each.is_closed]:
                 # Each has a transport of its own, so its returns need a thread of their own.
                 yield from other.close_flow(0.0, is_followed=True)
                 closing += [other] if other.close_later() else []
@@ -533,8 +619,9 @@ class Session:
             if self.has_ended:
                 process_exit.unregister(self)
             # Stop the dispatcher after the returns: it must still accept their events.
-            if all(each.has_reported for each in self.family):
+            if all(each.has_reported for each in self.family.sessions):
                 self._listeners.stop()
+                self.family.close_routes([each.route for each in self.family.sessions])
             self.transport.close()
 
     def close_later(self) -> bool:
@@ -550,9 +637,7 @@ class Session:
 
     def forget(self) -> None:
         """In a forked child: release what belongs to the parent."""
-        self.changing = new_lock()
-        self.changed = threading.Condition(self.changing)
-        self.transport.forget()
+        self.family.forget()
         self.renewal_thread.forget()
         for borrowed in self.leases.borrowed.values():
             borrowed.forget()
@@ -561,26 +646,45 @@ class Session:
             run.forget()
 
     def _report(self, event: Event) -> None:
-        logs.write("warning" if isinstance(event, Lost) else "info", "%r", event)
-        self._wake_waiters()
-        self._listeners.deliver(event)
-        if isinstance(event, MasterChanged):
-            self._tally.add(failovers=1)
+        self.family.report(event)
+        if isinstance(event, Suspect | Lost):
+            self._follow()
 
-    def _wake_waiters(self) -> None:
-        # Acquired directly: KeyboardInterrupt in a method of Condition would leave it locked.
-        with self.changing:
-            self.changed.notify_all()
-        for wake in tuple(self.watchers):
-            wake()
-
-    def _on_new_cluster(self) -> None:
-        """Mark the leases of the old cluster as lost."""
-        self.leases.replace_cluster(self.knowledge.topology.cluster, monotonic())
-        self._wake()
+    def note_new_cluster(self, knowledge: Knowledge) -> None:
+        """Mark the leases as lost if another cluster answers at the addresses of their servers."""
+        if knowledge is self.knowledge:
+            self.leases.replace_cluster(knowledge.topology.cluster, monotonic())
+            self._wake()
 
     def _wake(self) -> None:
         self.renewal_thread.wake()
+
+
+def open_session(family: Family[Session], route: Route, settings: Settings) -> Session:
+    """Return the client's session for a route, which follows ``settings``. Raises ClientClosed."""
+    with family.lock:
+        # Closing sets this under the lock, so it either sees the new session or prevents it.
+        if family.is_closed:
+            raise make_closed_error()
+        for session in family.sessions:
+            if session.route is route:
+                session.settings = settings
+                return session
+        return Session(family, route, settings)
+
+
+def _isolate(context: RequestContext) -> RequestContext:
+    """Return the context for a request that is about no feature, such as a report.
+
+    Each server that the publisher has licensed may answer it, for whatever feature. Until a server
+    with a license for a feature in use has answered, no such answer changes what the client knows:
+    a wrong term or cluster would make it ignore the real master.
+    """
+    verifier: Verifier | None = context.via.verifier
+    if verifier is None or verifier.has_used_license:
+        return context
+    knowledge = Knowledge(context.knowledge.topology, new_lock())
+    return replace(context, knowledge=knowledge, get_route=None, on_silence=None)
 
 
 def _random() -> float:

@@ -7,27 +7,30 @@ functions that they run together with such globals, and each copy would take a s
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import count
 from math import inf
 from typing import Any
 
-from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_timeout
+from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_keys, check_timeout
 from palclient.client.client import Client
-from palclient.client.default_clients import find_default
+from palclient.client.default_clients import get_default, read_variables
 from palclient.client.lease import Lease
+from palclient.client.settings import make_absolute
+from palclient.config import Config
 from palclient.core.checkout import WaitLimits
 from palclient.core.flow import Flow, Step
 from palclient.core.lease_states import Phase
-from palclient.errors import PalError, TriadUnavailable
-from palclient.formats.access_key import AccessKey
+from palclient.errors import ConfigError, LeaseLost, PalError, TriadUnavailable
+from palclient.formats.access_key import ACCESS_KEY_VARIABLE, AccessKey, parse_access_key
 from palclient.models import ServerName
 from palclient.platforms import MAX_WAIT_S
 from palclient.platforms.clock import monotonic
 from palclient.runtime.process_exit import Mutex
 from palclient.runtime.thread_loop import LONG_SLICE_S
+from palclient.values import Value, replace
 
 # How long a seat without users is kept: the next task of a pool often follows at once.
 LINGER_S = 2.0
@@ -37,8 +40,6 @@ LAST_TRY_S = 0.1
 ONCE_S = 5.0
 
 _seats: dict[object, SharedSeat] = {}
-# By the arguments of a call: the seat that it last got, under the configuration of that time.
-_latest_seats: dict[object, SharedSeat] = {}
 _user_numbers = count()
 
 
@@ -56,34 +57,90 @@ def share_lease(
     **arguments: Any,
 ) -> SharedLease:
     """Return a new user's view of the shared seat; see ``palclient.seat``."""
-    client, name = find_default(
-        Client,
-        servers=servers,
-        ini=ini,
-        app=app,
-        ini_names=ini_names,
-        publisher_keys=publisher_keys,
-        access_key=access_key,
-        license_file=license_file,
-        trial_file=trial_file,
-    )
-    key = (name, feature, arguments["version"], arguments["count"])
     timeout, wait = arguments.pop("timeout"), arguments.pop("wait")
     limits = WaitLimits(
         timeout_s=check_timeout(DEFAULT_TIMEOUT_S if timeout is None else timeout),
         wait_s=inf if wait is None else check_timeout(wait),
     )
-    # setdefault is atomic.
-    seat = _seats.setdefault(key, SharedSeat())
-    sources = client._sources  # noqa: SLF001 - private to this package
-    files = (sources.license_file, sources.trial_file)
-    call = (key[1:], str(servers), str(ini), app, files, sources.keys)
-    latest = _latest_seats.get(call, seat)
-    # After the user has saved a server, the process must not take a second seat there.
-    seat = _latest_seats[call] = latest if latest is not seat and latest.serves(client) else seat
+    if isinstance(publisher_keys, Iterator):
+        publisher_keys = [each.hex() for each in check_keys(publisher_keys)]
     user = next(_user_numbers)
-    shared = seat.acquire(user, partial(client.checkout, feature, **arguments), limits)
-    return SharedLease(shared, user)
+    wanted = (feature, arguments["version"], arguments["count"], parse_access_key(access_key))
+    given = (servers, make_absolute(ini), app, ini_names, publisher_keys, license_file, trial_file)
+    call = _Call(arguments=(wanted, repr(given)), variables=read_variables())
+    try:
+        client = get_default(
+            Client,
+            servers=servers,
+            ini=ini,
+            app=app,
+            ini_names=ini_names,
+            publisher_keys=publisher_keys,
+            access_key=access_key,
+            license_file=license_file,
+            trial_file=trial_file,
+        )
+    except ConfigError:
+        # A file that is gone or half written does not take the process's seat from its parts.
+        if (seat := call.find_used_seat()) and (shared := seat.join(user)):
+            return SharedLease(shared, user)
+        raise
+    # A key that was given must not change with the file of another caller.
+    kind = (wanted, client._sources, os.environ.get(ACCESS_KEY_VARIABLE))  # noqa: SLF001
+    if (config := client._shared.found) is not None:  # noqa: SLF001 - private to this package
+        route, path = _describe_route(config), make_absolute(config.path)
+        call = replace(call, kind=kind, route=route, path=path)
+    checkout = partial(client.checkout, feature, **arguments)
+    return SharedLease(call.find_seat().acquire(user, checkout, limits, call), user)
+
+
+class _Call(Value):
+    """What decides which calls of ``seat`` share a seat.
+
+    ``kind`` is what the calls must agree in besides their servers. ``route`` describes the servers
+    that the settings name now, and ``path`` is their file. All three are None without settings.
+    """
+
+    arguments: object
+    variables: object
+    kind: object = None
+    route: object = None
+    path: str | None = None
+
+    def may_join(self, shared: LeaseUsers) -> bool:
+        """Return whether the lease is this call's seat. After a redirect it may be elsewhere."""
+        lease = shared.lease
+        for other in tuple(shared.calls):
+            has_same_settings = other.variables == self.variables or lease.is_local
+            if other.arguments == self.arguments and has_same_settings:
+                return True
+            if self.kind is not None and other.kind == self.kind:
+                is_here = self.route == _describe_route(lease._session.config)  # noqa: SLF001
+                if is_here or (self.path is not None and self.path == other.path):
+                    return True
+        return False
+
+    def find_used_seat(self) -> SharedSeat | None:
+        """Return the seat whose lease this call may join, if there is one."""
+        for seat in tuple(_seats.values()):
+            if (shared := seat.get_used()) is not None and self.may_join(shared):
+                return seat
+        return None
+
+    def find_seat(self) -> SharedSeat:
+        """Return the seat to join or to check out. Threads that begin together get the same."""
+        seat, number = self.find_used_seat(), 0
+        name = (self.kind, self.route) if self.kind else self.arguments
+        while seat is None:
+            # setdefault is atomic. A lease that has left these servers keeps its place here.
+            found = _seats.setdefault((name, number), SharedSeat())
+            shared, number = found.get_used(), number + 1
+            seat = found if shared is None or self.may_join(shared) else None
+        return seat
+
+
+def _describe_route(config: Config) -> object:
+    return config.servername, make_absolute(config.tls.argument), config.proxy.choice
 
 
 def return_unused_seats() -> None:
@@ -96,8 +153,10 @@ def return_unused_seats() -> None:
 class LeaseUsers:
     """A lease with its users."""
 
-    def __init__(self, lease: Lease, user: int) -> None:
+    def __init__(self, lease: Lease, user: int, call: _Call) -> None:
         self.lease = lease
+        # The calls that have got this lease.
+        self.calls = {call}
         # By number. Removed without a lock, since a finalizer may do it.
         self.users: dict[int, None] = {user: None}
         self.wake: Callable[[], None] = lambda: None
@@ -120,14 +179,16 @@ class SharedSeat:
         # Whether the last checkout ended because no master answered.
         self._was_unanswered = False
 
-    def serves(self, client: Client) -> bool:
-        """Return whether the lease is valid, and has a local license or this client's servers."""
+    def get_used(self) -> LeaseUsers | None:
+        """Return the lease with its users, if it belongs to this process and is not returned."""
         shared = self.current
-        if shared is None or not (lease := shared.lease).valid:
-            return False
-        return lease.is_local or lease._session.route == client._open_locally().route  # noqa: SLF001
+        if shared is None or shared.lease._session.is_foreign:  # noqa: SLF001
+            return None
+        return None if shared.lease._record.phase is Phase.RETURNED else shared  # noqa: SLF001
 
-    def acquire(self, user: int, checkout: Callable[..., Lease], limits: WaitLimits) -> LeaseUsers:
+    def acquire(
+        self, user: int, checkout: Callable[..., Lease], limits: WaitLimits, call: _Call
+    ) -> LeaseUsers:
         """Join the lease, or check it out. Waiting for another thread uses up the limits."""
         began, turn = monotonic(), self.acquiring.lock
         until = began + (limits.timeout_s or ONCE_S) + limits.wait_s
@@ -135,18 +196,43 @@ class SharedSeat:
             while (left_s := until - monotonic()) > 0:
                 if turn.acquire(timeout=min(left_s, LONG_SLICE_S, MAX_WAIT_S)):
                     break
-            return self.join(user) or self._check_out(user, checkout, limits, monotonic() - began)
+            if (lost := self._find_redirected(call)) is not None:
+                # Beside a new lease, the lost one would later take a second seat of the same pool.
+                with suppress(LeaseLost):  # its last user has returned it meanwhile
+                    lost.refresh(**self._reduce(limits, monotonic() - began))
+            waited_s = monotonic() - began
+            shared = self.join(user) or self._check_out(user, checkout, limits, waited_s, call)
+            shared.calls.add(call)
+            return shared
         finally:
             with suppress(RuntimeError):  # the turn has not come
                 turn.release()
 
-    def _check_out(
-        self, user: int, checkout: Callable[..., Lease], limits: WaitLimits, waited_s: float
-    ) -> LeaseUsers:
+    def _find_redirected(self, call: _Call) -> Lease | None:
+        """Return the lease if it is lost, and the settings now name other servers than it asks."""
+        shared = self.get_used()
+        if shared is None or not shared.users or shared.lease.valid or call.route is None:
+            return None
+        session, record = shared.lease._session, shared.lease._record  # noqa: SLF001
+        is_redirected = call.route != _describe_route(session.config)
+        return shared.lease if is_redirected and record.reacquire else None
+
+    def _reduce(self, limits: WaitLimits, waited_s: float) -> dict[str, float]:
+        """Return what is left of the limits, as the arguments ``timeout`` and ``wait``."""
         queued_s = 0.0 if self._was_unanswered else min(waited_s, limits.wait_s)
         timeout_s = max(limits.timeout_s - (waited_s - queued_s), min(limits.timeout_s, LAST_TRY_S))
+        return {"timeout": timeout_s, "wait": limits.wait_s - queued_s}
+
+    def _check_out(
+        self,
+        user: int,
+        checkout: Callable[..., Lease],
+        limits: WaitLimits,
+        waited_s: float,
+        call: _Call,
+    ) -> LeaseUsers:
         try:
-            lease = checkout(timeout=timeout_s, wait=limits.wait_s - queued_s)
+            lease = checkout(**self._reduce(limits, waited_s))
         except PalError as error:
             self._was_unanswered = isinstance(error, TriadUnavailable)
             # The thread whose turn it is may have taken the last seat meanwhile.
@@ -157,7 +243,7 @@ class SharedSeat:
         if shared := self.join(user):
             lease.checkin(wait=False)
             return shared
-        return self.begin(lease, user)
+        return self.begin(lease, user, call)
 
     def join(self, user: int) -> LeaseUsers | None:
         """Add a user. Returns the lease with its users, or None if there is none that is valid."""
@@ -168,9 +254,9 @@ class SharedSeat:
             shared.users[user] = None
             return shared
 
-    def begin(self, lease: Lease, user: int) -> LeaseUsers:
+    def begin(self, lease: Lease, user: int, call: _Call) -> LeaseUsers:
         """Share a new lease; a lost one stays with those who use it."""
-        shared = LeaseUsers(lease, user)
+        shared = LeaseUsers(lease, user, call)
         with self._changing.lock:
             self.current = shared
         self._watch(shared)

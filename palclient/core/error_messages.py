@@ -253,6 +253,12 @@ def explain_unavailable(
         kind = CheckoutTimeout
         what = "The license server cannot store seats: its disk or its database is full, or fails"
         advice = "Its administrator must free space there; its log has the details."
+    elif master_answered and not ended.answered:
+        kind = CheckoutTimeout
+        what = "The license server has gone while this computer waited in its queue"
+        advice = (
+            "Check that it runs. If it was replaced, redirect the clients (palclient redirect)."
+        )
     elif ended.master_named or master_answered:
         kind = CheckoutTimeout
         what = "A license server is serving, but this computer got no answer from it"

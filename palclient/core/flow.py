@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Mapping
 from enum import Enum
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from palclient.models import Endpoint
 from palclient.values import Value
@@ -82,12 +82,14 @@ class Call(Value):
 class Step(Value):
     """What the flow wants next: start and cancel these calls, and resume it at ``wake_at``.
 
-    None resumes it only when a call ends.
+    None resumes it only when a call ends. ``via`` is the transport for the calls to start; None
+    stands for the runner's own.
     """
 
     start: tuple[Call, ...] = ()
     cancel: tuple[int, ...] = ()
     wake_at: float | None = None
+    via: Any = None
 
 
 class Answered(Value):

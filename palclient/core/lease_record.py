@@ -5,6 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import Any, Protocol
 
+from palclient.core.flow import Flow
 from palclient.core.lease_states import TRANSITIONS, LeaseEvent, Phase
 from palclient.core.lease_timing import valid_until
 from palclient.core.protocol import CheckoutRequest
@@ -20,8 +21,8 @@ class LeaseOrigin(Protocol):
     def move_without_request(self, record: LeaseRecord, *, has_loans: bool) -> None:
         """Move a lease that is not valid to a source that needs no request, if there is one."""
 
-    def prepare_claim(self, record: LeaseRecord) -> bool:
-        """Return whether to claim seats now for a lease with a local license.
+    def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
+        """Read the settings; return whether to claim seats for a lease now, and the time.
 
         If not, the claim has been put off, or the lease has gone to another table.
         """

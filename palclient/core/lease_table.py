@@ -28,7 +28,7 @@ from palclient.core.server_selection import Served
 from palclient.core.source_choice import Answer, read_answer
 from palclient.errors import PalError
 from palclient.events import Event, Lost, Reacquired, Recovered, Returned, Suspect
-from palclient.models import IDLE_REASON, Grant, LeaseState
+from palclient.models import IDLE_REASON, Grant
 from palclient.values import replace
 
 # A server refuses a returned id for at least this long.
@@ -129,13 +129,10 @@ class LeaseTable:
         """Whether there is nothing to renew, watch, claim or return."""
         return not (self.records or self.borrowed or self.returns or self.dropped)
 
-    def states(self, now: float) -> dict[str, LeaseState]:
-        """Return the state of each lease by its id."""
-        self._move_expired(now)
+    def list_all(self) -> list[LeaseRecord]:
+        """Return the leases, whatever their source."""
         with self.lock:
-            records = dict(self.records)
-        records |= {lease_id: lease.record for lease_id, lease in tuple(self.borrowed.items())}
-        return {lease_id: record.state(now) for lease_id, record in records.items()}
+            return [*self.records.values(), *(use.record for use in tuple(self.borrowed.values()))]
 
     # --- for holders of leases ---
 
@@ -184,6 +181,7 @@ class LeaseTable:
             if self._pop(record.id) is None and record.id not in self.borrowed:
                 return None
             before, was_local = record.phase, record.grant.is_local
+            same_seat = before in RENEWABLE and _is_same_seat(grant, record.grant)
             if record.is_asked:
                 self.give_up(record.grant.id, now=max(record.tried_at, record.confirmed_at))
             record.grant, record.valid_until, record.error = grant, until, None
@@ -193,9 +191,8 @@ class LeaseTable:
         if was_local and former is not None:
             former.end()
         self.wake()
-        if was_local or before not in RENEWABLE:
-            return [Reacquired(lease_id=record.id, grant=grant, same_seat=False)]
-        return [Recovered(lease_id=record.id)] if before is Phase.SUSPECT else []
+        moved = Reacquired(lease_id=record.id, grant=grant, same_seat=same_seat)
+        return [Recovered(lease_id=record.id), moved] if before is Phase.SUSPECT else [moved]
 
     def leave_loan(self, record: LeaseRecord, checkout_id: str, ttl_s: float, now: float) -> None:
         """Let a lease that uses a loan hold the same seats under an id that it is about to ask for.
@@ -327,6 +324,9 @@ class LeaseTable:
         if (was_served or record.is_asked) and not keeps_id:
             self.give_up(record.grant.id, now=now)
         record.is_asked = False
+        if not keeps_id:
+            # A change that gets no answer from the former servers must not block the next one.
+            record.change = None
         return self.borrowed.pop(record.id, None)
 
     def hold_granted(self, record: LeaseRecord, grant: Grant, sent_at: float) -> None:
@@ -513,7 +513,7 @@ class LeaseTable:
 
     def update_states(self, now: float) -> None:
         """Update and report the leases that became suspect or idle, or ended."""
-        self._move_expired(now)
+        self.move_expired(now)
         events: list[Event] = []
         ended: list[BorrowedLease] = []
         with self.lock:
@@ -545,7 +545,8 @@ class LeaseTable:
             lease.end()
         self._report(events)
 
-    def _move_expired(self, now: float) -> None:
+    def move_expired(self, now: float) -> None:
+        """Let the leases that have just run out try their other sources."""
         with self.lock:
             held = [*(record for _, record in self._iter_renewable()), *self._list_borrowed()]
             expired = [record for record in held if now >= record.valid_until]
@@ -612,6 +613,32 @@ class LeaseTable:
             first = min(claims, key=self._get_claim_time, default=None)
             return (inf, None) if first is None else (self._get_claim_time(first), first)
 
+    def claim_now(self) -> None:
+        """End the pause between two claims, since the servers may answer differently now."""
+        with self.lock:
+            for record in self.records.values():
+                if record.phase is Phase.LOST and record.claim_at < inf and not record.returned_id:
+                    record.claim_at = -inf
+        self.wake()
+
+    def list_unserved(self) -> list[LeaseRecord]:
+        """Return the leases for which `is_unserved` holds, those that end first at the front."""
+        with self.lock:
+            found = [record for record in self.records.values() if self.is_unserved(record)]
+        return sorted(found, key=lambda record: record.valid_until)
+
+    def is_unserved(self, record: LeaseRecord) -> bool:
+        """Return whether a lease wants seats of this table's servers, and does not get them.
+
+        Its renewal is overdue, or its claim has failed. A lease that has given its seats back, as
+        that of an idle user does, asks its own servers first.
+        """
+        with self.lock:
+            if record.id not in self.records or record.phase is not Phase.LOST:
+                return record.id in self.records and record.phase is Phase.SUSPECT
+            is_wanted = record.reacquire and record.tried_at < record.idle_at
+            return is_wanted and record.claim_at < inf and not record.returned_id
+
     def is_claimed(self, record: LeaseRecord) -> bool:
         """Return whether seats are claimed again and again for a lease that is not valid."""
         with self.lock:
@@ -638,14 +665,23 @@ class LeaseTable:
             record.is_asked = False
 
     def accept_claim(
-        self, record: LeaseRecord, served: Served, granted: Granted, *, is_news: bool = True
+        self, record: LeaseRecord, served: Served, granted: Granted, *, is_news: bool = False
     ) -> None:
-        """Hold a lease again whose claim was granted; report that if it ``is_news``."""
+        """Hold a lease again whose claim was granted.
+
+        If ``refresh()`` was faster with the same grant, that is reported only if it ``is_news``.
+        """
         grant, local = granted.grant, None
         with self.lock:
-            # The same fencing token: nobody else had the seat in between.
-            same_seat = (grant.cluster, grant.seq) == (record.grant.cluster, record.grant.seq)
+            same_seat = _is_same_seat(grant, record.grant)
+            is_news = is_news or not same_seat or record.phase not in RENEWABLE
             is_tracked = self.has_id(record, grant.id)
+            is_served = not (record.grant.is_local or record.grant.borrowed_until)
+            is_wanted = (
+                is_served and record.grant.id == grant.id and record.phase is not Phase.RETURNED
+            )
+            if is_wanted and not is_tracked:
+                return  # another table has the lease under this id, which must not be returned
             if is_tracked:
                 local = self.take_out(record, served.now, keeps_id=True)
                 self.hold_granted(record, grant, served.sent_at)
@@ -727,6 +763,11 @@ class LeaseTable:
         if self._keys:
             # A claim may wait for one of them.
             self.wake()
+
+
+def _is_same_seat(one: Grant, other: Grant) -> bool:
+    """Return whether two grants have one fencing token, so that nobody had the seat in between."""
+    return (one.cluster, one.seq) == (other.cluster, other.seq)
 
 
 def explain_end(grant: Grant) -> str:

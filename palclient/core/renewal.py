@@ -37,10 +37,11 @@ IDLE_S = 5.0
 
 def make_renewal_context(context: RequestContext, leases: LeaseTable) -> RequestContext:
     """Return the context for requests that leases depend on: attempts fit into the shortest ttl."""
-    ttl_s = leases.ttl_s
+    context, ttl_s = context.update(), leases.ttl_s
     if ttl_s is None:
         return context
-    return replace(context, ttl_s=ttl_s, policy=context.policy.within(ttl_s))
+    # The settings are read when a renewal is overdue or a claim has failed, and not before.
+    return replace(context, ttl_s=ttl_s, policy=context.policy.within(ttl_s), on_silence=None)
 
 
 def keep_renewing(
@@ -98,6 +99,9 @@ def keep_watching(leases: LeaseTable, context: RequestContext) -> Flow[None]:
     generation = context.knowledge.topology.generation
     while True:
         event = yield Step(wake_at=_as_wake_time(leases.next_change()))
+        if (updated := context.update()) is not context:
+            # Each route counts the clusters at its own addresses.
+            context, generation = updated, updated.knowledge.topology.generation
         topology = context.knowledge.topology
         leases.round_trip_s = topology.round_trip_s
         leases.update_states(event.now)
@@ -115,7 +119,13 @@ def keep_claiming(leases: LeaseTable, context: RequestContext, *, now: float) ->
             now = event.now
         elif record.phase in RENEWABLE and not record.grant.is_local:
             record.origin.end_loan(record)
-        elif not record.grant.is_local or record.origin.prepare_claim(record):
+        else:
+            if record.origin is not None:
+                grant = record.grant
+                is_prepared, now = yield from record.origin.prepare_claim(record, now)
+                # While the settings were read, the lease may have got seats or been returned.
+                if not (is_prepared and record.grant is grant and leases.has_id(record, grant.id)):
+                    continue
             now = yield from _claim(record, leases, make_renewal_context(context, leases), now)
 
 

@@ -36,8 +36,8 @@ from palclient.core.json_fields import (
     read_text,
 )
 from palclient.core.lease_timing import ROUND_TRIPS
-from palclient.core.protocol import UNAUTHORIZED, NodeInfo, Problem, decode, encode
-from palclient.core.routing import ask_master
+from palclient.core.protocol import UNAUTHORIZED, NodeInfo, Problem, RenewRequest, decode, encode
+from palclient.core.routing import ask_master, ask_within
 from palclient.core.server_selection import LAST_EVENTS_S, RequestContext, Unanswered
 from palclient.core.topology import NodeFailed, observe
 from palclient.errors import TriadUnavailable
@@ -152,7 +152,7 @@ def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Fl
     start, cancel = tuple(calls.values()), tuple[int, ...]()
     again_at: float | None = now + timeout_s / 2
     while calls:
-        event = yield Step(start=start, cancel=cancel, wake_at=again_at)
+        event = yield Step(start=start, cancel=cancel, wake_at=again_at, via=context.via)
         start, cancel = (), ()
         if isinstance(event, Woke):
             if again_at is not None and event.now >= again_at:
@@ -269,7 +269,7 @@ def explain_names(
             connect_by=by,
             answer_by=by,
         )
-        names = _read_names((yield Step(start=(call,))), topology.cluster)
+        names = _read_names((yield Step(start=(call,), via=context.via)), topology.cluster)
     unknown = {
         probe.endpoint.host for probe in error.probes if probe.outcome == Outcome.NAME_UNKNOWN.value
     }
@@ -286,6 +286,21 @@ def _read_names(event: Event, cluster: str | None) -> tuple[str, ...]:
             if isinstance(reply, StatusReply) and reply.sender.cluster == cluster:
                 return reply.triad
     return ()
+
+
+def fetch_cluster(
+    context: RequestContext, unused_id: str, feature: str, *, now: float, timeout_s: float
+) -> Flow[str]:
+    """Return the cluster id of a serving master. Raises TriadUnavailable.
+
+    It renews an id that holds no seats: only a master answers that, and it needs no access key. A
+    server that is not master may name a cluster that will never exist.
+    """
+    request = RenewRequest(ids=(unused_id,), features={unused_id: feature} if feature else {})
+    ended = yield from ask_within(request, context, now=now, timeout_s=timeout_s)
+    if isinstance(ended, Unanswered):
+        raise error_messages.explain_unavailable(request, ended)
+    return ended.reply.sender.cluster
 
 
 class UsageReply(Value):

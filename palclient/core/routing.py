@@ -19,6 +19,7 @@ from palclient.core.protocol import (
 )
 from palclient.core.server_selection import RequestContext, Served, Unanswered, search_master
 from palclient.core.topology import is_current, observe
+from palclient.values import replace
 
 
 def ask_master(
@@ -35,18 +36,31 @@ def ask_master(
     """
     if once:
         deadline = inf
+    context = context.update()
     asked = context.knowledge.topology.batch.next_batch(request)
     attempt = _plan_attempt(asked, context, now, deadline)
     begun = None
     if attempt is not None:
         late_s = context.policy.stagger_s + context.knowledge.topology.round_trip_s
-        event = yield Step(start=(attempt.call,), wake_at=min(now + late_s, deadline))
+        event = yield Step(
+            start=(attempt.call,), wake_at=min(now + late_s, deadline), via=context.via
+        )
         served = _accept_answer(attempt, context, event)
         if served is not None:
             return served
         begun = attempt, event
     search = search_master(request, context, now=now, deadline=deadline, once=once, begun=begun)
-    return (yield from search)
+    ended = yield from search
+    while (
+        isinstance(ended, Unanswered) and ended.now < deadline and context.update() is not context
+    ):
+        # The same servers have new names or TLS. They know the request's id, if it has arrived.
+        context, has_acted = context.update(), ended.may_have_acted
+        ended = yield from search_master(
+            request, context, now=ended.now, deadline=deadline, once=once
+        )
+        ended = replace(ended, may_have_acted=has_acted or ended.may_have_acted)
+    return ended
 
 
 def ask_within(

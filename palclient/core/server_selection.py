@@ -16,7 +16,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
+from typing import Any
 
 from palclient.core.attempt_log import Attempt, AttemptLog
 from palclient.core.flow import Answered, Call, Event, Failed, Flow, Outcome, Step, Woke
@@ -38,24 +40,40 @@ from palclient.core.retry import JITTER, RandomSource, RetryPolicy
 from palclient.core.schedule import Schedule
 from palclient.core.topology import Knowledge, NodeFailed, Topology, is_current, observe
 from palclient.models import Probe
-from palclient.values import Value
+from palclient.values import Value, replace
 
 # A grace period in which the runner reports the calls that timed out at the deadline.
 LAST_EVENTS_S = 0.05
 # At least this many staggered starts fit in the remaining time, so that every node is asked.
 STAGGERS = 4
+# A search calls ``on_silence`` after this long, or when every node has failed; and then this often.
+SILENCE_S, SILENCE_POLL_S = 1.0, 0.1
 
 
 class RequestContext(Value):
     """What every flow of a client works with.
 
-    ``ttl_s`` is that of its leases, in seconds, None while none is known.
+    Attributes:
+        ttl_s: The ttl of the client's leases, in seconds; None while none is known.
+        via: The route to the servers of ``knowledge``, which carries the calls; see ``Step``.
+        get_route: Returns the route that the client has to these servers now, with its
+            ``knowledge``. It changes when the settings give the servers other names, or TLS.
+        on_silence: Called again and again while no master answers; must not block. If it returns
+            True, the search is given up.
     """
 
     knowledge: Knowledge
     policy: RetryPolicy
     random: RandomSource
     ttl_s: float | None = None
+    via: Any = None
+    get_route: Callable[[], Any] | None = None
+    on_silence: Callable[[], bool] | None = None
+
+    def update(self) -> RequestContext:
+        """Return the context for the present route; this very one if the route has not changed."""
+        route = self.via if self.get_route is None else self.get_route()
+        return self if route is self.via else replace(self, via=route, knowledge=route.knowledge)
 
 
 class Unanswered(Value):
@@ -193,7 +211,9 @@ class MasterSearch:
                 if not self._is_asked(node):
                     start += self._ask(node, now)
         cancel, self.cancelled = tuple(self.cancelled), []
-        return Step(start=tuple(start), cancel=cancel, wake_at=self._wake_at(now))
+        return Step(
+            start=tuple(start), cancel=cancel, wake_at=self._wake_at(now), via=self.context.via
+        )
 
     def resume(self, attempt: Attempt) -> None:
         """Take over an attempt that was begun when the search began."""
@@ -205,6 +225,8 @@ class MasterSearch:
         if now < self.deadline:
             busy = {attempt.call.node for attempt in self.open.values()}
             wake_at = min(self.schedule.next_at(now, busy), self.deadline)
+            if self.context.on_silence is not None:
+                wake_at = min(wake_at, max(self._silent_at, now + SILENCE_POLL_S))
         else:
             wake_at = self._over_at
         return None if wake_at == inf else wake_at
@@ -491,7 +513,22 @@ class MasterSearch:
         is_denied = self._most_lack_feature or any(node.refuses_key for node in self.nodes)
         has_ended = [node.failures or node.lacks_feature or node.refuses_key for node in self.nodes]
         is_hopeless = is_denied and all(has_ended)
-        return is_exhausted or is_hopeless or now >= self._over_at
+        return is_exhausted or is_hopeless or now >= self._over_at or self._is_redirected(now)
+
+    @property
+    def _silent_at(self) -> float:
+        """When the master has been silent for so long that the settings may know better."""
+        if all(node.failures for node in self.nodes):
+            return self.began
+        return self.began + min(SILENCE_S, (self.deadline - self.began) / STAGGERS)
+
+    def _is_redirected(self, now: float) -> bool:
+        """Return whether the request is better sent over another route, or to other servers."""
+        context = self.context
+        if context.update() is not context:
+            return True
+        is_silent = not self.once and now >= self._silent_at
+        return is_silent and context.on_silence is not None and context.on_silence()
 
     @property
     def _most_lack_feature(self) -> bool:

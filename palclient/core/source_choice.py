@@ -37,7 +37,7 @@ class Answer(Enum):
 
     UNSET = "unset"  # no server is set
     SILENT = "silent"  # no master answered
-    UNLICENSED = "unlicensed"  # the master has no license for the feature and version
+    UNLICENSED = "unlicensed"  # the master has no license for the feature and version, or not yet
     NOT_BOUGHT = "not bought"  # no server has the publisher's license, so none counts as master
     FULL = "full"
     DENIED = "denied"  # any other denial, or a wrong setting
@@ -112,7 +112,7 @@ def read_answer(error: PalError | None) -> Answer | None:
     if isinstance(error, SeatsTaken):
         return Answer.FULL
     if isinstance(error, CheckoutDenied):
-        is_unlicensed = error.reason in {"feature-unknown", "version-not-covered"}
+        is_unlicensed = error.reason in {"feature-unknown", "version-not-covered", "not-started"}
         return Answer.UNLICENSED if is_unlicensed else Answer.DENIED
     return None if error is None else Answer.DENIED
 

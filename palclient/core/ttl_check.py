@@ -71,9 +71,9 @@ def check_fit(
         now = event.now
     is_stable = False
     while not is_stable:
-        term = context.knowledge.topology.term
+        term = context.update().knowledge.topology.term
         now = yield from sleep(now, now + leases.ttl_s / 3)
-        topology = context.knowledge.topology
+        topology = context.update().knowledge.topology
         is_stable = topology.master is not None and topology.term == term
     served = yield from ask_master(StatusRequest(), context, now=now, deadline=now + ASK_S)
     if isinstance(served, Served) and isinstance(served.reply, StatusReply):

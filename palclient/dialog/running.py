@@ -19,12 +19,14 @@ def recall_arguments(lease: Lease) -> dict[str, Any]:
     """Return the arguments of ``checkout`` that say where a lease looks for its license."""
     origin: Origin = lease._record.origin
     sources = origin.sources
-    arguments = {key: sources.search[key] for key in ("servers", "ini", "app", "ini_names")}
+    arguments = {
+        key: origin.session.settings.search[key] for key in ("servers", "ini", "app", "ini_names")
+    }
     if isinstance(typed := arguments["servers"], TypedServers):
         arguments["servers"] = typed.servername
     return arguments | {
         "version": lease._record.version,
-        "access_key": sources.search["access_key"],
+        "access_key": origin.session.settings.search["access_key"],
         "publisher_keys": [key.hex() for key in sources.keys],
         "license_file": sources.license_file,
         "trial_file": sources.trial_file,
@@ -41,11 +43,11 @@ def refresh(
         if isinstance(event, Waiting) and event.lease_id == lease.id:
             on_place(event)
 
-    session._listeners.inner.add(hear)
+    session.family.listeners.inner.add(hear)
     try:
         run(flow, session.transport, session.runs)
     finally:
-        session._listeners.inner.discard(hear)
+        session.family.listeners.inner.discard(hear)
 
 
 def name_servers(lease: Lease) -> str:

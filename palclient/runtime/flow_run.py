@@ -107,7 +107,8 @@ class FlowRun(Generic[Result]):
             if exchange is not None:
                 exchange.cancel()
         for call in step.start:
-            self._exchanges[call.id] = self._transport.exchange(call, self._wakeup)
+            transport: CanCall = step.via or self._transport
+            self._exchanges[call.id] = transport.exchange(call, self._wakeup)
         self._wake_at = step.wake_at
 
     def _poll_event(self, now: float) -> Event | None:

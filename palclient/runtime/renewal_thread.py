@@ -198,7 +198,7 @@ class RenewalThread:
     def _on_resume(self, gap_s: float) -> None:
         """After a sleep of the machine: drop the connections and renew every lease at once."""
         # Drop them first: a renewal on a dead connection would waste the rest of the ttl.
-        self._transport.drop_connections()
+        (self._context.update().via or self._transport).drop_connections()
         self._leases.make_all_due(monotonic())
         self._notify(Resumed(gap_s=gap_s))
 

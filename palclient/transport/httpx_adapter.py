@@ -202,6 +202,12 @@ class HttpxTransport(BaseAdapter):
         return body
 
 
+class LastLoop:
+    """The event loop that a client used last. Its transports share it: a new one has seen none."""
+
+    loop: asyncio.AbstractEventLoop | None = None
+
+
 class AsyncHttpxTransport(BaseAdapter):
     """A ``Transport`` that sends calls through an asynchronous httpx transport or client.
 
@@ -210,7 +216,12 @@ class AsyncHttpxTransport(BaseAdapter):
     """
 
     _is_async = True
-    _loop: asyncio.AbstractEventLoop | None = None
+
+    def __init__(
+        self, transport: Any, trust: Trust | None = None, last_loop: LastLoop | None = None
+    ) -> None:
+        super().__init__(transport, trust)
+        self._last = last_loop or LastLoop()
 
     def close(self) -> None:
         """Do nothing: see ``aclose``."""
@@ -225,12 +236,12 @@ class AsyncHttpxTransport(BaseAdapter):
         import asyncio
 
         try:
-            loop = self._loop = asyncio.get_running_loop()
+            loop = self._last.loop = asyncio.get_running_loop()
         except RuntimeError:
             # This is the renewal thread.
-            if self._loop is None or not self._loop.is_running():
+            if self._last.loop is None or not self._last.loop.is_running():
                 raise RuntimeError(NO_LOOP) from None
-            loop = self._loop
+            loop = self._last.loop
 
         def ended(task: Future[Received]) -> None:
             if task.cancelled():

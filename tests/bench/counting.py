@@ -6,11 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from palclient import Client
-from palclient.client.session import Session
-from palclient.client.shared_session import SharedSession
-from palclient.config import find_servername
 from palclient.core.flow import Call
-from palclient.core.retry import RetryPolicy
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import Nudged
 from palclient.transport import Transport
@@ -41,6 +37,5 @@ def counted_client(
     """
     transport = CountingTransport(None if ca_file is None else Trust(ca_file))
     with Client(servername) as client:
-        config = find_servername(servers=servername)
-        client._shared = SharedSession(lambda: Session(config, RetryPolicy(), None, transport))
+        client._shared.open().route._transport = transport
         yield client, transport

@@ -564,7 +564,7 @@ def test_wait_lost_wakes_at_the_loss_and_at_its_timeout(triad: FakeTriad) -> Non
             await turn()
             await lease.checkin()
             assert await asyncio.wait_for(lost, LIMIT_S)
-            assert not lease._session.watchers
+            assert not lease._session.family.watchers
 
     asyncio.run(main())
 

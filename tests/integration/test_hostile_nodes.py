@@ -27,10 +27,6 @@ from palclient import (
     ProtocolError,
     TriadUnavailable,
 )
-from palclient.client.session import Session
-from palclient.client.shared_session import SharedSession
-from palclient.config import find_servername
-from palclient.core.retry import RetryPolicy
 from palclient.events import Event
 from palclient.models import Probe, Role
 from palclient.runtime.threads import run
@@ -613,10 +609,9 @@ def test_each_address_of_a_name_is_tried() -> None:
         )
 
     with Server(Node(role="primary")) as server:
-        config = find_servername(servers=f"{server.port}@lic1.corp.example")
         transport = Transport(resolve=resolve)
         with Client(f"{server.port}@lic1.corp.example") as client:
-            client._shared = SharedSession(lambda: Session(config, RetryPolicy(), None, transport))
+            client._shared.open().route._transport = transport
             with client.checkout("X") as lease:
                 assert lease.valid
         assert set(looked_up) == {"lic1.corp.example"}

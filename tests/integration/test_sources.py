@@ -30,6 +30,7 @@ from palclient.client.local_license import LocalUse
 from palclient.core import renewal
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.platforms.clock import monotonic
+from palclient.runtime.threads import run
 from tests import hostile
 from tests.children import LIMIT_S, wait_until
 from tests.compat.releases import home
@@ -253,11 +254,11 @@ def test_a_command_that_stops_at_a_loss_goes_on_with_the_renewal(local_license, 
     year = local_license.write("CAM", expires=last).read_text()
     renewal = local_license.write("CAM", starts=last + timedelta(days=1)).read_text()
     local_license.path.write_text(year + renewal)
-    run = ChildProcess.run
+    run_command = ChildProcess.run
 
     def run_past_midnight(command):
         local_license.move_clock(days=12)
-        return run(command)
+        return run_command(command)
 
     monkeypatch.setattr(ChildProcess, "run", run_past_midnight)
     flags = ["--license-file", str(local_license.path), "--publisher-key", local_license.key.public]
@@ -274,7 +275,8 @@ def test_a_claim_is_put_off_if_the_trial_has_just_ended_and_no_server_is_set(loc
         thread.join(LIMIT_S)
         local_license.trial_path.unlink()
         record.valid_until = record.claim_at = ended_at = monotonic()
-        assert not record.origin.prepare_claim(record)
+        may_claim, _ = run(record.origin.prepare_claim(record, ended_at), None)
+        assert not may_claim
         assert lease._session.leases.next_claim()[0] > ended_at
 
 

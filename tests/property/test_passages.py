@@ -4,6 +4,7 @@ No seat is held by two, no grant exceeds its license, a program with a usable so
 and in the end no seat is missing.
 """
 
+import itertools
 import os
 from collections import Counter
 from contextlib import ExitStack, contextmanager, suppress
@@ -13,15 +14,17 @@ from random import Random
 
 import pytest
 
-from palclient import Client, Holder, PalError, SeatsTaken, computer_id, install_license
+from palclient import Client, Holder, PalError, SeatsTaken, computer_id, install_license, seat
 from palclient.client import borrowing
 from palclient.client.loans.files import get_owner, read_seats
 from palclient.core.lease_table import TRIAL_PAUSE_S
 from palclient.issuing import Feature, issue_on
 from tests.palserver.virtual_site import DAY_S
+from tests.property.moving_site import Administrator, own_default_clients  # noqa: F401 - a fixture
 from tests.property.virtual_office import SERVERNAME, TTL_S, Computer, Killed, Office, Program
 
 SEATS, BORROW_HOURS, IDLE_S, MOST_PROGRAMS = 2, 48, 100, 5
+MOVING_POOL = {"seats": 30, "borrow_hours": BORROW_HOURS}
 SEEDS = range(int(os.environ.get("PALCLIENT_SEEDS", "6")))
 
 STEPS = Counter(start=18, exit=6, kill=4, borrow=16, return_loan=10, refresh=5, go_idle=4)
@@ -31,6 +34,11 @@ STEPS.update(come_back=5, leave_network=5, install=6, reach_midnight=6, wait=10,
 WINDOW_STEPS = Counter(start=8, open_window=8, exit=10, kill=3, borrow=8, return_loan=12)
 WINDOW_STEPS.update(refresh=2, leave_network=3, restart_server=2, wait=6, end_trips=8)
 """The same for users who keep several windows open, which share a seat (DUP_GROUP)."""
+
+
+MOVING_STEPS = Counter(start=10, use_seat=6, exit=3, borrow=6, return_loan=5, refresh=2, wait=12)
+MOVING_STEPS.update(redirect=5, rename=5, secure=2, switch_off=6, go_idle=2, come_back=3)
+"""The same for a site that moves, grows and turns on TLS while its users work."""
 
 
 class Days:
@@ -103,7 +111,7 @@ class Days:
                 leases.append(program.lease)
         office.running = Program(computer)
         files = [each.content for each in read_seats()]
-        loans = sum(not seat.objection(get_owner(seat), borrowing.read_clock()) for seat in files)
+        loans = sum(not each.objection(get_owner(each), borrowing.read_clock()) for each in files)
         borrowed = sum(lease.is_borrowed for lease in leases)
         count = len(leases) - borrowed + max(borrowed, loans)
         if self.dup_group:
@@ -346,6 +354,69 @@ class Days:
         assert office.site.in_use() == 0, "a seat is missing"
 
 
+class MovingDays(Days):
+    """Days without bad luck, at a site whose pools are large enough for all."""
+
+    def __init__(self, office, rng, folder):
+        super().__init__(office, rng, folder)
+        self.is_lucky, self.admin = True, Administrator(office, folder)
+        # The parts of one process that use ``seat()``.
+        self.parts, self.uses = Program(Computer("dee", folder / "dee")), []
+        self.pids = itertools.count(10**7)
+
+    def check(self):
+        """No process has two seats of a pool, and a lease is invalid only when its user is idle."""
+        office, caller = self.office, self.office.running
+        for site in office.sites:
+            assert max(self.admin.count_seats(site).values(), default=0) <= 1, "two seats"
+        for program in self.programs:
+            office.running = program
+            assert program.lease.valid or program.was_idle, "a lease has an invalid moment"
+            program.was_idle &= not (program.lease.valid and program in self.work)
+        office.running = self.parts
+        assert all(use.valid for use in self.uses), "a shared seat has an invalid moment"
+        office.running = caller
+
+    def new_program(self, computer, _display=None):
+        """Return a program that reads the site's file."""
+        holder = Holder(user=computer.name, host=computer.name, pid=next(self.pids))
+        return Program(computer, Client(holder=holder, **self.admin.arguments))
+
+    def use_seat(self):
+        """Let another part of a process use its seat, or the first part end."""
+        self.office.running = self.parts
+        self.uses.append(self.office.keep(seat("F", offline="never", **self.admin.arguments)))
+        self.office.keep(self.uses[-1]._shared.lease)
+        if self.rng.random() < 0.5:
+            self.uses.pop(0).checkin()
+
+    def go_idle(self):
+        """Let a user stop working."""
+        if (program := self.choose()) in self.work:
+            program.was_idle = True
+            self.work.pop(program).__exit__(None, None, None)
+
+    def redirect(self):
+        """Move to another server; the old one may crash before that."""
+        if self.rng.random() < 0.4:
+            self.admin.site.is_off = True
+            self.office.wait(3)
+        self.admin.move(MOVING_POOL, f"TIMEOUT F {IDLE_S}\n")
+
+    def rename(self):
+        """Give the server three new names."""
+        self.admin.rename(keeps_old_names=self.rng.random() < 0.5)
+
+    def secure(self):
+        """Turn on TLS, and a new access key."""
+        self.admin.secure()
+
+    def switch_off(self):
+        """Switch the servers off that the file no longer names."""
+        for site in self.office.sites:
+            site.is_off = site is not self.admin.site
+
+
 def day_of(at_s):
     return datetime.fromtimestamp(at_s, UTC).date()
 
@@ -391,6 +462,26 @@ def test_no_loan_doubles_a_seat_that_windows_share(seed, tmp_path, monkeypatch):
                 days.step(WINDOW_STEPS)
             days.end()
     assert days.seen["borrow" if "D" in days.dup_group else "borrow beside a window"]
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("own_default_clients")
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_move_of_the_site_doubles_a_seat_or_interrupts_a_program(seed, tmp_path, monkeypatch):
+    with Office(tmp_path, monkeypatch.setattr, Random(seed), MOVING_POOL) as office:
+        days = MovingDays(office, Random(seed), tmp_path)
+        try:
+            for _ in range(50):
+                days.step(MOVING_STEPS)
+            days.switch_off()
+            office.wait(2 * TTL_S)
+        except AssertionError as error:
+            error.add_note("\n".join(days.story[-25:]))
+            raise
+        served = [each for each in days.programs if each.lease.valid and not each.lease.is_borrowed]
+        at_the_site = days.admin.count_seats(days.admin.site)
+        assert sum(at_the_site.values()) == len(served) + bool(days.uses)
+    assert days.seen["start"]
 
 
 @pytest.fixture
@@ -497,11 +588,11 @@ def test_a_loan_does_not_let_two_displays_use_one_seat(tmp_path, monkeypatch):
 def borrow(tmp_path, monkeypatch):
     """Open windows on one computer that share a loan of 300 s; return the office and the leases."""
 
-    def open_windows(count, *, seats, reacquire="auto"):
+    def open_windows(windows, *, seats, reacquire="auto"):
         sold = {"seats": seats, "borrow_hours": 1, "dup_group": "UH"}
         office = stack.enter_context(Office(tmp_path, monkeypatch.setattr, Random(0), sold))
         days = Days(office, Random(0), tmp_path, "UH")
-        for _ in range(count):
+        for _ in range(windows):
             office.running = Program(days.computers[0])
             office.running = program = days.new_program(days.computers[0])
             program.lease = office.keep(program.client.checkout("F", reacquire=reacquire))

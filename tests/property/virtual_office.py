@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import palclient.client
 from palclient import folders, values
-from palclient.client import arguments, borrowing, client_base, session
+from palclient.client import arguments, borrowing, route, session, settings
 from palclient.client.loans import files as borrowed_files
 from palclient.core.flow import Answered, Failed, Outcome
 from palclient.core.lease_states import Phase
@@ -54,6 +54,7 @@ class Program:
     client: object = None
     lease: object = None
     is_killed: bool = False
+    was_idle: bool = False
 
 
 class Exchange:
@@ -93,8 +94,8 @@ class Exchange:
 class Network:
     """The transport of a program."""
 
-    def __init__(self, office):
-        self._office, self._computer = office, office.running.computer
+    def __init__(self, office, *, has_tls):
+        self._office, self._computer, self._has_tls = office, office.running.computer, has_tls
         self.last_sent = 0
         self.drop_connections = self.forget = self.close = lambda: None
 
@@ -106,9 +107,17 @@ class Network:
         if trouble == "away":
             exchange.fail(office.now + LATENCY_S, Outcome.UNREACHABLE, sent=False)
             return exchange
+        site = office.hosts.get(call.endpoint.host)
+        if site is None or site.is_off or site.has_tls != self._has_tls:
+            is_off = site is None or site.is_off
+            outcome = (
+                Outcome.REFUSED if is_off else Outcome.NO_TLS if self._has_tls else Outcome.RESET
+            )
+            exchange.fail(office.now + LATENCY_S, outcome, sent=False)
+            return exchange
         self.last_sent += 1
         arrives_at = computer.trouble_until if trouble == "slow" else office.now + LATENCY_S
-        office.in_flight.append((arrives_at, exchange, not trouble))
+        office.in_flight.append((arrives_at, exchange, not trouble, site))
         return exchange
 
 
@@ -132,17 +141,29 @@ class Thread:
 
 
 class Office:
-    """The server, the clock, and the flows of all programs.
+    """The servers, the clock, and the flows of all programs.
 
     Attributes:
+        hosts: The server that each host name leads to. ``site`` is the first server.
         running: The program on whose behalf code runs just now.
         interruption: When the present call of a program is to end, and with which exception.
         check: Called whenever the server or a program has done something.
     """
 
     def __init__(self, folder, patch, rng, sold):
-        self.key, server_key = PublisherKey.generate(), PublisherKey.generate()
-        self.site = site = Site(folder, ttl_s=TTL_S)
+        self.key, self.sites, self.hosts = PublisherKey.generate(), [], {}
+        self.site = site = self.add_site(folder, "127.0.0.1", sold)
+        self.now, self._epoch_s = 1000.0, site.true_s - 1000.0
+        self.in_flight, self._tasks, self._frozen, self._leases = [], [], [], []
+        self._locks = []
+        self.running = self.interruption = None
+        self.check = lambda: None
+        self._replace_system(patch, rng)
+
+    def add_site(self, folder, host, sold):
+        """Return another server with a license of its own, which is not started yet."""
+        site, server_key = Site(folder, ttl_s=TTL_S), PublisherKey.generate()
+        site.is_off = site.has_tls = False
         server_key.save(folder / "server.pem")
         site.settings = replace(site.settings, server_key=folder / "server.pem")
         servers = [Server(name="127.0.0.1", hostid="ANY", port=27000, key=server_key.public)]
@@ -150,12 +171,10 @@ class Office:
         site.license.write_text(
             issue_license(self.key, vendor=site.vendor, servers=servers, features=features)
         )
-        self.now, self._epoch_s = 1000.0, site.true_s - 1000.0
-        self.in_flight, self._tasks, self._frozen, self._leases = [], [], [], []
-        self._locks = []
-        self.running = self.interruption = None
-        self.check = lambda: None
-        self._replace_system(patch, rng)
+        site.true_s = self.wall_s if self.sites else site.true_s
+        self.sites.append(site)
+        self.hosts[host] = site
+        return site
 
     def _replace_system(self, patch, rng):
         for each in pkgutil.walk_packages(palclient.client.__path__, "palclient.client."):
@@ -188,7 +207,8 @@ class Office:
 
         patch(borrowed_files, "try_lock", lock)
         patch(borrowed_files, "wait_for_shared_lock", lambda file, _: lock(file, shared=True))
-        patch(client_base, "_make_transport", lambda *_: Network(self))
+        patch(route, "_make_transport", lambda trust, _: Network(self, has_tls=trust is not None))
+        patch(settings, "start_thread", lambda read, _: read())
         patch(process_exit, "register", lambda _: None)
         patch(session.Session, "close_later", lambda _: False)
         patch(renewal_thread, "Loop", lambda transport, **_: Thread(self, transport))
@@ -208,7 +228,8 @@ class Office:
             lease._record.phase = Phase.RETURNED
         for _, file in self._locks:
             file.close()
-        self.site.__exit__()
+        for site in reversed(self.sites):
+            site.__exit__()
 
     @property
     def wall_s(self):
@@ -250,8 +271,9 @@ class Office:
         self.tick()
 
     def tick(self):
-        """Bring the server to the present time."""
-        self.site.wait(self.wall_s - self.site.true_s)
+        """Bring the servers to the present time."""
+        for site in self.sites:
+            site.wait(self.wall_s - site.true_s)
 
     def _call(self, flow, transport, *_):
         """Stand in for ``threads.run``: the other programs run while the call blocks."""
@@ -310,19 +332,19 @@ class Office:
             self._tasks.remove(task)
             task.on_done(None, failure)
 
-    def _serve(self, exchange, is_heard):
+    def _serve(self, exchange, is_heard, site):
         self.tick()
-        asked, node = exchange.call.request, self.site.node
+        asked, node = exchange.call.request, site.node
         headers = [(name.lower().encode(), value.encode()) for name, value in asked.headers]
         call = codec.read_call(
             method=asked.method, path=asked.target, headers=headers, body=asked.body
         )
 
         async def answer():
-            reply = encoded(node, await node.call(call))
+            reply = encoded(node, node.refuse_stranger(call, headers) or await node.call(call))
             return node.guard.signer.sign((asked.method, asked.target, asked.body), headers, reply)
 
-        reply = self.site.run(answer())
+        reply = site.run(answer())
         if is_heard:
             exchange.answer(self.now + LATENCY_S, reply)
 

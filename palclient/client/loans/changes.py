@@ -34,7 +34,6 @@ from palclient.client.loans.requests import (
     explain_failure,
     explain_no_loan,
     explain_other_triad,
-    run_in,
 )
 from palclient.client.loans.use import BorrowedUse, BorrowingSession
 from palclient.core.borrowing import Borrowed, BorrowRequest, LoanNotes, SeatFile
@@ -51,7 +50,6 @@ from palclient.errors import (
     PalError,
     TriadUnavailable,
 )
-from palclient.events import Reacquired
 from palclient.licenses.versions import version_key
 from palclient.models import BorrowedSeat
 from palclient.platforms.clock import monotonic
@@ -68,18 +66,21 @@ def borrow_flow(
     arguments: CheckoutArguments,
     policy: RetryPolicy,
     for_s: float,
-    record: LeaseRecord | None = None,
+    record: LeaseRecord | None,
+    *,
+    may_leave: bool,
 ) -> Flow[BorrowedSeat]:
     """Borrow seats, and keep them in a file.
 
     The seats of ``record``, or else of a lease that fits, become the borrowed ones if the master
     agrees (B7). If the user has a loan for that lease already, it is extended.
     """
-    asked, servers = arguments.request, LoanServers(session, policy, arguments.limits.timeout_s)
+    asked = arguments.request
+    servers = LoanServers(session, policy, arguments.limits.timeout_s, may_leave=may_leave)
     # A loan whose answer was lost may hold the very seat that is asked for now.
     yield from _return_unfinished(servers, asked.feature)
     asked = replace(asked, nonce=get_owner().nonce(asked.id))
-    record = record or _find_lease(session.leases, asked)
+    record = record or find_lease(session.leases, asked)
     if record is not None:
         # The next start of the program asks for the version of this lease again.
         asked = replace(asked, version=max(record.version, asked.version, key=version_key))
@@ -92,7 +93,7 @@ def borrow_flow(
         return extended or (yield from _borrow(servers, request, record, change))
 
 
-def _find_lease(leases: LeaseTable, asked: CheckoutRequest) -> LeaseRecord | None:
+def find_lease(leases: LeaseTable, asked: CheckoutRequest) -> LeaseRecord | None:
     """Return a lease whose seats can become those of this loan."""
     now, wanted = monotonic(), (asked.feature, asked.count, asked.holder)
     with leases.lock:
@@ -266,8 +267,7 @@ def return_flow(
             yield from _return_unused(servers, stored)
             continue
         user, record = uses[0]
-        flow = return_lease_flow(user, record, policy, timeout_s)
-        yield from flow if user is session else run_in(user, flow)
+        yield from return_lease_flow(user, record, policy, timeout_s)
     return tuple(returned)
 
 
@@ -293,11 +293,8 @@ def hand_over_flow(
     use, former = _get_use(session, record), record.grant
     if use.seat.tells_sharing:
         with suppress(ConfigError):
-            yield from _return_used(LoanServers(session, policy, timeout_s), record, use.seat.id)
-            if record.is_valid(monotonic()):
-                same_seat = record.grant.seq == former.seq
-                moved = Reacquired(lease_id=record.id, grant=record.grant, same_seat=same_seat)
-                session.report_move(record.id, [moved])
+            servers = LoanServers(session, policy, timeout_s, may_leave=True)
+            yield from _return_used(servers, record, use.seat.id)
             return
     if loans.follow_extension(session, record) or record.grant is not former:
         return
@@ -440,7 +437,7 @@ def _take_from_lease(
     """Lock a loan for its return, and end the lease's use of it. Raises ConfigError."""
     if only_id and _is_extended(stored, only_id):
         raise ConfigError(f"The loan of {record.grant.feature} was extended meanwhile.")
-    with session.moving:
+    with session.loan_lock:
         use = _get_use(session, record)
         if not stored.take():
             if not stored.join(stored.group):
@@ -468,8 +465,12 @@ def _resume_loan(
     except ConfigError:
         return False
     stored.end_change()
-    if not (stored.share(seat.group(record.holder)) and _move(session, record, stored)):
+    # The program has not heard that the lease left the loan, so it hears nothing of this.
+    is_shared, was_held = stored.share(seat.group(record.holder)), record.phase is Phase.HELD
+    events = loans.move(session, record, stored) if is_shared else None
+    if events is None:
         stored.release()
+    session.report_move(record.id, [] if was_held else events or [])
     return True
 
 

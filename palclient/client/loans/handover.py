@@ -36,7 +36,6 @@ class Handover:
         self._seat = stored.seat
         self._request = TakeBackRequest(checkout=record.request(), replaces=self._seat.id)
         self._was_asked = self._is_suspended = self._is_done = False
-        self._is_in_background = False
         self.may_have_acted = False
 
     @property
@@ -90,16 +89,12 @@ class Handover:
     def _hold(self, served: Served, reply: TakenBack) -> None:
         leases, grant = self._session.leases, reply.granted.grant
         if self._is_wanted:
-            # A caller who has got an error learns of the new grant only by an event.
-            is_new = self._is_in_background and grant.seq != self._record.grant.seq
-            is_news = is_new or self._record.phase is not Phase.HELD
-            leases.accept_claim(self._record, served, reply.granted, is_news=is_news)
+            leases.accept_claim(self._record, served, reply.granted, is_news=True)
         else:
             leases.give_up(grant.id, now=served.now)
 
     def repeat_in_background(self, change: LeaseChange) -> None:
         """Have the change repeat the attempt in the background, and call `end`."""
-        self._is_in_background = True
         # A client that closes returns these ids, after it has ended its leases.
         self._session.returns.requested.add(self._seat.id)
         change.finish_in_background(self.attempt, self.end)

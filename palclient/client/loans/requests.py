@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from palclient import logs
-from palclient.client.arguments import make_closed_error
 from palclient.client.loans.use import BorrowingSession
 from palclient.core import error_messages
 from palclient.core.borrowing import SeatFile
@@ -33,11 +32,20 @@ POLL_S = 0.02
 
 
 class LoanServers:
-    """Asks the master for ``timeout_s`` seconds in total; with 0, each node once a request."""
+    """Asks the master for ``timeout_s`` seconds in total; with 0, each node once a request.
+
+    With ``may_leave`` a request ends early if the settings lead to other servers, which serve.
+    """
 
     def __init__(
-        self, session: BorrowingSession, policy: RetryPolicy, timeout_s: float = SETTLE_S
+        self,
+        session: BorrowingSession,
+        policy: RetryPolicy,
+        timeout_s: float = SETTLE_S,
+        *,
+        may_leave: bool = False,
     ) -> None:
+        self._may_leave = may_leave
         self.session = session
         self.policy = policy
         self._once = timeout_s <= 0
@@ -45,7 +53,7 @@ class LoanServers:
 
     def ask(self, request: Request) -> Flow[Served | Unanswered]:
         """Send a request."""
-        context = self.session.context_for(self.policy)
+        context = self.session.context_for(self.policy, may_leave=self._may_leave)
         return ask_master(
             request, context, now=monotonic(), deadline=self._deadline, once=self._once
         )
@@ -90,7 +98,7 @@ class LoanServers:
         ``end`` is also called when the client closes, or has had no lease for some seconds.
         """
         if not self.session.is_foreign:
-            _submit(self.session, self._repeat(attempt, end))
+            self.session.submit(self._repeat(attempt, end))
 
     def _repeat(
         self, attempt: Callable[[LoanServers], Flow[None]], end: Callable[[], None]
@@ -101,6 +109,7 @@ class LoanServers:
                 yield Step()
                 while True:
                     try:
+                        yield from self.session.read_key_flow()
                         return (yield from attempt(LoanServers(self.session, self.policy)))
                     except ClientClosed:
                         raise
@@ -110,39 +119,6 @@ class LoanServers:
                     pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
             finally:
                 end()
-
-
-def run_in(session: BorrowingSession, flow: Flow[None]) -> Flow[None]:
-    """Run a flow of another session, which needs that session's transport, and wait for its end.
-
-    The flow's own deadline limits the wait.
-    """
-    ends: list[Exception | None] = []
-
-    def report_end() -> Flow[None]:
-        try:
-            yield Step()
-            yield from flow
-            ends.append(None)
-        except Exception as error:  # noqa: BLE001 - the caller raises it
-            ends.append(error)
-        finally:
-            ends.append(make_closed_error())
-
-    _submit(session, report_end())
-    while not ends:
-        yield from sleep(now := monotonic(), now + POLL_S)
-    if ends[0] is not None:
-        raise ends[0]
-
-
-def _submit(session: BorrowingSession, flow: Flow[None]) -> None:
-    """Have the renewal thread run a flow whose first step is empty, or else close the flow."""
-    next(flow)  # a generator that is closed before its first step runs no ``finally``
-    try:
-        session.renewal_thread.submit(flow)
-    except PalError:
-        flow.close()
 
 
 def explain_failure(request: Request, ended: Served | Unanswered) -> PalError:

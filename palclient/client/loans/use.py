@@ -12,6 +12,7 @@ from palclient.client import borrowing
 from palclient.client.loans.files import StoredSeat, get_owner, read_seats, remove_leftovers
 from palclient.client.returns import Returns
 from palclient.core.borrowing import SeatFile
+from palclient.core.flow import Flow
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import CheckoutRequest
@@ -22,7 +23,6 @@ from palclient.errors import ConfigError
 from palclient.events import Event
 from palclient.models import BorrowedSeat, Grant
 from palclient.platforms.clock import monotonic
-from palclient.runtime.renewal_thread import RenewalThread
 from palclient.values import replace
 
 NewLease = TypeVar("NewLease")
@@ -31,24 +31,32 @@ NewLease = TypeVar("NewLease")
 class BorrowingSession(Protocol):
     """What loans need of a session."""
 
-    verifier: Verifier | None
     leases: LeaseTable
     returns: Returns
-    renewal_thread: RenewalThread
+
+    @property
+    def verifier(self) -> Verifier | None:
+        """What checks signed answers; None if unsigned ones count."""
 
     @property
     def is_foreign(self) -> bool:
         """Whether this is a forked child, and the session belongs to its parent."""
 
     @property
-    def moving(self) -> AbstractContextManager[object]:
+    def loan_lock(self) -> AbstractContextManager[object]:
         """Held while a lease looks for a borrowed seat."""
 
     def report_move(self, lease_id: str, events: list[Event]) -> None:
         """Report that a lease has moved to a borrowed seat."""
 
-    def context_for(self, policy: RetryPolicy) -> RequestContext:
+    def context_for(self, policy: RetryPolicy, *, may_leave: bool = False) -> RequestContext:
         """Return the request context for the flows of a caller."""
+
+    def read_key_flow(self) -> Flow[None]:
+        """Take a new access key from the settings."""
+
+    def submit(self, flow: Flow[None]) -> object:
+        """Have the renewal thread run a flow whose first step is empty, or else close the flow."""
 
 
 def list_borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
@@ -164,7 +172,7 @@ def move_to_unused_loan(session: BorrowingSession, records: Iterable[LeaseRecord
         if record.grant.feature not in features or follow_extension(session, record):
             continue
         # Otherwise a second thread would find the file locked, and give the lease up.
-        with session.moving:
+        with session.loan_lock:
             is_due = record.id in session.leases.records or (
                 record.id in session.leases.borrowed
                 and (record.grant.is_local or not record.is_valid(monotonic()))
@@ -183,7 +191,7 @@ def move_to_unused_loan(session: BorrowingSession, records: Iterable[LeaseRecord
 
 def follow_extension(session: BorrowingSession, record: LeaseRecord) -> bool:
     """Give a lease the new end of its loan, if that was extended; return whether it was."""
-    with session.moving:
+    with session.loan_lock:
         use = session.leases.borrowed.get(record.id)
         if not isinstance(use, BorrowedUse):
             return False

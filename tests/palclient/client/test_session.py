@@ -87,7 +87,7 @@ def test_a_blocked_renewal_thread_does_not_delay_the_last_returns() -> None:
     """At exit 1 s for each client, 2 s in all."""
     with hostile.closed_port() as port:
         session = Client(f"{port}@127.0.0.1")._shared.open()
-        session.transport = transport = RecordingTransport()
+        session.route._transport = transport = RecordingTransport()
         lease = keep_granted(session)
         at: list[float] = []
         end = session.renewal_thread.stop

@@ -781,12 +781,12 @@ def test_the_end_of_a_borrowed_seat_is_reported_without_a_request() -> None:
     record.valid_until, record.reacquire = renewer.start + 86400.0, False
     record.grant = replace(record.grant, borrowed_until="2030-01-02T00:00:00+00:00")
     renewer.leases.add_borrowed("a", Borrowed(record=record))
-    assert renewer.leases.states(renewer.net.now) == {"a": LeaseState.HELD}
+    assert [each.state(renewer.net.now) for each in renewer.leases.list_all()] == [LeaseState.HELD]
     renewer.until(86500.0)
     assert renewer.events == [
         (86400.0, Lost(lease_id="a", reason="the time for which it was borrowed is over"))
     ]
-    assert renewer.leases.states(renewer.net.now) == {"a": LeaseState.LOST}
+    assert [each.state(renewer.net.now) for each in renewer.leases.list_all()] == [LeaseState.LOST]
     assert renewer.net.asked == []
     assert renewer.leases.remove_borrowed("a") is not None
     assert renewer.leases.is_empty

@@ -1,0 +1,407 @@
+"""A running program follows its INI file: the real client and server, on a virtual clock."""
+
+import logging
+from datetime import UTC, datetime, timedelta
+from random import Random
+
+import pytest
+
+import palclient
+from palclient import (
+    CheckoutDenied,
+    Client,
+    LeaseLost,
+    PalError,
+    Reacquired,
+    SeatsTaken,
+    TriadUnavailable,
+    Waiting,
+)
+from palclient.client import family, settings
+from palclient.core.flow import Step
+from palclient.issuing import Feature, issue_on
+from tests.property.moving_site import Administrator, own_default_clients  # noqa: F401 - a fixture
+from tests.property.virtual_office import SERVERNAME, TTL_S, Computer, Exchange, Office, Program
+
+pytestmark = pytest.mark.usefixtures("own_default_clients")
+ONE, TWO = {"seats": 1, "borrow_hours": 9}, {"seats": 2, "borrow_hours": 9}
+IDLE_S = 100
+
+
+class Day:
+    """One program at a site with two seats, and all events of its leases."""
+
+    def __init__(self, office, folder):
+        self.office, self.old, self.folder = office, office.site, folder
+        self.admin, self.events = Administrator(office, folder), []
+        office.running = Program(Computer("pc", folder / "pc"))
+        self.client = Client(**self.admin.arguments)
+
+    def checkout(self, client=None, **arguments):
+        """Return a lease."""
+        return self.office.keep((client or self.client).checkout("F", **arguments))
+
+    def stays_valid(self, lease, seconds=2 * TTL_S):
+        """Let time pass; return whether the lease was valid all the time."""
+        self.events.clear()
+        self.office.wait(seconds)
+        return lease.valid and not self.heard(palclient.Lost)
+
+    def heard(self, kind):
+        """Return the events of a kind."""
+        return [each for each in self.events if isinstance(each, kind)]
+
+    def later(self, seconds, act):
+        """Have something happen while a call blocks."""
+
+        def flow():
+            yield Step(wake_at=self.office.now + seconds)
+            act()
+
+        self.office.add_task(self.office.running, flow(), None, lambda *_: None)
+
+    def with_trial(self):
+        """Return a client of a program that ships a trial."""
+        key, trial = self.office.key, self.folder / "trial.lic"
+        trial.write_text(issue_on(None, key, vendor="acme", features=[Feature("F", trial_days=30)]))
+        return Client(trial_file=trial, **self.admin.arguments)
+
+
+@pytest.fixture
+def day(tmp_path, monkeypatch):
+    office = Office(tmp_path, monkeypatch.setattr, Random(0), TWO)
+    office.site.options.write_text(f"TIMEOUT F {IDLE_S}\n")
+    with office:
+        day = Day(office, tmp_path)
+        monkeypatch.setattr(family.Listeners, "deliver", lambda _, event: day.events.append(event))
+        yield day
+
+
+def test_a_lease_that_is_renewed_stays_and_reads_no_file(day, monkeypatch):
+    lease, new = day.checkout(), day.admin.move(TWO)
+    monkeypatch.setattr(settings, "find_servername", None)
+    monkeypatch.setattr(settings.Config, "is_outdated", None)
+    monkeypatch.setattr(settings, "start_thread", None)
+    assert day.stays_valid(lease)
+    assert (day.old.in_use(), new.in_use(), str(day.client.config.servername)) == (1, 0, SERVERNAME)
+
+
+@pytest.mark.parametrize("redirect_after_s", [0, 50])
+def test_a_lease_goes_on_at_other_servers(day, redirect_after_s):
+    lease = day.checkout()
+    first_id, day.old.is_off = lease.id, True
+    day.office.wait(redirect_after_s)
+    new = day.admin.move(ONE)
+    assert day.stays_valid(lease)
+    [moved] = day.heard(Reacquired)
+    assert (moved.lease_id, moved.same_seat, lease.id, new.in_use()) == (
+        first_id,
+        False,
+        first_id,
+        1,
+    )
+    assert day.client.config.servername.endpoints[0].host == day.admin.names[0]
+    lease.checkin()
+    assert new.in_use() == 0
+
+
+def test_the_old_seat_is_returned_when_its_server_answers_again(day):
+    lease, new = day.checkout(), day.admin.move(ONE)
+    day.old.is_off = True
+    day.office.wait(TTL_S / 2)
+    day.old.is_off = False
+    day.office.wait(3)
+    assert (lease.valid, day.old.in_use(), new.in_use()) == (True, 0, 1)
+
+
+@pytest.mark.parametrize("change", ["rename", "secure"])
+@pytest.mark.parametrize("reacquire", ["auto", "never"])
+def test_a_lease_keeps_its_seat_at_the_same_servers(day, change, reacquire):
+    lease = day.checkout(reacquire=reacquire)
+    grant = lease.grant
+    getattr(day.admin, change)()
+    assert day.stays_valid(lease)
+    assert (lease.grant, day.old.in_use(), day.heard(Reacquired)) == (grant, 1, [])
+    assert len(day.heard(palclient.Recovered)) == 1
+
+
+def test_with_reacquire_never_a_lease_goes_to_no_other_servers(day):
+    lease, new = day.checkout(reacquire="never"), day.admin.move(ONE)
+    day.old.is_off = True
+    assert (day.stays_valid(lease), new.in_use()) == (False, 0)
+
+
+def test_the_old_servers_stay_in_use_until_the_new_ones_give_a_seat(day):
+    lease, new = day.checkout(day.with_trial()), day.admin.move(ONE)
+    new.take("theirs", for_s=3600)
+    day.old.is_off = True
+    day.office.wait(2 * TTL_S)
+    with pytest.raises(LeaseLost) as caught:
+        lease.ensure_held()
+    assert (caught.value.cause, lease.is_trial) == ("seats-taken", False)
+    day.old.is_off = False
+    day.office.wait(10)
+    assert (lease.valid, day.old.in_use()) == (True, 1)
+    day.old.is_off = True
+    day.office.wait(2 * TTL_S)
+    new.give("theirs")
+    day.office.wait(5)
+    assert (lease.valid, lease.is_local, new.in_use()) == (True, False, 1)
+
+
+def test_a_lost_answer_of_the_new_servers_costs_no_second_seat(day, monkeypatch):
+    lease, new = day.checkout(), day.admin.move(TWO)
+    day.old.is_off, answer, lost = True, Exchange.answer, []
+
+    def lose_grants(exchange, at, reply):
+        if exchange.call.request.method == "PUT" and (not lost or at < lost[0] + 8):
+            lost.append(at)
+        else:
+            answer(exchange, at, reply)
+
+    monkeypatch.setattr(Exchange, "answer", lose_grants)
+    day.office.check = lambda: new.in_use() <= 1 or pytest.fail("a second seat")
+    assert day.stays_valid(lease)
+    assert (len(lost) > 1, new.in_use()) == (True, 1)
+
+
+def test_a_lease_never_leaves_tls_by_itself(day):
+    day.admin.secure()
+    lease, new = day.checkout(), day.admin.move(TWO, has_tls=False)
+    day.old.is_off = True
+    assert (day.stays_valid(lease), new.in_use()) == (False, 0)
+    with pytest.raises(TriadUnavailable, match="without TLS"):
+        day.checkout()
+    lease.refresh()
+    assert (lease.valid, new.in_use()) == (True, 1)
+
+
+def test_the_argument_servers_is_never_left(day):
+    keys = day.admin.arguments["publisher_keys"]
+    fixed = day.office.keep(palclient.checkout("F", servers=SERVERNAME, publisher_keys=keys))
+    following = day.office.keep(palclient.checkout("F", **day.admin.arguments))
+    day.admin.rename()
+    day.office.wait(2 * TTL_S)
+    assert (fixed.valid, following.valid) == (False, True)
+
+
+def test_the_variables_and_the_folder_are_those_of_the_first_read(day, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PALCLIENT_INI", "site.ini")
+    lease = day.checkout(Client(publisher_keys=day.admin.arguments["publisher_keys"]))
+    monkeypatch.chdir(tmp_path / "state")
+    monkeypatch.setenv("PALCLIENT_SERVERNAME", "1@elsewhere.invalid")
+    day.admin.rename()
+    assert day.stays_valid(lease)
+
+
+@pytest.mark.parametrize("text", [None, "", "[License]\nSERVERNAME=a;b;c\n"])
+def test_a_file_that_is_gone_or_invalid_changes_nothing(day, text, caplog):
+    lease = day.office.keep(palclient.seat("F", **day.admin.arguments))
+    day.office.keep(lease._shared.lease)
+    day.admin.ini.unlink() if text is None else day.admin.write(text)
+    day.old.is_off = True
+    day.office.wait(TTL_S * 0.75)
+    assert day.office.keep(palclient.seat("F", **day.admin.arguments)).id == lease.id
+    day.old.is_off = False
+    assert day.stays_valid(lease)
+    warnings = [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
+    assert ["former settings stay" in each for each in warnings] == [True]
+
+
+def test_a_file_of_lower_rank_does_not_count_while_the_file_in_force_is_gone(day, monkeypatch):
+    monkeypatch.setattr("palclient.environment.find_application_directory", lambda: str(day.folder))
+    keys = day.admin.arguments["publisher_keys"]
+    (day.folder / "first.ini").write_text(day.admin.ini.read_text())
+    lease = day.checkout(Client(ini_names=("first.ini", "site.ini"), publisher_keys=keys))
+    new, day.old.is_off = day.admin.move(ONE), True
+    (day.folder / "first.ini").unlink()
+    assert (day.stays_valid(lease), new.in_use()) == (False, 0)
+
+
+def test_a_file_that_hangs_delays_no_renewal_and_takes_one_thread(day, monkeypatch):
+    lease, threads = day.checkout(), []
+    monkeypatch.setattr(settings, "start_thread", lambda *what: threads.append(what))
+    day.old.is_off = True
+    day.office.wait(TTL_S * 0.75)
+    day.old.is_off = False
+    assert (day.stays_valid(lease), len(threads)) == (True, 1)
+
+
+@pytest.mark.parametrize("timeout", [0, 10])
+@pytest.mark.parametrize("change", ["move", "rename", "secure", "key"])
+def test_a_checkout_follows_within_the_call(day, change, timeout):
+    day.checkout().checkin()
+    if change == "move":
+        day.admin.move(ONE)
+        day.old.is_off = True
+    else:
+        day.admin.rename() if change == "rename" else day.admin.secure(has_tls=change == "secure")
+    began, lease = day.office.now, day.checkout(timeout=timeout)
+    assert (day.office.now - began < 1, day.admin.site.in_use()) == (True, 1)
+    assert day.heard(palclient.Acquired)[-1].lease_id == lease.id
+    assert day.stays_valid(lease)
+
+
+def test_a_checkout_ends_at_its_timeout_and_names_the_new_servers(day):
+    day.checkout().checkin()
+    day.admin.move(ONE).is_off = day.old.is_off = True
+    began = day.office.now
+    with pytest.raises(TriadUnavailable, match=f"now names 27000@{day.admin.names[0]}"):
+        day.checkout(timeout=4)
+    assert day.office.now - began == pytest.approx(4, abs=0.1)
+
+
+def test_an_access_key_goes_only_to_the_servers_of_its_file(day):
+    day.admin.secure(has_tls=False)
+    lease, key = day.checkout(), day.admin.key
+    new, day.old.is_off = day.admin.move(TWO), True
+    day.admin.secure(has_tls=False, key=key)
+    day.admin.write(f"[License]\nSERVERNAME=27000@{day.admin.names[0]}\n")
+    assert (day.stays_valid(lease), new.in_use()) == (False, 0)
+
+
+@pytest.mark.parametrize("is_redirected", [True, False])
+def test_a_place_in_the_queue_follows(day, is_redirected):
+    day.old.take("theirs", count=2, for_s=3600)
+    day.later(5, lambda: setattr(day.old, "is_off", True))
+    if is_redirected:
+        day.later(9, lambda: day.admin.move(ONE))
+        assert (day.checkout(wait=None).valid, day.admin.site.in_use()) == (True, 1)
+    else:
+        with pytest.raises(TriadUnavailable, match="has gone"):
+            day.checkout(wait=None)
+    assert day.heard(Waiting)
+
+
+def test_an_idle_seat_is_claimed_with_tls_and_a_key(day):
+    lease = day.checkout()
+    lease.touch()
+    day.office.wait(IDLE_S + 5)
+    day.admin.secure()
+    lease.touch()
+    day.office.wait(6)
+    assert (lease.valid, day.old.in_use()) == (True, 1)
+
+
+def test_an_idle_user_waits_in_the_queue_of_the_new_servers(day):
+    lease = day.checkout()
+    lease.touch()
+    day.office.wait(IDLE_S + 5)
+    new, day.old.is_off = day.admin.move(ONE), True
+    new.take("theirs", for_s=3600)
+    with lease.busy():
+        day.office.wait(TTL_S)
+        new.give("theirs")
+        assert (new.take("others"), bool(day.heard(Waiting))) == ("seats-taken", True)
+        day.office.wait(6)
+        assert lease.valid
+
+
+def test_refresh_after_tls_takes_no_second_seat(day):
+    lease = day.checkout()
+    grant = lease.grant
+    day.admin.secure()
+    lease.refresh()
+    assert (lease.grant, day.old.in_use()) == (grant, 1)
+    assert day.stays_valid(lease)
+
+
+@pytest.mark.parametrize("refreshes", [True, False])
+@pytest.mark.parametrize("then", ["extend", "return", "end"])
+def test_a_loan_follows_to_the_same_servers(day, then, refreshes):
+    lease = day.checkout()
+    until = lease.borrow(for_s=300).until
+    day.admin.secure()
+    if refreshes:
+        lease.refresh()
+    if then == "extend":
+        assert lease.borrow(for_s=3000).until > until
+    elif then == "return":
+        lease.return_borrowed()
+    assert day.stays_valid(lease, 400)
+    assert (lease.is_borrowed, day.old.in_use()) == (then == "extend", 1)
+
+
+def test_a_loan_stays_with_its_servers_and_ends_in_a_seat_of_the_new_ones(day):
+    lease = day.checkout()
+    lease.borrow(for_s=300)
+    new, day.old.is_off = day.admin.move(ONE), True
+    with pytest.raises(TriadUnavailable, match="from the former servers"):
+        lease.borrow(for_s=3000)
+    assert (lease.is_borrowed, new.in_use()) == (True, 0)
+    assert day.stays_valid(lease, 400)
+    assert (lease.is_borrowed, new.in_use()) == (False, 1)
+
+
+@pytest.mark.parametrize("by_lease", [True, False])
+def test_a_seat_is_borrowed_from_the_new_servers(day, by_lease):
+    lease = day.checkout()
+    new, day.old.is_off = day.admin.move(ONE), True
+    lease.borrow(for_s=3000) if by_lease else day.client.borrow("F", for_s=3000)
+    assert (lease.is_borrowed, new.in_use(), len(day.client.borrowed())) == (True, 1, 1)
+
+
+def test_a_return_reaches_the_same_servers(day):
+    lease = day.checkout()
+    day.admin.secure()
+    lease.checkin()
+    assert day.old.in_use() == 0
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_seat_joins_the_seat_of_the_process_after_a_redirect(day, is_lost):
+    def use():
+        lease = day.office.keep(palclient.seat("F", **day.admin.arguments))
+        day.office.keep(lease._shared.lease)
+        return lease
+
+    first, day.old.is_off = use(), is_lost
+    day.office.wait(2 * TTL_S)
+    new = day.admin.move(TWO)
+    assert (use().id, new.in_use()) == (first.id, int(is_lost))
+    day.old.is_off = True
+    assert day.stays_valid(first)
+    assert (use().id, new.in_use()) == (first.id, 1)
+
+
+def test_each_change_of_a_loan_is_one_event(day):
+    lease = day.checkout()
+    lease.borrow(for_s=300)
+    lease.borrow(for_s=600)
+    lease.return_borrowed()
+    lease.borrow(for_s=300)
+    day.office.wait(400)
+    ends = [bool(each.grant.borrowed_until) for each in day.heard(Reacquired)]
+    assert ends == [True, True, False, True, False]
+
+
+@pytest.mark.parametrize("is_claim_first", [True, False])
+def test_refresh_of_an_idle_lease_is_one_event(day, is_claim_first):
+    lease = day.checkout()
+    lease.touch()
+    day.office.wait(IDLE_S + 5)
+    if is_claim_first:
+        lease.touch()
+        day.office.wait(0.001)
+    lease.refresh()
+    day.office.wait(1)
+    assert len(day.heard(Reacquired)) == 1
+
+
+def test_a_trial_goes_on_until_the_order_of_the_site_starts(day):
+    starts = datetime.fromtimestamp(day.office.wall_s, UTC).date() + timedelta(days=10)
+    day.admin.move({"seats": 1, "starts": starts})
+    with pytest.raises(CheckoutDenied, match="-31"):
+        day.checkout()
+    assert day.checkout(day.with_trial()).is_trial
+
+
+def test_a_full_pool_at_the_new_servers_is_the_answer_of_a_checkout(day):
+    day.checkout().checkin()
+    day.admin.move(ONE).take("theirs")
+    day.old.is_off = True
+    with pytest.raises(PalError) as caught:
+        day.checkout(day.client)
+    assert isinstance(caught.value, SeatsTaken)
+    assert str(day.client.config.servername) == SERVERNAME
