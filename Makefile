@@ -25,8 +25,9 @@ Usage: make TARGET
 
 Every day; the times are for two cores
   demo                  start three servers, kill the master, check that the seat is kept (10 s)
-  test                  run all checks, and the fast tests except the long ones (4 min)
-  test-long             run those: seeded histories, random inputs, long stories (3 min)
+  test                  run all checks, and the short tests (4 min)
+  test-long             run seeded histories, random inputs and long stories (4 min)
+  fast                  run the fast tests: those of test, test-long and a few others (8 min)
   test-unit             run only the unit tests, which start no process (1 min)
   lint                  run only the checks: ruff, import-linter, mypy (5 s; at first 1 min)
   fmt                   format the code, and apply the fixes of ruff (1 s)
@@ -128,21 +129,23 @@ demo: venv-demo
 test: quick
 	@$(MAKE) --no-print-directory -j2 types short
 
-# The fast tests are those without the mark "slow". `test` and `test-long` each run a part of them.
+# The fast tests are those without the mark "slow". `test` and `test-long` each run a part of them,
+# and both leave out the folders that .ci/run tests whole with other targets.
+OTHERS   := $(addprefix --ignore=tests/,compat desktop engines page proxies triad)
 PARALLEL := $(BIN)/python -m pytest -n auto --dist loadscope --no-loadscope-reorder
 
-fast: $(VENV)/.compiled
+fast: $(READY)
 	$(PARALLEL) -m 'not slow'
 
 short: $(VENV)/.compiled
-	$(PARALLEL) -m 'not slow and not long'
+	$(PARALLEL) $(OTHERS) -m 'not slow and not long'
 
 test-long: $(VENV)/.compiled
-	$(BIN)/python -m pytest -n auto -m 'long and not slow'
+	$(BIN)/python -m pytest -n auto $(OTHERS) -m 'long and not slow'
 
 # Otherwise all workers would compile all tests, at the same time. They report any error.
 $(VENV)/.compiled: $(READY)
-	@$(BIN)/python -m pytest --collect-only >/dev/null 2>&1; touch $@
+	@$(BIN)/python -m pytest --collect-only $(OTHERS) >/dev/null 2>&1; touch $@
 
 UNIT_TESTS := $(addprefix tests/,palclient palserver fakeserver property scenarios)
 

@@ -19,7 +19,7 @@ from fakeserver import FakeTriad
 from fakeserver.model.peer_messages import Kind
 from tests.children import STEADY_S
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 LIMIT_S = 45.0
 CHECKOUT = (

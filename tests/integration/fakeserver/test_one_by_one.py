@@ -16,7 +16,7 @@ from palclient import Client, cli
 from tests.children import Child, wait_until
 from tests.ports import free_ports
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 ROLES = ("primary", "secondary", "tertiary")
 

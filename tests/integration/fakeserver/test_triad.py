@@ -30,7 +30,7 @@ from tests.children import BRISK_S, STEADY_S, wait_until
 from tests.systems import needs_posix
 from tests.windows_events import ask_to_end, is_running
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 ROOT = Path(__file__).resolve().parents[3]
 LIMIT_S = 45.0
