@@ -71,7 +71,6 @@ MENU = {
     "How to": [
         "howto/ship-an-application",
         "howto/web-shop",
-        "howto/trials-and-laptops",
         "howto/after-the-sale",
         "howto/run-a-server",
         "howto/console",

@@ -1,15 +1,15 @@
-"""The guide to the web shop, with its own program, the real dialog and the example shop."""
+"""The guide for publishers, with its own program, the real windows and the example shop."""
 
 import sys
 from contextlib import ExitStack
+from datetime import UTC, date, datetime
 from pathlib import Path
 
 import pytest
 
-from palclient import computer_id
 from tests.children import Child
 from tests.desktop.programs import User
-from tests.docs.guides import Reader, sell_from_a_web_shop
+from tests.docs.guides import Reader, ship_an_application
 from tests.screen import need
 
 pytestmark = pytest.mark.slow
@@ -21,23 +21,51 @@ from tests.desktop.programs import TK_WATCHER
 
 exec(TK_WATCHER)
 sys.path.insert(0, ".")
-runpy.run_path("window.py", run_name="__main__")
+runpy.run_path("sketch.py", run_name="__main__")
 """
 
 
-def test_a_key_from_the_shop_licenses_the_program(home, tmp_path, monkeypatch):
+def test_one_program_goes_from_the_trial_to_the_pool(home, tmp_path, monkeypatch):
     need("tkinter", "xdotool")
+    environment = home | {"NO_PROXY": "127.0.0.1", "XDG_DATA_HOME": str(tmp_path / "data")}
+
+    def enter_key(user, sold_by):
+        user.sees("Trial of Sketch")
+        user.chooses("Enter a license...")
+        user.sees("License key:")
+        user.types(reader.output_of(sold_by).lower())
+        user.sees("Thank you", "Example Ltd")
+
+    def deactivate(user):
+        user.sees("licensed on this computer")
+        user.chooses("Deactivate...")
+        user.sees("Deactivate Sketch here?")
+        user.chooses("Deactivate")
+
+    steps = [
+        lambda user: user.sees("Trial of Sketch"),
+        lambda user: enter_key(user, "shop.py sell"),
+        lambda user: (deactivate(user), enter_key(user, "shop.py subscribe")),
+        lambda user: (deactivate(user), user.sees("from your server", "Borrow until")),
+    ]
+    printed = []
+
+    def use_program(_name):
+        with Child(WATCHED, '{"parent": "none"}', environment=environment) as child:
+            user = User(child, "Tk", home)
+            steps.pop(0)(user)
+            user.presses("Escape")
+            while (line := child.wait_for(" until ")).startswith("{"):
+                pass
+        kind, last_day = line.split(" until ")
+        printed.append((kind, (date.fromisoformat(last_day) - datetime.now(UTC).date()).days))
+        return f"{line}\n"
+
+    monkeypatch.chdir(tmp_path)
     with ExitStack() as stack:
         reader = Reader(Path(sys.executable).parent, tmp_path, stack)
-        reader.follow("ship-an-application.md")
-        key = sell_from_a_web_shop(reader)
-        monkeypatch.chdir(tmp_path)
-        child = Child(WATCHED, '{"parent": "none"}', environment=home | {"NO_PROXY": "127.0.0.1"})
-        user = User(stack.enter_context(child), "Tk", home)
-        user.sees("Sketch", "License key:")
-        user.types(key.lower())
-        user.sees("Thank you")
-        user.presses("Return")
-        child.wait_for("Licensed to Example Ltd")
-        assert computer_id() in reader.run(f"python shop.py show {key}")
-    assert "HOSTID=" + computer_id() in (tmp_path / "sketch.lic").read_text()
+        reader.use_program = use_program
+        ship_an_application(reader)
+    assert [kind for kind, _ in printed] == ["Trial", "License", "License", "Seat"]
+    # Midnight may have passed since a license was issued.
+    assert [days for _, days in printed[:3]] == pytest.approx([30, 365, 30], abs=1)

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 from contextlib import closing
@@ -12,6 +13,16 @@ from tests.children import LIMIT_S, wait_until
 from tests.console import Visitor
 from tests.servers import HOST, Wire
 from tools.markdown import ROOT, run_blocks
+
+# tests/desktop/test_shop_guide.py runs the same program with its windows.
+WITHOUT_WINDOWS = """
+import runpy, sys, types, palclient
+sys.modules["palclient.tk"] = types.SimpleNamespace(
+    acquire=lambda parent, feature, product, **arguments: palclient.checkout(feature, **arguments),
+    show_license=lambda parent, lease, product: None,
+)
+runpy.run_path(sys.argv[1], run_name="__main__")
+"""
 
 
 class Reader:
@@ -61,11 +72,17 @@ class Reader:
         if "service --install" in command:
             self.unit = self.run(re.sub(r" --install| --user \w+", "", command))
             return self._start(re.search("ExecStart=(.*)", self.unit)[1])
+        if command.startswith("python sketch"):
+            return self.use_program(command.split()[1])
         if "shop.py serve" in command:
             return self._start(self._here(command[:-1]), "shop.log", "running on")
         if command.endswith("&"):
             return self._start(self._here(command[:-1]))
         return self.run(f"{command} --port 27000" if "palserver init" in command else command)
+
+    def use_program(self, name):
+        """Return the output of the publisher's program, whose user only closes its window."""
+        return self.run(f"python -c {shlex.quote(WITHOUT_WINDOWS)} {name}")
 
     def run(self, command):
         """Return the output of a command, which must succeed."""
@@ -107,12 +124,11 @@ def answer(request, vendor="acme"):
     return key.public, issue_license(key, vendor=vendor, servers=servers, features=sold)
 
 
-def sell_from_a_web_shop(reader):
-    """Follow that page, after the one on shipping; return the key that was sold."""
+def ship_an_application(reader):
+    """Follow that page, with the two examples that it tells the reader to copy."""
     for name in ("shop.py", "activation.py"):
         shutil.copy(ROOT / "examples" / name, reader.folder)
-    reader.follow("web-shop.md")
-    return reader.output_of("shop.py sell")
+    reader.follow("ship-an-application.md")
 
 
 def run_a_license_server(reader):

@@ -1,5 +1,6 @@
 """Follow the guides for publishers and administrators with a built wheel, outside the checkout."""
 
+import ast
 import os
 import re
 import shutil
@@ -8,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from palserver import cli
-from tests.docs.guides import Reader, run_a_license_server, sell_from_a_web_shop
+from tests.docs.guides import Reader, run_a_license_server, ship_an_application
 from tests.integration.test_wheel import install, wheel  # noqa: F401
 from tests.servers import Wire
 from tools.markdown import ROOT
@@ -32,39 +33,43 @@ def reader(installed, tmp_path):
 
 
 @pytest.mark.real
-def test_ship_a_licensed_application(reader):
-    """Also: the program and the commands find the INI file in the product's own folder."""
-    reader.follow("ship-an-application.md")
-    assert sell_from_a_web_shop(reader) in reader.output_of("shop.py show")
-    assert 0 < reader.commands_to_a_seat <= 6
-    issued = {name: Wire(reader.port).pool(name)["total"] for name in ("SKETCH", "RENDER")}
-    assert issued == {"SKETCH": 7, "RENDER": 1}
-    own = reader.folder / "home" / ".config" / "Sketch"
-    own.mkdir(parents=True)
-    shutil.move(reader.folder / "Sketch.ini", own)
-    assert "master" in reader.run("palclient status --app Sketch --ini-name Sketch.ini")
-    assert "Example Ltd until 2041-12-31" in reader.run("python sketch.py")
-
-
-@pytest.mark.real
-def test_after_the_sale(reader):
-    """The customer's pool has what the page says, and the files for laptops work."""
+def test_the_guides_for_publishers(reader):
+    """The customer's pool has what the pages say, and the files for laptops work."""
     totals = []
 
     def after(command):
         if "reread" in command:
             pools = Wire(reader.port).ask("GET", "/v1/usage").body["features"]
             totals.append({pool["feature"]: pool["total"] for pool in pools})
+        elif command == "python sketch2.py":
+            assert checked_out(reader, "borrow_limit_s", "version='2', ini='Sketch.ini'") == 604800
 
-    reader.follow("ship-an-application.md")
+    ship_an_application(reader)
+    reader.follow("web-shop.md")
+    assert reader.output_of("shop.py sell") in reader.output_of("shop.py show")
     reader.follow("after-the-sale.md", after)
-    assert totals == [{"SKETCH": 5}, *[{"SKETCH": 5, "RENDER": 3}] * 2]
-    start = (
-        "import palclient, publisher, sys\nfor name in sys.argv[1:]:\n"
-        " with palclient.checkout('SKETCH', license_file=name, publisher_keys=publisher.KEYS) as x:"
-        " print(x.is_local)"
+    pools = {"SKETCH": 7, "RENDER": 1}
+    assert totals == [pools, pools, pools | {"EXPORT": 3}, pools | {"EXPORT": 3}]
+    assert checked_out(reader, "is_trial", "trial_file='trial.lic'")
+    assert checked_out(reader, "is_trial", "license_file='extension.lic'")
+    assert checked_out(reader, "is_local", "license_file='laptop.lic'")
+
+    # The program and the commands also find the INI file in the product's own folder.
+    own = reader.folder / "home" / ".config" / "Sketch"
+    own.mkdir(parents=True)
+    shutil.move(reader.folder / "Sketch.ini", own)
+    assert "master" in reader.run("palclient status --app Sketch --ini-name Sketch.ini")
+    assert reader.use_program("sketch.py") == "Seat until 2041-12-31\n"
+
+
+def checked_out(reader, member, arguments):
+    """Return a member of the lease that a program of the guides' publisher gets."""
+    program = (
+        "import palclient, publisher\n"
+        f"with palclient.checkout('SKETCH', publisher_keys=publisher.KEYS, {arguments}) as lease:"
+        f" print(lease.{member})"
     )
-    assert reader.run(f'python -c "{start}" extension.lic laptop.lic').split() == ["True"] * 2
+    return ast.literal_eval(reader.run(f'python -c "{program}"'))
 
 
 @pytest.mark.real
