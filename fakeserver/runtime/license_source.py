@@ -101,6 +101,4 @@ def read_options(path: str | None) -> OptionsFile | None:
     """Return the options file at this path, or None for None. Raises LicenseFileError."""
     if path is None:
         return None
-    # Loaded only by nodes with an options file.
-
     return read_options_file(path)

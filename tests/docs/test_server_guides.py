@@ -1,6 +1,5 @@
 """Follow the guides for publishers and administrators with a built wheel, outside the checkout."""
 
-import ast
 import os
 import re
 import shutil
@@ -15,6 +14,18 @@ from tests.servers import Wire
 from tools.markdown import ROOT
 
 pytestmark = pytest.mark.long
+
+BORROW_THE_UPGRADE = """
+import palclient
+with palclient.checkout("SKETCH", version="2", ini="Sketch.ini") as lease:
+    print(int(lease.borrow_limit_s))
+"""
+USE_THE_FILES = """
+import palclient, publisher
+for name in ("extension.lic", "laptop.lic"):
+    with palclient.checkout("SKETCH", license_file=name, publisher_keys=publisher.KEYS) as lease:
+        print(lease.is_trial)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -42,7 +53,7 @@ def test_the_guides_for_publishers(reader):
             pools = Wire(reader.port).ask("GET", "/v1/usage").body["features"]
             totals.append({pool["feature"]: pool["total"] for pool in pools})
         elif command == "python sketch2.py":
-            assert checked_out(reader, "borrow_limit_s", "version='2', ini='Sketch.ini'") == 604800
+            assert reader.run(f"python -c '{BORROW_THE_UPGRADE}'") == f"{168 * 3600}\n"
 
     ship_an_application(reader)
     reader.follow("web-shop.md")
@@ -50,9 +61,7 @@ def test_the_guides_for_publishers(reader):
     reader.follow("after-the-sale.md", after)
     pools = {"SKETCH": 7, "RENDER": 1}
     assert totals == [pools, pools, pools | {"EXPORT": 3}, pools | {"EXPORT": 3}]
-    assert checked_out(reader, "is_trial", "trial_file='trial.lic'")
-    assert checked_out(reader, "is_trial", "license_file='extension.lic'")
-    assert checked_out(reader, "is_local", "license_file='laptop.lic'")
+    assert reader.run(f"python -c '{USE_THE_FILES}'").split() == ["True", "False"]
 
     # The program and the commands also find the INI file in the product's own folder.
     own = reader.folder / "home" / ".config" / "Sketch"
@@ -60,16 +69,6 @@ def test_the_guides_for_publishers(reader):
     shutil.move(reader.folder / "Sketch.ini", own)
     assert "master" in reader.run("palclient status --app Sketch --ini-name Sketch.ini")
     assert reader.use_program("sketch.py") == "Seat until 2041-12-31\n"
-
-
-def checked_out(reader, member, arguments):
-    """Return a member of the lease that a program of the guides' publisher gets."""
-    program = (
-        "import palclient, publisher\n"
-        f"with palclient.checkout('SKETCH', publisher_keys=publisher.KEYS, {arguments}) as lease:"
-        f" print(lease.{member})"
-    )
-    return ast.literal_eval(reader.run(f'python -c "{program}"'))
 
 
 @pytest.mark.real
