@@ -95,6 +95,7 @@ def triad() -> Iterator[FakeTriad]:
 
 
 @pytest.mark.real
+@pytest.mark.long
 @pytest.mark.parametrize("page", PYTHON_PAGES)
 def test_the_examples_run(page: str, triad: FakeTriad, tmp_path: Path) -> None:
     """Examples run and print what the page says."""
