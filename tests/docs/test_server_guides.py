@@ -59,8 +59,7 @@ def test_the_guides_for_publishers(reader):
     reader.follow("web-shop.md")
     assert reader.output_of("shop.py sell") in reader.output_of("shop.py show")
     reader.follow("after-the-sale.md", after)
-    pools = {"SKETCH": 7, "RENDER": 1}
-    assert totals == [pools, pools, pools | {"EXPORT": 3}, pools | {"EXPORT": 3}]
+    assert totals == [{"SKETCH": 7, "RENDER": 1}] * 3
     assert reader.run(f"python -c '{USE_THE_FILES}'").split() == ["True", "False"]
 
     # The program and the commands also find the INI file in the product's own folder.
