@@ -123,7 +123,9 @@ def test_reports_name_the_vendor_daemon_of_the_license_file(
     features = "FEATURE X acme 1.0 permanent 2 SIGN=1\nFEATURE Y other 1.0 permanent 2 SIGN=1\n"
     file = written(tmp_path, f"{servers}VENDOR acme\nVENDOR other\n{features}")
     hosts = ["127.0.0.1"] * 3
-    with FakeTriad(license_file=file, ports=(0, 0, 0), hosts=hosts, in_process=True) as triad:
+    with FakeTriad(
+        license_file=file, ports=(0, 0, 0), hosts=hosts, in_process=True, heartbeat_s=STEADY_S
+    ) as triad:
         master = triad.wait_until_serving(LIMIT_S)
         with Client(triad.servername) as client, client.checkout("X"):
             assert [pool.vendor for pool in client.usage()] == ["acme", "other"]
@@ -467,6 +469,7 @@ def test_seats_of_an_expired_line_fill_no_reservation(tmp_path: Path) -> None:
         ports=(0, 0, 0),
         hosts=["127.0.0.1"] * 3,
         in_process=True,
+        heartbeat_s=STEADY_S,
     ) as triad:
         master = triad.wait_until_serving(LIMIT_S)
         assert [code(master, user) for user in ("bob", "bob", "ann", "ann")] == [201, -101, 201, -4]

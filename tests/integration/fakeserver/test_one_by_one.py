@@ -13,7 +13,7 @@ import trustme
 
 from fakeserver.__main__ import main
 from palclient import Client, cli
-from tests.children import Child, wait_until
+from tests.children import BRISK_S, Child, wait_until
 from tests.ports import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
@@ -100,7 +100,8 @@ def status_of_heartbeat(port: int, authority: trustme.CA, own: trustme.LeafCert 
 def test_servers_know_each_other_by_their_certificates(tmp_path: Path) -> None:
     """Without a secret, each with a certificate of its own; strangers are refused."""
     authority, ports = trustme.CA(), free_ports(3)
-    given = {role: certificate(tmp_path, role, authority, "127.0.0.1") for role in ROLES}
+    beat = "--heartbeat", str(BRISK_S)
+    given = {role: [*certificate(tmp_path, role, authority, "127.0.0.1"), *beat] for role in ROLES}
     servers = ",".join(f"{port}@127.0.0.1" for port in ports)
     with (
         nodes(tmp_path, ports, given, {}) as started,
