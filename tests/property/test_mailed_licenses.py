@@ -18,6 +18,8 @@ from tests.fuzz.mailed import (
     mailed_license,
 )
 
+pytestmark = pytest.mark.long
+
 INPUTS = st.binary(min_size=3, max_size=40)
 FEW = settings(max_examples=max(10, settings().max_examples // 8))
 HEAD = "FEATURE a acme 1.0 permanent uncounted HOSTID=ANY"

@@ -201,6 +201,7 @@ def find_faults(kind, seeds):
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind, histories", [*zip(KINDS, (20, 80, 20), strict=True)])
 def test_no_grant_exceeds_the_lines_and_few_denials_are_needless(kind, histories):
     found = find_faults(kind, range(histories))

@@ -16,6 +16,7 @@ from fakeserver.http.ports import bound
 from fakeserver.http.server import HttpConnection, HttpServer, Respond
 from fakeserver.model import peer_messages
 from fakeserver.model.events import Answer
+from palclient.platforms import REFUSAL_S
 from palserver.model.requests import ClientCall, Request, Status, Usage
 from palserver.wire import codec
 
@@ -196,8 +197,9 @@ def test_a_closing_server_answers_pending_requests(field: str) -> None:
             await endpoint.is_waiting.wait()
             closing = asyncio.create_task(server.close())
             assert await idle.end() == b""
-            with pytest.raises(ConnectionRefusedError):
-                await connect()
+            late = asyncio.create_task(connect())
+            # Windows reports the refusal later than a closing server waits for its answers.
+            await asyncio.wait([late], timeout=0.05 if REFUSAL_S else None)
             assert not closing.done()
             endpoint.held[0](ANSWER)
             status, headers, body = await waiting.reply()
@@ -205,6 +207,8 @@ def test_a_closing_server_answers_pending_requests(field: str) -> None:
             assert await waiting.end() == b""
             await closing
             assert (server.connections, endpoint.gone) == ({}, 0)
+            with pytest.raises(ConnectionRefusedError):
+                await late
 
     asyncio.run(main())
 
