@@ -6,7 +6,8 @@ import socket
 
 import pytest
 
-from palclient import Client, ConfigError
+from palclient import Client, ConfigError, LeaseState
+from palclient.redirect import plan_redirect
 from tests.children import wait_until
 from tests.triad.servers import LIMIT_S, assert_doctor_says, assert_kept
 
@@ -64,6 +65,22 @@ def assert_waits(node, awaited):
     refused = node.take(headers={"Prefer": "wait=9"})
     assert refused.status == 503
     assert f"waits for {awaited.servername}" in refused.body["detail"]
+
+
+def test_a_running_program_follows_the_growth_and_outlives_the_old_server(triad, tmp_path):
+    old, ini = Single(triad), tmp_path / "site.ini"
+    old.run_alone()
+    ini.write_text(f"[License]\nSERVERNAME={old.node.servername}\n")
+    with Client(ini=ini) as client, client.checkout("F", ttl=60) as lease:
+        grant = lease.grant
+        old.join()
+        triad.start(*old.new)
+        old.wait_until_counted({"cluster": grant.cluster})
+        plan_redirect(ini, to=triad.servername).apply(journal=tmp_path / "journal")
+        old.node.kill()
+        wait_until(lambda: client.config.servername.is_triad, "the program follows", 2 * LIMIT_S)
+        wait_until(lambda: lease.state is LeaseState.HELD, "the seat is renewed", LIMIT_S)
+        assert (lease.grant, triad.pool()["in_use"]) == (grant, 1)
 
 
 def test_the_old_server_starts_first_and_ends_alone_again(triad):
