@@ -268,6 +268,10 @@ class _Window:
                 self._qt.TransformationMode.SmoothTransformation,
             )
             picture.setDevicePixelRatio(ratio)
+            left, top = (
+                round(size - each / ratio) // 2 for each in (picture.width(), picture.height())
+            )
+            self._picture.setContentsMargins(left, top, 0, 0)
         self._picture.setPixmap(picture)
 
     def draw(self, page: Page) -> None:

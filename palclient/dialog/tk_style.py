@@ -155,16 +155,19 @@ class Emblem:
         call = self._tcl.call
         with suppress(tk.TclError):
             call(self._logo, "put", data, "-format", "png")
-            sides = [int(call("image", side, self._logo)) for side in ("width", "height")]
-            # Four pixels across for each that is shown are enough for a smooth average.
-            step = max(1, max(sides) // (4 * self.size))
-            width, height = (-(-side // step) for side in sides)
+            sides = self._measure_logo()
+            # Two to eight pixels across for each that is shown are enough for a smooth average.
+            step, zoom = max(1, max(sides) // (4 * self.size)), -(-2 * self.size // max(sides))
+            width, height = (-(-side // step) * zoom for side in sides)
             call(self._spare, "put", self._surface, "-to", 0, 0, width, height)
-            call(self._spare, "copy", self._logo, "-subsample", step)
+            call(self._spare, "copy", self._logo, "-subsample", step, "-zoom", zoom)
             pixels = call(self._spare, "data", "-format", "ppm")[-width * height * 3 :]
             self._replace(self._logo, shrink(pixels, width, self.size))
             return True
         return False
+
+    def _measure_logo(self) -> list[int]:
+        return [int(self._tcl.call("image", side, self._logo)) for side in ("width", "height")]
 
     def _replace(self, image: str, data: bytes) -> None:
         self._tcl.call("image", "create", "photo", image, "-data", data)
@@ -176,7 +179,8 @@ class Emblem:
             self._replace(self.image, draw_icon(icon, size, self._surface))
             return
         call(self.image, "blank")
-        call(self.image, "copy", self._logo)
+        margins = ((size - side) // 2 for side in self._measure_logo())
+        call(self.image, "copy", self._logo, "-to", *margins)
         if icon != "information":
             small = size // 2
             self._replace(self._spare, draw_icon(icon, small, self._surface))
