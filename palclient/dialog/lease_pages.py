@@ -270,7 +270,8 @@ def _compose_lost(now: Situation, standing: Standing) -> Page:
         status = translate("The program keeps trying, and goes on as soon as it has a license.")
     page = replace(page, text=text, note=note, status=status)
     purchase = now.offer_purchase()
-    main = purchase if purchase and not now.is_renewal_stuck else Action.RETRY
+    # A subscription may be paid although its license ran out, as while the computer slept.
+    main = purchase if purchase and now.renewal in (None, Outcome.REFUSED) else Action.RETRY
     page = rank(page, main, Action.RETRY, purchase, now.offer_entry(), now.offer_server())
     return page if standing.is_idle else offer_site_server(page, now)
 

@@ -296,6 +296,16 @@ def test_a_refused_renewal_is_told_in_the_words_of_the_shop(
     assert reach(dialog, State.PURCHASE).default is Action.RETRY
 
 
+def test_a_subscriber_whose_license_runs_out_in_the_program_is_not_sent_to_the_shop(
+    begin, shop, local_license
+):
+    dialog = begin(checkout("F", **local_license.arguments), shop.product)
+    reach(dialog, State.LEASE, "arrives by itself")
+    local_license.move_clock(days=32)
+    reach(dialog, State.LEASE, "has no license")
+    assert reach(dialog, State.LEASE, "Action.RENEW").default is Action.RETRY
+
+
 def test_deactivation_asks_first_and_a_refusal_keeps_the_license(begin, shop, local_license):
     dialog = begin(lease := checkout("F", **local_license.arguments), shop.product)
     reach(dialog, State.LEASE, "Action.DEACTIVATE")
