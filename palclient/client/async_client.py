@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from palclient.client.arguments import (
     DEFAULT_TIMEOUT_S,
@@ -31,14 +31,10 @@ from palclient.runtime import threads
 from palclient.runtime.event_loop import LoopRun, require_loop, run
 from palclient.runtime.loop_event_dispatch import LoopEventDispatcher
 from palclient.transport import AnyTransport
-from palclient.transport.httpx_adapter import (
-    AsyncHttpxClient,
-    AsyncHttpxTransport,
-    AsyncTransport,
-    LastLoop,
-    check_transport,
-)
-from palclient.transport.tls import Trust
+
+if TYPE_CHECKING:  # a program without a server loads no transport
+    from palclient.transport.httpx_adapter import AsyncHttpxClient, AsyncTransport
+    from palclient.transport.tls import Trust
 
 
 class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
@@ -58,6 +54,8 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
     def _adapter_for(
         self, injected: AsyncTransport | AsyncHttpxClient
     ) -> Callable[[Trust | None], AnyTransport]:
+        from palclient.transport.httpx_adapter import AsyncHttpxTransport, LastLoop, check_transport
+
         checked = check_transport(injected, is_async=True)
         return partial(AsyncHttpxTransport, checked, last_loop=LastLoop())
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from palclient.client.arguments import (
     check_arguments,
@@ -29,13 +29,10 @@ from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
 from palclient.platforms.clock import monotonic
 from palclient.runtime.threads import run
 from palclient.transport import AnyTransport
-from palclient.transport.httpx_adapter import (
-    BlockingClient,
-    BlockingTransport,
-    HttpxTransport,
-    check_transport,
-)
-from palclient.transport.tls import Trust
+
+if TYPE_CHECKING:  # a program without a server loads no transport
+    from palclient.transport.httpx_adapter import BlockingClient, BlockingTransport
+    from palclient.transport.tls import Trust
 
 __all__ = ["BaseLease", "Client", "Lease", "default_client", "get_default", "stream_usage"]
 
@@ -76,6 +73,8 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     def _adapter_for(
         self, injected: BlockingTransport | BlockingClient
     ) -> Callable[[Trust | None], AnyTransport]:
+        from palclient.transport.httpx_adapter import HttpxTransport, check_transport
+
         return partial(HttpxTransport, check_transport(injected))
 
     def checkout(

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import ssl
+import ssl  # at run time too, since ``get_type_hints`` evaluates the annotation of ``tls``
 from collections.abc import Callable, Collection
-from typing import Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from palclient.client.arguments import (
     DEFAULT_TIMEOUT_S,
@@ -39,7 +39,9 @@ from palclient.models import BorrowedSeat, Counters, Holder, ServerName
 from palclient.platforms import REFUSAL_S
 from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
 from palclient.transport import AnyTransport
-from palclient.transport.tls import Trust
+
+if TYPE_CHECKING:  # a program without a server loads no transport
+    from palclient.transport.tls import Trust
 
 STATUS_S = max(2.0, REFUSAL_S)
 

@@ -14,10 +14,10 @@ from palclient.core.topology import Knowledge
 from palclient.formats.proxy import Proxy
 from palclient.formats.servername import parse_servername
 from palclient.platforms.locks import Nudged
+from palclient.transport import AnyExchange, AnyTransport
 from palclient.values import replace
 
 if TYPE_CHECKING:  # a program without a server loads no transport
-    from palclient.transport import AnyExchange, AnyTransport
     from palclient.transport.tls import Trust
 
 # In the place of a configuration that is missing or wrong. No request is sent with it.
@@ -141,7 +141,7 @@ def _make_absolute(trusted: Any) -> object:
 
 def _make_transport(trust: Trust | None, proxy: Proxy | str) -> AnyTransport:
     """Return palclient's own transport. Raises ConfigError if the system's proxy is unusable."""
-    from palclient.transport import Transport
+    from palclient.transport.exchange import Transport
 
     if proxy == "none":
         return Transport(trust=trust)

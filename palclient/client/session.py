@@ -49,7 +49,7 @@ from palclient.platforms.locks import new_lock, start_thread
 from palclient.runtime import process_exit
 from palclient.runtime.flow_run import FlowRun, Stoppable
 from palclient.runtime.renewal_thread import RenewalThread
-from palclient.transport.workers import is_urgent
+from palclient.transport import is_urgent
 from palclient.values import Value, replace
 
 # Shorter leases do not shorten the attempts of a caller. T, a twelfth of this ttl, is 1 s.

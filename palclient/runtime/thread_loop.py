@@ -11,8 +11,8 @@ from palclient.errors import ClientClosed
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_lock
 from palclient.runtime.flow_run import NEVER, CanCall, FlowRun
+from palclient.transport import is_urgent
 from palclient.transport.wakeup import SocketWakeup
-from palclient.transport.workers import is_urgent
 
 # The longest wait: timers do not count the time that the machine sleeps.
 LONG_SLICE_S = 5.0

@@ -2,17 +2,22 @@
 
 Belongs here: connections, proxies, host names, the threads that wait for them, errors of the
 system. Does not: what a request asks (`core`), running flows (`runtime`).
+
+A program on a local license sends nothing, and must not wait for the import of a transport. So
+other packages import only this file, `sockets` and `wakeup` at their top. `Connector.connect` in
+``client/route.py`` imports the rest, as soon as a server is set.
 """
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from typing import Protocol
 
 from palclient.core.flow import Answered, Call, Failed
 from palclient.platforms.locks import Nudged
-from palclient.transport.exchange import Transport
 
-__all__ = ["AnyExchange", "AnyTransport", "Transport"]
+is_urgent: ContextVar[bool] = ContextVar("palclient.is_urgent", default=False)
+"""True on the renewal thread, whose calls never wait behind those of the application."""
 
 
 class AnyExchange(Protocol):

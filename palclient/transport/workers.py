@@ -5,11 +5,12 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Hashable
-from contextvars import ContextVar, copy_context
+from contextvars import copy_context
 from functools import partial
 
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import get_socket_owner, new_native_lock, start_worker
+from palclient.transport import is_urgent
 from palclient.transport.remote_exchange import End, RemoteExchange
 from palclient.transport.wakeup import Wakeup
 
@@ -17,9 +18,6 @@ from palclient.transport.wakeup import Wakeup
 THREADS_PER_NODE, HELD_PER_NODE = 32, 8
 # A thread ends after this time without a call.
 IDLE_S = 3.0
-
-is_urgent: ContextVar[bool] = ContextVar("palclient.is_urgent", default=False)
-"""True on the renewal thread, whose calls never wait behind those of the application."""
 
 Job = tuple[RemoteExchange, Callable[[], End]]
 

@@ -9,7 +9,7 @@ from palclient import Client
 from palclient.core.flow import Call
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import Nudged
-from palclient.transport import Transport
+from palclient.transport.exchange import Transport
 from palclient.transport.remote_exchange import RemoteExchange
 from palclient.transport.tls import Trust
 

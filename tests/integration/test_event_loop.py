@@ -37,7 +37,7 @@ from palclient.runtime import threads
 from palclient.runtime.event_loop import LoopRun, run
 from palclient.runtime.flow_run import Stoppable
 from palclient.runtime.loop_event_dispatch import Relay
-from palclient.transport import Transport
+from palclient.transport.exchange import Transport
 from palclient.transport.httpx_adapter import AsyncHttpxTransport
 from palclient.transport.resolver import Address
 from palclient.transport.wakeup import Wakeup

@@ -30,7 +30,7 @@ from palclient import (
 from palclient.events import Event
 from palclient.models import Probe, Role
 from palclient.runtime.threads import run
-from palclient.transport import Transport
+from palclient.transport.exchange import Transport
 from tests import hostile, scripted
 from tests.children import LIMIT_S, wait_until
 from tests.hostile import Behaviour, Server

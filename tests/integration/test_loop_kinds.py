@@ -17,7 +17,7 @@ from fakeserver import FakeTriad
 from palclient import AsyncClient, AsyncLease, LeaseState
 from palclient.core.flow import Failed, Outcome
 from palclient.runtime.event_loop import run
-from palclient.transport import Transport
+from palclient.transport.exchange import Transport
 from tests import hostile
 from tests.canned import CannedMaster
 from tests.children import LIMIT_S, STEADY_S, Child, wait_until

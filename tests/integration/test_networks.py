@@ -16,7 +16,8 @@ from fakeserver.http import ports
 from palclient import Client, ConfigError, NoServerReachable, doctor, find_servername
 from palclient.formats.proxy import Proxy
 from palclient.platforms.clock import monotonic
-from palclient.transport import Transport, sockets
+from palclient.transport import sockets
+from palclient.transport.exchange import Transport
 from palclient.transport.proxies import find_system_proxies
 from palclient.transport.tls import Handshake, Trust
 from palclient.transport.wakeup import Wakeup

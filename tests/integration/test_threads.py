@@ -21,7 +21,7 @@ from palclient.platforms.clock import monotonic
 from palclient.runtime.flow_run import FlowRun
 from palclient.runtime.thread_loop import Loop
 from palclient.runtime.threads import CallerRun, drive, run
-from palclient.transport import Transport
+from palclient.transport.exchange import Transport
 from palclient.transport.wakeup import SocketWakeup, Wakeup
 from tests import hostile
 from tests.children import wait_until

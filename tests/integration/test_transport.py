@@ -21,8 +21,9 @@ from palclient.models import Endpoint
 from palclient.platforms.clock import monotonic
 from palclient.runtime import event_loop
 from palclient.runtime.threads import run
-from palclient.transport import AnyExchange, Transport
+from palclient.transport import AnyExchange
 from palclient.transport.dial import is_self_connected
+from palclient.transport.exchange import Transport
 from palclient.transport.messages import USER_AGENT, format_authority
 from palclient.transport.pool import IDLE_LIMIT_S, IDLE_PER_NODE, SURPLUS_S
 from palclient.transport.resolver import Address, Resolve, Resolver

@@ -16,7 +16,7 @@ from palclient.models import ROLES, Grant
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import Nudged
 from palclient.runtime.threads import run
-from palclient.transport import Transport
+from palclient.transport.exchange import Transport
 from palclient.transport.remote_exchange import RemoteExchange
 from tests import hostile
 from tests.palclient.core.script import grant, node_info, request

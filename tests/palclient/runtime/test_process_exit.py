@@ -10,7 +10,7 @@ from palclient import Client
 from palclient.core.flow import Flow, Step
 from palclient.platforms.clock import monotonic
 from palclient.runtime.process_exit import EXIT_S, EXITS_S, SeatOwner, close_each
-from palclient.transport import Transport
+from palclient.transport.exchange import Transport
 
 
 class RecordingOwner:
