@@ -119,7 +119,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
     "palclient.text.lexical": {"socket": frozenset({"AF_INET6", "inet_pton"})},
     "palclient.client.client_base": {"ssl": frozenset({"SSLContext"})},  # an annotation
     # A condition wakes waiting threads.
-    "palclient.client.session": {"threading": frozenset({"Condition"})},
+    "palclient.client.family": {"threading": frozenset({"Condition"})},
     # The host name in the server's usage report.
     "palclient.client.arguments": {"socket": frozenset({"gethostname"})},
 }
