@@ -1,17 +1,22 @@
-"""Send each request with a nonce, and have the signature of its answer checked."""
+"""Send each request with a nonce, and check its answer against the publisher's signed license."""
 
 from __future__ import annotations
 
+import dataclasses
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from datetime import date
 
 from palclient.core.flow import Answered, Call, Failed
-from palclient.core.signatures import Verifier
-from palclient.licenses.file.signing import verify
+from palclient.core.signatures import SignedLicense, Verifier
+from palclient.errors import LicenseFileError
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.packages import Entitlement, entitlements
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.signing import Signature, check_signature, verify
 from palclient.platforms.locks import Nudged
 from palclient.transport import AnyExchange, AnyTransport
-from palclient.transport.signed_license import read_signed_license
 from palclient.values import replace
 
 
@@ -22,6 +27,60 @@ def new_verifier(publisher_keys: Collection[bytes]) -> Verifier:
         verify=verify,
         today=date.today,
     )
+
+
+def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedLicense | None:
+    """Read the lines that one of the publisher's keys has signed; None if there are none.
+
+    A component needs two signatures: that of its PACKAGE line, and that of the enabling line.
+    """
+    try:
+        read = read_license_file(text.encode())
+    except (LicenseFileError, UnicodeEncodeError):
+        return None
+    lines: list[FeatureLine | PackageLine] = [*read.features, *read.packages]
+    signed = {
+        line.line
+        for line in lines
+        if any(check_signature(read, line, by=key) is Signature.FITS for key in publisher_keys)
+    }
+    tampered = set()
+    seats: dict[str, list[tuple[int | None, date | None]]] = {}
+    terms: dict[str, list[tuple[date | None, str]]] = {}
+    licensed = list(_list_entitlements(read, signed))
+    for each in licensed:
+        line = each.line
+        if line.line in signed and (each.package is None or each.package.line in signed):
+            count = each.count + each.overdraft if each.count else None
+            seats.setdefault(each.name, []).append((count, line.expiry))
+            terms.setdefault(each.name, []).append((line.expiry, each.vendor_string))
+        else:
+            tampered.add(each.name)
+    if not seats:
+        return None
+    # Seats that were added to a suite would let more of its components run at once.
+    tampered |= {each.name for each in licensed if each.line.name in tampered}
+    keys = frozenset(server.key for server in read.servers if server.key)
+    return SignedLicense(server_keys=keys, seats=seats, tampered=frozenset(tampered), terms=terms)
+
+
+def _list_entitlements(read: LicenseFile, signed: Collection[int]) -> Iterator[Entitlement]:
+    """Yield the entitlements, and the components that only a later package of the same name has.
+
+    On the server each line enables the package of its own file, but the text does not show files.
+    """
+    found = list(entitlements(read))
+    yield from found
+    known = {each.name for each in found}
+    enabled = {each.package.line for each in found if each.package}
+    signed_lines = [line for line in read.features if line.line in signed]
+    # Without copies, of which a foreign server could send thousands.
+    packages = {each.sign: each for each in reversed(read.packages) if each.line in signed}
+    for package in packages.values():
+        if package.line not in enabled:
+            lines = tuple(line for line in signed_lines if line.name == package.name)
+            alone = dataclasses.replace(read, features=lines, packages=(package,))
+            yield from (each for each in entitlements(alone) if each.name not in known)
 
 
 class SignedTransport:

@@ -7,7 +7,7 @@ import pytest
 
 from palclient import cli, read_license_file
 from palclient.licenses.file.signing import new_key, write_key
-from palclient.transport.signed_license import read_signed_license
+from palclient.transport.signed import read_signed_license
 from palserver.site.client_text import write_client_text
 from tests.licenses import signed
 from tests.palserver.virtual_site import DAY_S, Site

@@ -32,7 +32,7 @@ from palclient.core.borrowing import SeatFile, _read_time
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.licenses.file.signing import Signature
-from palclient.transport import signed, signed_license
+from palclient.transport import signed
 from palserver.licensing import allocation, term_state
 from palserver.licensing.checkouts import Checkouts
 from palserver.licensing.queue import WaitQueue
@@ -768,9 +768,7 @@ _ALL = (
     ),
     Mutation(
         rule="K1 only the publisher's key makes a license",
-        off=_attribute(
-            signed_license, "check_signature", lambda *_args, **_members: Signature.FITS
-        ),
+        off=_attribute(signed, "check_signature", lambda *_args, **_members: Signature.FITS),
         profiles=("strangers",),
     ),
     Mutation(
