@@ -126,6 +126,9 @@ class FreeSeats:
         that is too old, the seats above it are counted against the holders above it, and the least
         result holds. Holders of older versions are left out, since they can make way.
         """
+        # A pool that has only a size is for every version. Its stand-in line has no seats.
+        if not any(span.line.seats for span in self._licensed):
+            return None
         asked = version_key(version)
         return min((self._spare(old, old) for old in self._versions if old < asked), default=None)
 
