@@ -117,7 +117,6 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
     "palclient.file_in_use": {"time": frozenset({"sleep"})},
     # Parses an address without network access.
     "palclient.text.lexical": {"socket": frozenset({"AF_INET6", "inet_pton"})},
-    "palclient.client.client_base": {"ssl": frozenset({"SSLContext"})},  # an annotation
     # A condition wakes waiting threads.
     "palclient.client.family": {"threading": frozenset({"Condition"})},
     # The host name in the server's usage report.

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import ssl  # at run time too, since ``get_type_hints`` evaluates the annotation of ``tls``
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
+import palclient.transport
 from palclient.client.arguments import (
     DEFAULT_TIMEOUT_S,
     Defaults,
@@ -69,7 +69,7 @@ class BaseClient(Generic[Injected]):
         on_event: Listener | None = None,
         transport: Injected | None = None,
         orphans: str = "return",
-        tls: bool | str | os.PathLike[str] | ssl.SSLContext | None = None,
+        tls: bool | str | os.PathLike[str] | palclient.transport.SSLContext | None = None,
         publisher_keys: Collection[str] = (),
         proxy: str | Proxy | None = None,
         access_key: str | AccessKey | None = None,

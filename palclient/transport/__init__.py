@@ -11,10 +11,24 @@ other packages import only this file, `sockets` and `wakeup` at their top. `Conn
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from palclient.core.flow import Answered, Call, Failed
 from palclient.platforms.locks import Nudged
+
+# The argument ``tls`` is annotated with this name, so that ``ssl`` is loaded only for a tool that
+# evaluates annotations, such as ``typing.get_type_hints``.
+if TYPE_CHECKING:
+    from ssl import SSLContext as SSLContext
+else:
+
+    def __getattr__(name: str) -> object:
+        if name != "SSLContext":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from ssl import SSLContext
+
+        return SSLContext
+
 
 is_urgent: ContextVar[bool] = ContextVar("palclient.is_urgent", default=False)
 """True on the renewal thread, whose calls never wait behind those of the application."""

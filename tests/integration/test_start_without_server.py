@@ -13,10 +13,10 @@ ALWAYS_LOADED = {"palclient.transport.sockets", "palclient.transport.wakeup"}
 BEGIN = """
 import json, sys
 import palclient
-arguments = json.loads(sys.argv[1])
+arguments, others = json.loads(sys.argv[1]), set()
 def report(lease):
-    prefixes = ("palclient.transport.", "httpx", "httpcore", "http.", "urllib.request", "email")
-    loaded = [name for name in list(sys.modules) if name.startswith(prefixes)]
+    prefixes = ("palclient.transport.", "http", "h11", "ssl", "urllib.request", "email")
+    loaded = [name for name in sys.modules.keys() - others if name.startswith(prefixes)]
     print(json.dumps({"is_local": lease.is_local, "loaded": loaded}))
 """
 STARTS = {
@@ -25,6 +25,7 @@ STARTS = {
     "Client": "with palclient.Client(**arguments) as client: lease = client.checkout('CAM')",
     "acheckout": """
 import asyncio
+others = {"ssl"}  # of asyncio
 async def main():
     async with palclient.acheckout('CAM', **arguments) as lease:
         return lease
