@@ -290,6 +290,8 @@ def _read_first(paths: Iterable[str]) -> IniDocument | None:
 
 def check_search(app: str | None, ini_names: Iterable[str] | None) -> tuple[str, tuple[str, ...]]:
     """Return ``app`` and ``ini_names``, or their defaults. Raises ConfigError."""
+    if app is None and ini_names is None:
+        return APP, INI_NAMES
     if isinstance(ini_names, (str, os.PathLike)) and ini_names:
         ini_names = (os.fspath(ini_names),)
     try:

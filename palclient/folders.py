@@ -79,6 +79,8 @@ def find_borrowed_directory() -> Path:
 def has_borrowed_files() -> bool:
     """Return whether the user may have borrowed a seat. Reads no file."""
     try:
-        return any(find_borrowed_directory().glob("*.json"))
+        # Every checkout asks, and ``Path.glob`` takes several times as long.
+        names = os.listdir(find_borrowed_directory())
     except (ConfigError, ImportError, OSError):  # also: the process is out of file descriptors
         return False
+    return any(name.endswith(".json") for name in names)

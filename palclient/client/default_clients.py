@@ -47,18 +47,20 @@ def get_default(
     access_key: str | AccessKey | None = None,
     license_file: str | os.PathLike[str] | None = None,
     trial_file: str | os.PathLike[str] | None = None,
+    variables: tuple[str | None, ...] | None = None,
 ) -> Kind:
     """Return the client of this class that the process shares for these arguments and variables.
 
     The INI file is read again when its time or size, or the working directory, has changed, and
     after ``save_servername``. New checkouts then go to the servers that it names, and running
-    leases stay where they are. Raises ConfigError.
+    leases stay where they are. ``variables`` is the result of `read_variables`, if the caller has
+    it. Raises ConfigError.
     """
     app, ini_names = check_search(app, ini_names)
     # ``ini``, and the variables that name files, may be relative to it.
     folder = _get_working_directory()
     access_key = parse_access_key(access_key)
-    variables = read_variables()
+    variables = variables or read_variables()
     named = servers if isinstance(servers, TypedServers) else str(servers)
     key = (named, str(ini), app, ini_names, access_key, variables, len(saved_files))
     if isinstance(publisher_keys, str) and not publisher_keys:
@@ -71,31 +73,22 @@ def get_default(
     license_file = check_license_file(license_file, keys)
     trial_file = check_license_file(trial_file, keys, "trial_file")
     files = (license_file, trial_file)
-    search: dict[str, Any] = {"servers": servers, "ini": ini, "app": app, "ini_names": ini_names}
-    search["access_key"] = access_key
     # The dialog saves typed servers once they have served, and from then on the files count.
     typed = servers if isinstance(servers, TypedServers) and not servers.is_alone else None
-    again = {**search, "ini": make_absolute(ini), "servers": None if typed else servers}
-    name = (
-        kind,
-        named,
-        str(again["ini"]),
-        app,
-        ini_names,
-        access_key,
-        variables,
-        keys,
-        files,
-    )
-    new_client = partial(
-        kind, **again, publisher_keys=keys, license_file=license_file, trial_file=trial_file
-    )
+    absolute_ini = make_absolute(ini)
+    name = (kind, named, str(absolute_ini), app, ini_names, access_key, variables, keys, files)
+    search: dict[str, Any] = {"app": app, "ini_names": ini_names, "access_key": access_key}
+
+    def new_client(servers: object = None if typed else servers) -> Kind:
+        sources = {"license_file": license_file, "trial_file": trial_file, "publisher_keys": keys}
+        return kind(servers=servers, ini=absolute_ini, **search, **sources)
+
     with _default_mutex.lock:
         read_in, config = _default_configs.get(key, ("", None))
         known = config
         if config is None or read_in != folder or config.is_outdated():
             try:
-                config = find_servername(**search)
+                config = find_servername(servers=servers, ini=ini, **search)
             except ConfigError as error:
                 if not any(files):
                     raise
@@ -113,10 +106,11 @@ def get_default(
 
 def read_variables() -> tuple[str | None, ...]:
     """Return the variables that affect the settings, with absolute paths."""
-    found = {name: os.environ.get(name) for name in VARIABLES}
-    return tuple(
-        [make_absolute(found[name]) if name in PATH_VARIABLES else found[name] for name in found]
-    )
+    values = tuple(map(os.environ.get, VARIABLES))
+    if not any(values):
+        return values
+    named = zip(VARIABLES, values, strict=True)
+    return tuple(make_absolute(value) if name in PATH_VARIABLES else value for name, value in named)
 
 
 def list_default_sessions() -> list[Session]:

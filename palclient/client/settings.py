@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import copy
+from functools import lru_cache
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -158,7 +159,15 @@ def _identify(config: Config) -> object:
 
 def make_absolute(path: Any) -> Any:
     """Return a path that no change of the working directory affects; anything else as it is."""
-    if isinstance(path, str | os.PathLike) and os.fspath(path):
-        with suppress(OSError, TypeError):  # the directory was deleted, or the path is of bytes
-            return str(Path(path).absolute())
-    return path
+    if not (isinstance(path, (str, os.PathLike)) and (text := os.fspath(path))):
+        return path
+    try:
+        return _normalize_if_absolute(text) or str(Path(text).absolute())
+    except (OSError, TypeError):  # the directory was deleted, or the path is of bytes
+        return path
+
+
+@lru_cache(maxsize=64)  # pathlib would take a third of the time of a call of ``seat``
+def _normalize_if_absolute(text: str) -> str | None:
+    path = Path(text)
+    return str(path) if path.is_absolute() else None

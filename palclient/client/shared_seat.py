@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 
 from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_keys, check_timeout
 from palclient.client.client import Client
@@ -30,7 +30,6 @@ from palclient.platforms import MAX_WAIT_S
 from palclient.platforms.clock import monotonic
 from palclient.runtime.process_exit import Mutex
 from palclient.runtime.thread_loop import LONG_SLICE_S
-from palclient.values import Value, replace
 
 # How long a seat without users is kept: the next task of a pool often follows at once.
 LINGER_S = 2.0
@@ -67,7 +66,7 @@ def share_lease(
     user = next(_user_numbers)
     wanted = (feature, arguments["version"], arguments["count"], parse_access_key(access_key))
     given = (servers, make_absolute(ini), app, ini_names, publisher_keys, license_file, trial_file)
-    call = _Call(arguments=(wanted, repr(given)), variables=read_variables())
+    named, variables = (wanted, repr(given)), read_variables()
     try:
         client = get_default(
             Client,
@@ -79,22 +78,24 @@ def share_lease(
             access_key=access_key,
             license_file=license_file,
             trial_file=trial_file,
+            variables=variables,
         )
     except ConfigError:
         # A file that is gone or half written does not take the process's seat from its parts.
-        if (seat := call.find_used_seat()) and (shared := seat.join(user)):
+        if (seat := _Call(named, variables).find_used_seat()) and (shared := seat.join(user)):
             return SharedLease(shared, user)
         raise
-    # A key that was given must not change with the file of another caller.
-    kind = (wanted, client._sources, os.environ.get(ACCESS_KEY_VARIABLE))  # noqa: SLF001
-    if (config := client._shared.found) is not None:  # noqa: SLF001 - private to this package
-        route, path = _describe_route(config), make_absolute(config.path)
-        call = replace(call, kind=kind, route=route, path=path)
+    if (config := client._shared.found) is None:  # noqa: SLF001 - private to this package
+        call = _Call(named, variables)
+    else:
+        # A key that was given must not change with the file of another caller.
+        kind = (wanted, client._sources, os.environ.get(ACCESS_KEY_VARIABLE))  # noqa: SLF001
+        call = _Call(named, variables, kind, _describe_route(config), make_absolute(config.path))
     checkout = partial(client.checkout, feature, **arguments)
     return SharedLease(call.find_seat().acquire(user, checkout, limits, call), user)
 
 
-class _Call(Value):
+class _Call(NamedTuple):
     """What decides which calls of ``seat`` share a seat.
 
     ``kind`` is what the calls must agree in besides their servers. ``route`` describes the servers
