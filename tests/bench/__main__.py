@@ -16,7 +16,9 @@ from tests.bench import (
     failover,
     hosts,
     inputs,
+    local_start,
     many,
+    move,
     outage,
     plain,
     redirect,
@@ -34,6 +36,8 @@ from tests.proof.simulation.prove import at_least
 PARTS: dict[str, Callable[[int], Sequence[Row | Figure]]] = {
     "tls": trust.encrypted,
     "signed": trust.verified,
+    "local-start": local_start.starts,
+    "move": move.moves,
     "failover-tls": failover.encrypted_losses,
     "hosts": hosts.failovers,
     "blackhole": failover.black_holes,
@@ -59,6 +63,7 @@ PARTS: dict[str, Callable[[int], Sequence[Row | Figure]]] = {
     "runaways-triad": runaways.beside_a_triad,
     "renewals": renewals.storms,
     "baseline": baseline.builds,
+    "baseline-warm": baseline.warm_calls,
 }
 
 

@@ -9,6 +9,7 @@ answers for a master's.
 from __future__ import annotations
 
 import json
+import os
 import selectors
 import socket
 import ssl
@@ -17,7 +18,7 @@ import threading
 from typing import Any
 
 CLUSTER = "00000000-0000-4000-8000-000000000000"
-TTL_S = 180
+TTL_S = int(os.environ.get("NULL_NODE_TTL_S", "180"))
 READ_BYTES = 65536
 REQUEST_LIMIT_BYTES = 65536 + 16384  # the protocol's limit of a body, plus h11's limit of a head
 

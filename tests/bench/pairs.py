@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import statistics
 import subprocess
 import sys
@@ -86,7 +87,7 @@ def process_s(*arguments: str) -> float:
 
 
 @contextmanager
-def null_node(*certificate: str) -> Iterator[int]:
+def null_node(*certificate: str, ttl_s: int = 180) -> Iterator[int]:
     """Run a canned server in a process of its own, with a certificate by TLS; yield its port."""
     process = subprocess.Popen(
         [sys.executable, "-m", "tests.bench.null_node", *certificate],
@@ -94,6 +95,7 @@ def null_node(*certificate: str) -> Iterator[int]:
         stdout=subprocess.PIPE,
         text=True,
         cwd=ROOT,
+        env=os.environ | {"NULL_NODE_TTL_S": str(ttl_s)},
     )
     assert process.stdin is not None
     assert process.stdout is not None
