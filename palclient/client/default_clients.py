@@ -88,7 +88,7 @@ def get_default(
         known = config
         if config is None or read_in != folder or config.is_outdated():
             try:
-                config = find_servername(servers=servers, ini=ini, **search)
+                config = find_servername(**search | {"servers": servers, "ini": ini})
             except ConfigError as error:
                 if not any(files):
                     raise
