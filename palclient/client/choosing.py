@@ -573,7 +573,10 @@ class Refresh(_MoveWithRequest):
         route, session = self._route, self.origin.session
         if isinstance(route, ConfigError):
             raise copy(route)
-        if route is not session.route and self.record.grant.is_local:
+        if route is session.route:
+            # Otherwise the next read in the background would bring the former variables back.
+            session.settings = self._settings
+        elif self.record.grant.is_local:
             # Without a seat there is none that the same servers could give twice.
             return open_session(session.family, route, self._settings)
         successor = yield from choose_session(session, route, self._settings, timeout_s)

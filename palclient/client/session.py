@@ -108,8 +108,7 @@ class Session:
             random=_random,
             via=route,
             get_route=lambda: self.route,
-            # Returns to servers that were left must not keep the settings being read.
-            on_silence=lambda: self.successor is None and self._note_silence(),
+            on_silence=self._note_unanswered_return,
         )
         self.returns = Returns(
             self.leases,
@@ -229,6 +228,15 @@ class Session:
         self.is_silent = True
         self._follow()
         return self.has_successor_since(leaves_after)
+
+    def _note_unanswered_return(self) -> bool:
+        """Have the settings read, without the hurry for a caller who waits. Returns False.
+
+        Servers that the client has left may never answer, and the settings have no more to say.
+        """
+        if self.successor is None and self._wake_follower is None:
+            self._note_silence()
+        return False
 
     def _follow(self) -> None:
         """Start the flow that follows the settings, or wake it. Does not block."""

@@ -518,7 +518,8 @@ class MasterSearch:
     @property
     def _silent_at(self) -> float:
         """When the master has been silent for so long that the settings may know better."""
-        if all(node.failures for node in self.nodes):
+        # Not a generator: Python ignores a KeyboardInterrupt that comes while it closes one.
+        if 0 not in [node.failures for node in self.nodes]:
             return self.began
         return self.began + min(SILENCE_S, (self.deadline - self.began) / STAGGERS)
 

@@ -117,7 +117,7 @@ def test_ctrl_c_during_checkout_or_return_leaves_no_seat_and_no_lock() -> None:
     assert places >= {
         "Client.checkout",
         "SharedSession.open",
-        "Session.checkout_flow",
+        "Checkout.flow",
         "FlowRun.advance",
         "drive",
     }

@@ -298,6 +298,20 @@ def test_an_idle_user_waits_in_the_queue_of_the_new_servers(day):
         assert lease.valid
 
 
+def test_a_key_that_refresh_takes_from_a_variable_stays(day, monkeypatch):
+    lease = day.checkout()
+    day.admin.secure(has_tls=False)
+    monkeypatch.setenv("PALCLIENT_ACCESS_KEY", day.admin.key)
+    day.admin.key = ""
+    day.admin.write()
+    lease.refresh()
+    lease.touch()
+    day.office.wait(IDLE_S + 5)
+    lease.touch()
+    day.office.wait(1)
+    assert lease.valid
+
+
 def test_refresh_after_tls_takes_no_second_seat(day):
     lease = day.checkout()
     grant = lease.grant
