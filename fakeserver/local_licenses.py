@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from palclient.client import borrowing
-from palclient.client.choosing import Refresh
+from palclient.client.moving import Refresh
 from palclient.client.session import Session
 from palclient.core.checkout import WaitLimits
 from palclient.core.lease_table import BorrowedLease

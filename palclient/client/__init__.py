@@ -29,6 +29,7 @@ Where to change what:
                     shared_session (first use, and forks), family, listeners
     the servers     session, returns, route, settings, following (redirects),
                     name_log and local_causes (what this computer can add to an error)
-    the source      choosing (try each source), origin (what a lease remembers; its moves)
+    the source      choosing (for a new lease), moving (for a running one),
+                    origin (what a lease remembers of its checkout)
     without servers loans/, local_license, install, first_and_last_use, wall_clock
 """

@@ -18,10 +18,11 @@ from palclient.client.arguments import (
     check_timeout,
     make_closed_error,
 )
-from palclient.client.choosing import Checkout, SourceFinder
+from palclient.client.choosing import Checkout
 from palclient.client.family import Family
 from palclient.client.following import keep_following
 from palclient.client.listeners import Listeners
+from palclient.client.moving import SourceFinder
 from palclient.client.origin import Sources
 from palclient.client.route import Connector, make_verifier
 from palclient.client.session import Session

@@ -16,8 +16,8 @@ from palclient.client.arguments import (
     make_closed_error,
     new_id,
 )
-from palclient.client.choosing import Refresh, SourceFinder
 from palclient.client.following import borrow_flow
+from palclient.client.moving import Refresh, SourceFinder
 from palclient.client.session import Session
 from palclient.config import TypedServers
 from palclient.core.checkout import WaitLimits

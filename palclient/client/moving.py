@@ -1,0 +1,369 @@
+"""Move a running lease to another source: its license file, the servers, a loan or the trial.
+
+`Refresh` moves a lease at its holder's request, and `SourceFinder` when its source ends. Lost seats
+are claimed by ``core/renewal.py``, and ``following.py`` moves seats to other servers.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from copy import copy
+from typing import TYPE_CHECKING
+
+from palclient.client.arguments import make_closed_error, new_id
+from palclient.client.choosing import Choice
+from palclient.client.following import ask_following, choose_session
+from palclient.client.origin import Origin
+from palclient.client.route import Route
+from palclient.client.session import Session, open_session
+from palclient.client.settings import Settings
+from palclient.config import TypedServers
+from palclient.core.checkout import (
+    LEAST_POLL_S,
+    CheckoutProgress,
+    WaitLimits,
+    sleep,
+)
+from palclient.core.flow import Flow
+from palclient.core.lease_states import Phase
+from palclient.core.lease_table import HANDOVER_S, LeaseRecord
+from palclient.core.source_choice import (
+    Source,
+    read_answer,
+)
+from palclient.errors import (
+    CheckoutTimeout,
+    ConfigError,
+    LocalLicenseRefused,
+    PalError,
+    TriadUnavailable,
+)
+from palclient.events import Reacquired
+from palclient.platforms.clock import monotonic
+from palclient.values import replace
+
+if TYPE_CHECKING:
+    from palclient.client.local_license import LocalLicense
+
+# How long ``refresh()`` of a lease with a loan waits for servers: its user may be on the road.
+LOAN_REFRESH_S = 2.0
+
+
+class SourceFinder(Origin):
+    """Finds a running lease another source; see ``LeaseOrigin``."""
+
+    __slots__ = ()
+
+    def move_without_request(self, record: LeaseRecord, *, has_loans: bool) -> None:
+        """Move a lease that has ended, or has a trial, to a source that needs no request."""
+        if has_loans or self.sources.has_files:
+            # If the process is out of file descriptors, behave as if there were no such source.
+            with suppress(ImportError, OSError):
+                _MoveWithoutRequest(record, has_loans=has_loans).try_without_request()
+
+    def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
+        """See ``LeaseOrigin``. A lease with a local license asks the servers that are set now."""
+        session, grant = self.session, record.grant
+        if grant.is_local:
+            # A license that was installed meanwhile goes before a seat.
+            self.move_without_request(record, has_loans=False)
+            if record.grant is not grant:
+                return False, now
+            if now < record.valid_until <= now + HANDOVER_S and self._is_renewed(record):
+                session.leases.cancel_claim(record)
+                return False, now
+        yield from session.read_key_flow()
+        now = monotonic()
+        return not grant.is_local or self._stays(record, session, now), now
+
+    def _stays(self, record: LeaseRecord, session: Session, now: float) -> bool:
+        """Bring a lease with a local license to the servers that are set; True if it is there."""
+        settings = session.settings
+        error: PalError | None = session.config_error and (settings.error or session.config_error)
+        route = settings.route
+        if route is not None and route is not session.route and session.may_follow(route):
+            try:
+                self.hand_over(record, session, open_session(session.family, route, settings))
+            except PalError as closed:
+                error = closed
+            else:
+                return False
+        if error is not None:
+            session.leases.refuse_claim(record, "", now=now, is_final=False, error=copy(error))
+        return error is None
+
+    def end_loan(self, record: LeaseRecord) -> None:
+        """Have the renewal thread look for the source that follows a loan."""
+        session = self.session
+        with session.leases.lock:
+            if record.id not in session.leases.borrowed or record.grant.is_local:
+                return
+            session.leases.cancel_claim(record)
+        with suppress(PalError):
+            session.renewal_thread.submit(_LoanEnd(record).flow())
+
+    def _is_renewed(self, record: LeaseRecord) -> bool:
+        """Return whether ``license_file`` has a license for the instant at which this one ends."""
+        from palclient.client.local_license import find_license
+
+        sources, present = self.sources, get_local_license(record)
+        if sources.license_file is None or present is None:
+            return False
+        try:
+            find_license(
+                sources.license_file,
+                record.grant.feature,
+                record.version,
+                sources.keys,
+                only="bought" if sources.trial_file else None,
+                at=present.ends_at,
+            )
+        except LocalLicenseRefused:
+            return False
+        return True
+
+
+def get_local_license(record: LeaseRecord) -> LocalLicense | None:
+    """Return the local license that a lease has, or had until it ended; None for other leases."""
+    use = record.origin.session.leases.borrowed.get(record.id)
+    return getattr(use, "found", None)
+
+
+class _Move(Choice):
+    """The choice for a lease that exists."""
+
+    def __init__(self, record: LeaseRecord) -> None:
+        super().__init__(record.origin, replace(record.request(), reclaim=None))
+        self.record = record
+
+    def use_local(self, found: LocalLicense, source: Source) -> bool:
+        from palclient.client.local_license import LocalUse
+
+        record, now = self.record, monotonic()
+        grant, until = LocalUse.make_grant(found, replace(self.request, id=new_id()))
+        with self.origin.session.leases.lock:
+            session, present = self.origin.session, get_local_license(record)
+            if not self.may_move(found, grant.ttl_s) or not session.leases.has(record):
+                return record.is_valid(now)
+            is_same = present is not None and present.line.sign == found.line.sign
+            is_news = not is_same or record.phase is not Phase.HELD
+            former = session.leases.take_out(record, now)
+            use = LocalUse(found, record)
+            session.leases.hold_local(use, grant, until, now, self.explain_trial(source))
+        if former is not None:
+            former.end()
+        moved = Reacquired(lease_id=record.id, grant=grant, same_seat=False)
+        session.watch_moved(record.id, [moved] if is_news else [])
+        return True
+
+    def may_move(self, found: LocalLicense, left_s: float) -> bool:
+        """Return whether the lease is to take a local license. Called under the table's lock."""
+        raise NotImplementedError
+
+    def use_loan(self) -> bool:
+        record, now = self.record, monotonic()
+        # If the process is out of file descriptors, behave as if the loans had not changed.
+        with suppress(ImportError, OSError):
+            from palclient.client.loans.use import follow_extension, move_to_unused_loan
+
+            if self.allowed.held is Source.LOAN:
+                follow_extension(self.origin.session, record)
+            else:
+                move_to_unused_loan(self.origin.session, [record])
+        return record.is_valid(now) and bool(record.grant.borrowed_until)
+
+
+class _MoveWithoutRequest(_Move):
+    """The choice for a lease whose source has ended, or whose claim has failed."""
+
+    def __init__(self, record: LeaseRecord, *, has_loans: bool) -> None:
+        super().__init__(record)
+        may_borrow = record.may_borrow or bool(record.grant.borrowed_until)
+        # A loan leaves no invalid moment, as a request would.
+        offline = "prefer" if may_borrow else "never"
+        self.allow(offline, uses_files=record.reacquire, has_loans=has_loans)
+        self.error = record.error or self.origin.session.config_error
+        # A lease that ran out without an overdue renewal has slept: the servers may be well.
+        if record.phase is Phase.SUSPECT:
+            self.error = TriadUnavailable(f"{record.grant.feature}: no master renewed the seat.")
+        # A site whose new servers answer, if only with a full pool, has not lost its servers.
+        self.error = self.origin.successor_error or self.error
+        self.answer = read_answer(self.error)
+
+    def may_move(self, found: LocalLicense, left_s: float) -> bool:
+        record, ended = self.record, get_local_license(self.record)
+        if record.is_valid(monotonic()):
+            return record.grant.is_trial and not found.is_trial
+        # The date may be a moment behind the lease's clock, and then the same license has that
+        # moment left. A date that stands still or was set back must not start the license again.
+        return ended is None or found.ends_at > ended.ends_at or left_s < record.grant.ttl_s
+
+
+class _MoveWithRequest(_Move):
+    """A move that may ask servers."""
+
+    def may_move(self, found: LocalLicense, left_s: float) -> bool:  # noqa: ARG002
+        """See `_Move`."""
+        return self.record.change is None
+
+    def take_seat(
+        self, target: Session, limits: WaitLimits, *, may_leave: bool = False
+    ) -> Flow[None]:
+        """Move the lease to seats of the servers of ``target``. Raises what a checkout raises."""
+        record = self.record
+        is_home = target is self.origin.session
+        if is_home and _find_held(record) is Source.SERVER:
+            return
+        # The id that the renewal thread claims under may have a seat already, or a place in the
+        # queue. Another id would have to wait behind it.
+        is_claimed = is_home and _find_held(record) is None and target.leases.is_claimed(record)
+        asked, progress = record.grant, CheckoutProgress()
+        request = record.request() if is_claimed else replace(self.request, id=new_id())
+
+        def is_wanted() -> bool:
+            # The renewal thread may have been faster, and has then reported the move itself.
+            has_moved = record.grant is not asked and (is_claimed or self.origin.session is target)
+            return record.change is None and not (has_moved and _find_held(record) is Source.SERVER)
+
+        is_kept = False
+        try:
+            if is_claimed:
+                target.leases.begin_claim(record)
+            result = yield from target.ask_flow(
+                request,
+                self.origin.policy,
+                progress,
+                limits,
+                lease_id=record.id,
+                may_leave=may_leave,
+            )
+            if not is_claimed or record.grant is asked:
+                is_kept = self.origin.take_granted(record, target, result, is_wanted)
+        finally:
+            is_in_use = is_kept or (is_claimed and target.leases.has_id(record, request.id))
+            if progress.may_be_taken and not is_in_use:
+                target.give_up(request.id)
+
+
+class Refresh(_MoveWithRequest):
+    """The choice of ``lease.refresh()``.
+
+    The constructor reads the configuration, with the variables as they are now. With ``typed``,
+    servers that are not saved yet are the only source.
+    """
+
+    def __init__(self, record: LeaseRecord, limits: WaitLimits, typed: TypedServers | None) -> None:
+        super().__init__(record)
+        session = self.origin.session
+        self._settings = Settings(session.settings.search, session.family)
+        self._route: Route | ConfigError
+        try:
+            self._route = self._settings.read_first(typed=typed)
+        except ConfigError as error:
+            self._route = copy(error)
+        self._limits = limits
+        self._began = monotonic()
+        self._is_typed = typed is not None
+
+    def flow(self) -> Flow[None]:
+        """Move the lease to the first source that gives seats. Raises what a checkout raises."""
+        record, limits = self.record, self._limits
+        if record.change is not None or _find_held(record) is Source.LOAN:
+            # A loan needs no server now, but its change, extension and return need the new route.
+            with suppress(PalError):
+                yield from self._choose_session(min(limits.timeout_s, LOAN_REFRESH_S))
+        yield from self._wait_for_change()
+        held, may_wait = _find_held(record), limits.wait_s > 0
+        if self._is_typed:
+            held = held if held is Source.SERVER else None
+            self.allow("never", may_wait=may_wait, held=held, uses_files=False)
+        else:
+            self.allow(self.origin.offline, may_wait=may_wait, held=held)
+        try:
+            yield from self.take_any(limits)
+        except PalError as error:
+            if self.origin.session.is_closed:
+                raise make_closed_error() from error
+            if held is None and record.is_valid(monotonic()) and not self._is_typed:
+                return  # a claim of the renewal thread was faster
+            if record.grant.is_local and not self._is_typed:
+                self.origin.session.leases.note_error(record, copy(error), monotonic())
+            raise
+
+    def _wait_for_change(self) -> Flow[None]:
+        """Wait while seats become a loan or the reverse: only that change knows where they are."""
+        until = self._began + self._limits.timeout_s
+        while self.record.change is not None:
+            if (now := monotonic()) >= until:
+                raise CheckoutTimeout(
+                    f"{self.record.grant.feature}: the seat is being borrowed or returned, and no"
+                    " license server has confirmed that yet.",
+                    advice="Try again when the license servers can be reached.",
+                )
+            yield from sleep(now, now + LEAST_POLL_S)
+
+    def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
+        """See `Choice`."""
+        try:
+            began = monotonic()
+            target = yield from self._choose_session(limits.timeout_s)
+            if target is not self.origin.session and limits.timeout_s:
+                left_s = max(LEAST_POLL_S, began + limits.timeout_s - monotonic())
+                limits = replace(limits, timeout_s=left_s)
+            yield from self.take_seat(target, limits)
+        except PalError as error:
+            return error
+        return None
+
+    def _choose_session(self, timeout_s: float) -> Flow[Session]:
+        """Return the session for the servers of the settings. Raises PalError."""
+        route, session = self._route, self.origin.session
+        if isinstance(route, ConfigError):
+            raise copy(route)
+        if route is session.route:
+            # Otherwise the next read in the background would bring the former variables back.
+            session.settings = self._settings
+        elif self.record.grant.is_local:
+            # Without a seat there is none that the same servers could give twice.
+            return open_session(session.family, route, self._settings)
+        successor = yield from choose_session(session, route, self._settings, timeout_s)
+        return session if successor is None else successor.session
+
+
+class _LoanEnd(_MoveWithRequest):
+    """The choice for a lease whose loan is about to end. If no source is at hand, it runs out."""
+
+    def flow(self) -> Flow[None]:
+        """Move the lease, unless its loan was extended. Raises nothing."""
+        record, session = self.record, self.origin.session
+        with suppress(PalError, ImportError, OSError):
+            from palclient.client.loans.use import follow_extension
+
+            yield from session.read_key_flow()
+            if not follow_extension(session, record) and _find_held(record) is Source.LOAN:
+                self.allow("never")
+                yield from self.take_any(WaitLimits(timeout_s=HANDOVER_S / 2))
+
+    def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
+        """See `Choice`. An error is raised, since no trial may follow a loan that is valid."""
+        yield from ask_following(self.origin.session, limits, self._ask)
+        return None
+
+    def _ask(self, target: Session, limits: WaitLimits) -> Flow[None]:
+        from palclient.client.loans.changes import hand_over_flow
+
+        take_free_seat = self.take_seat(target, limits, may_leave=True)
+        if target is not self.origin.session:
+            return take_free_seat
+        policy = self.origin.policy
+        return hand_over_flow(target, self.record, policy, limits.timeout_s, take_free_seat)
+
+
+def _find_held(record: LeaseRecord) -> Source | None:
+    """Return the source of a lease; None if the lease is not valid."""
+    grant = record.grant
+    if not record.is_valid(monotonic()):
+        return None
+    if grant.is_local:
+        return Source.TRIAL if grant.is_trial else Source.FILE
+    return Source.LOAN if grant.borrowed_until else Source.SERVER
