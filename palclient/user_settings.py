@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
+from typing import cast
 
 from palclient.atomic_write import create_file, replace_file
 from palclient.config import (
@@ -13,9 +15,12 @@ from palclient.config import (
     OWN_SETTINGS_KEY,
     SERVERNAME_VARIABLE,
     SITE_SETTINGS_KEY,
+    Config,
     TypedServers,
     check_search,
     find_first_document,
+    find_servername,
+    find_site_config,
     find_site_document,
     list_own_settings,
     saved_files,
@@ -34,6 +39,7 @@ from palclient.text.lexical import QUOTES
 from palclient.values import quoted
 
 SECTION = "License"
+_LINE_END = r"\r\n|\r|\n"
 
 
 def save_servername(
@@ -72,6 +78,39 @@ def save_typed(typed: TypedServers, app: str, names: tuple[str, ...]) -> Path:
         raise _explain_failure(path, explain(error)) from error
     saved_files.append(str(path))
     return path
+
+
+def follow_site(typed: TypedServers, app: str, names: tuple[str, ...]) -> bool:
+    """If ``typed`` is the site's server, turn the user's own SERVERNAME into a comment.
+
+    Returns whether the site's file is now in force. The search skips a file without SERVERNAME, so
+    the line stays if the user's file or ``typed`` adds a setting. Raises ConfigError.
+    """
+    find = partial(find_servername, app=app, ini_names=names)
+    site = find_site_config(own := find())
+    if site is None or own.path is None or site.servername != typed.servername:
+        return False
+    # The public signature does not name TypedServers.
+    tried = find(servers=cast("ServerName", typed))
+    if _describe_connection(find(ini=site.path)) != _describe_connection(tried):
+        return False
+    document = read_ini(own.path)
+    starts = [0, *(end.end() for end in re.finditer(_LINE_END, document.text))]
+    content = document.raw
+    for entry in reversed(document.entries()):
+        _, at = document.locate(starts[entry.line - 1])
+        content = content[:at] + document.encode(";") + content[at:]
+    try:
+        replace_file(own.path, content)
+    except OSError as error:
+        raise _explain_failure(Path(own.path), explain(error)) from error
+    saved_files.append(own.path)
+    # The user may have a second file, under another of the names.
+    return find().path == site.path
+
+
+def _describe_connection(config: Config) -> tuple[object, ...]:
+    return config.tls.argument, config.proxy.choice, config.access_key and config.access_key.header
 
 
 def find_user_file(app: str, names: tuple[str, ...]) -> Path:
@@ -170,7 +209,7 @@ def _set(content: bytes, name: str, value: str) -> bytes:
         quote = len(document.encode(old.quote))
         start, end = old.span[0] - quote, old.span[1] + quote
         return content[:start] + document.encode(value) + content[end:]
-    line_end = re.search(r"\r\n|\r|\n", document.text)
+    line_end = re.search(_LINE_END, document.text)
     assert line_end is not None  # SERVERNAME follows the name of its section
     at = servername.span[1] + len(document.encode(servername.quote))
     return content[:at] + document.encode(f"{line_end[0]}{name}={value}") + content[at:]

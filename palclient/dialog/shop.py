@@ -24,6 +24,7 @@ from palclient.client.local_license import (
     read_today,
 )
 from palclient.dialog.kept_keys import KeptKey, Outcome, changing_keys, read_keys
+from palclient.dialog.local_terms import find_refusal
 from palclient.errors import ActivationRefused, ConfigError, LocalLicenseRefused, PalError
 from palclient.licenses import computer
 from palclient.licenses.file.feature_lines import FeatureLine
@@ -102,6 +103,14 @@ class Shop:
         """Return the last day of that license, or ``date.max``; None if there is no license."""
         found = self.find_license()
         return None if found is None else found.last_day or date.max
+
+    def has_lapsed(self) -> bool:
+        """Return whether a key that renews has brought a license that has ended or is gone."""
+        kept = self.read_key() if self.product.renews else None
+        if kept is None or self._feature not in kept.features:
+            return False
+        refusal = find_refusal(self._file, self._feature, self._version, self._publisher_keys)
+        return refusal is not None and refusal.cause in ("ended", "missing")
 
     def activate(self, key: str) -> tuple[LicenseFile, LicenseFile]:
         """Install the license of a typed key, and keep the key; return as `install_for` does."""

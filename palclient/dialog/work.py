@@ -149,7 +149,7 @@ class Work:
         tries_key = self._is_first_attempt or self._is_repeated
         self._is_first_attempt = self._is_repeated = False
         try:
-            lease = self._try_with_key(attempt) if tries_key else attempt()
+            lease = self._start_with_key(attempt) if tries_key else attempt()
         except CheckoutDenied as error:
             # A server that does not know the feature is probably that of another product.
             if error.reason == "unauthorized" and typed is not None:
@@ -222,11 +222,13 @@ class Work:
     def _save(self, typed: TypedServers | None) -> None:
         if typed is None or not self._is_searched:
             return
-        from palclient.user_settings import save_typed
+        from palclient.user_settings import follow_site, save_typed
 
-        # Saving the server in force would hide the administrator's next change of it.
+        # Saving the server in force, or the site's, would hide the administrator's next change.
         with suppress(ConfigError):
             if typed == TypedServers(servername=self._find_config().servername):
+                return
+            if follow_site(typed, self._app, self._names):
                 return
         try:
             save_typed(typed, self._app, self._names)
@@ -265,6 +267,9 @@ class Work:
 
     def is_reminder_due(self, lease: Lease, product: Product) -> bool:
         """Return whether to remind the user now that the lease ends, and note that."""
+        # The trial would otherwise hide from a buyer why the key has brought no license.
+        if lease.is_trial and self._shop is not None and self._shop.has_lapsed():
+            return claim_reminder(product.name)
         terms, last_day = self._read_terms(lease), lease.license_expires
         if last_day is None or (terms is not None and terms.outlasts(last_day)):
             return False
@@ -311,6 +316,23 @@ class Work:
             return None
         version = self._arguments["version"]
         return Shop(product, self.license_file, self._keys, self.feature, version)
+
+    def _start_with_key(self, attempt: Callable[[], Lease]) -> Lease:
+        """Check out. For a buyer whose license has lapsed, the kept key comes before the trial."""
+        if self._shop is None or not self._shop.has_lapsed():
+            return self._try_with_key(attempt)
+        try:
+            self._find_config()
+        except ConfigError:
+            # Before the attempt, which would begin an unused trial.
+            self._ask_shop()
+            return attempt()
+        # A user who gets a seat from a server must not wait for the shop.
+        lease = self._try_with_key(attempt)
+        if lease.is_trial and self._ask_shop():
+            with suppress(PalError):
+                lease.refresh()
+        return lease
 
     def _try_with_key(self, attempt: Callable[[], Result]) -> Result:
         """Make an attempt, and another if it has failed and the kept key then brings a license."""

@@ -107,6 +107,25 @@ def test_who_pays_on_the_last_day_notices_nothing(user, shop):
     assert user.notices_nothing(after_days=1) == day(30)
 
 
+def test_an_unused_trial_is_not_spent_after_a_holiday(user, shop, local_license):
+    local_license.write_trial("SKETCH", days=10, shipped=True)
+    with finish(user.starts(after_days=35)) as lease:
+        assert (lease.is_trial, lease.license_expires) == (False, day(30))
+    shop.block(user.key)
+    assert "10 days left" in user.is_reminded(35, "no longer valid").heading
+    assert user.notices_nothing() == day(10)
+
+
+def test_an_unused_trial_does_not_hide_that_the_shop_is_away(user, local_license):
+    local_license.write_trial("SKETCH", days=20, shipped=True)
+    user.is_online = False
+    page = reach(dialog := user.starts(after_days=35), State.LEASE, "Connect to the internet")
+    assert (page.default, find_purchase(page)) == (Action.RETRY, None)
+    user.is_online = True
+    dialog.press(Action.RETRY)
+    reach(dialog, State.LEASE, "is licensed")
+
+
 def test_who_buys_an_upgrade_notices_nothing(user, shop):
     shop.upgrade(user.key, "2.0")
     assert user.notices_nothing(version="2.0") == day(30)

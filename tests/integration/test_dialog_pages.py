@@ -7,6 +7,7 @@ import sys
 import threading
 import webbrowser
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +21,7 @@ from palclient import (
 )
 from palclient.dialog.colors import DARK, LIGHT, choose_colors, find_luminance
 from palclient.dialog.icons import PNG_START, load_logo
+from palclient.dialog.server_field import read_typed
 from palclient.dialog.states import Action, State
 from palclient.dialog.work import Work
 from palclient.issuing import Feature, issue_license
@@ -207,7 +209,32 @@ def test_the_server_of_the_site_is_offered_for_a_saved_one_that_has_stopped(
         reach(dialog, State.LEASE, "from your server")
     else:
         finish(dialog).checkin()
-    assert str(find_servername().servername) == server.servername
+    assert find_servername().path == str(tmp_path / "site/palclient.ini")
+
+
+@pytest.mark.parametrize(
+    "encoding, own, follows",
+    [
+        ("utf-16", "SERVERNAME=2@127.0.0.1\r\nColor=grün", True),
+        ("utf-8-sig", "TLS=no", True),
+        ("ascii", "LICENSE_ACCESS_KEY=only-in-this-file", False),
+        ("ascii", "PROXY=system", False),
+    ],
+)
+def test_a_user_follows_the_site_again_unless_a_setting_would_be_lost(
+    server, tmp_path, encoding, own, follows
+):
+    path, line = save_servername("1@127.0.0.1"), "SERVERNAME = 1@127.0.0.1"
+    path.write_bytes((text := f"[License]\r\n{line}\r\n{own}\r\n").encode(encoding))
+    server.write_license(F="permanent 1")
+    set_site(tmp_path, server.start().servername)
+    Work("F", {}, None).check_out(read_typed(server.servername), 0.0).checkin()
+    after = text.replace("1@127.0.0.1", server.servername)
+    if follows:
+        after = text.replace("SERVERNAME", ";SERVERNAME")
+    assert path.read_bytes() == after.encode(encoding)
+    assert (find_servername().path != str(path)) is follows
+    assert save_servername("3@mine") == Path(find_servername().path)
 
 
 @pytest.mark.parametrize("is_running", [False, True])

@@ -363,6 +363,27 @@ def test_a_permanent_license_is_renewed_only_for_a_later_version(world):
     assert (len(world.calls), world.lines()) == (1, [("F", None)])
 
 
+@pytest.mark.parametrize("case", ["ended", "deleted", "silent site", "seat", "module"])
+def test_a_start_waits_for_the_shop_only_in_place_of_a_buyers_trial(world, server, tmp_path, case):
+    feature = "G" if case == "module" else "F"
+    world.activate()
+    world.local.write_trial(feature, shipped=True)
+    if case == "deleted":
+        world.local.path.unlink()
+    else:
+        world.pass_days(40)
+    if case == "silent site":
+        set_site(tmp_path, "1@127.0.0.1")
+    elif case == "seat":
+        set_site(tmp_path, sign(server, world.local, Feature("F", seats=1)).servername)
+    if case in ("seat", "module"):
+        world.is_open.clear()
+    work, lease = world.start(feature, timeout=0.3 if case == "silent site" else LIMIT_S)
+    assert (lease.is_trial, lease.is_local) == (case == "module", case != "seat")
+    assert work.kept_key.outcome is Outcome.ACCEPTED
+    lease.checkin()
+
+
 def test_a_new_version_on_its_trial_asks_once_although_the_day_had_its_call(world):
     world.activate()
     world.local.write_trial("F", shipped=True, version="3.0")
