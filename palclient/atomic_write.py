@@ -19,7 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from time import sleep
 
-from palclient.file_in_use import rename_when_free, retry_while_held
+from palclient.file_in_use import call_when_free, rename_when_free
 from palclient.platforms.files import copy_attributes, swap_file
 
 SCRATCH_PREFIX = ".palclient-"
@@ -141,7 +141,7 @@ def _swap_when_free(
             raise
         return changed
 
-    return retry_while_held(wait)(attempt)
+    return call_when_free(attempt, wait)
 
 
 def _finish_swap(temporary: str, target: str, content: bytes) -> None:

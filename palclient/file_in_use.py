@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from time import sleep
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO, TypeVar
 
 from palclient.platforms.files import open_to_read
 
@@ -16,6 +16,7 @@ if TYPE_CHECKING:  # `license lint` runs with the standard library alone
 # Seconds before each new attempt: 2.5 in all.
 PAUSES_S = (0.05, 0.1, 0.2, 0.4, 0.75, 1.0)
 
+Result = TypeVar("Result")
 _HELD_ERRNOS = frozenset({errno.EBUSY, errno.ETXTBSY})
 # Access denied, sharing violation, lock violation, and the three steps of ReplaceFileW.
 _HELD_WINERRORS = frozenset({5, 32, 33, 1175, 1176, 1177})
@@ -55,13 +56,25 @@ def open_when_free(path: str) -> BinaryIO:
 
 def rename_when_free(rename: Callable[[str, str], object], old: str, new: str) -> None:
     """Call ``rename(old, new)``. Blocks for up to 2.5 s while another program holds a file."""
+    call_when_free(partial(rename, old, new))
+
+
+def call_when_free(call: Callable[[], Result], wait: Callable[[float], None] = sleep) -> Result:
+    """Repeat a call for up to 2.5 s while its file is held, then raise the last error."""
     # The first attempt is made without the loop, whose import would slow down a program's start.
     try:
-        rename(old, new)
+        return call()
     except OSError as error:
         if not is_held(error):
             raise
-        retry_while_held()(rename, old, new)
+        held = [error]
+
+    def repeat() -> Result:
+        if held:
+            raise held.pop()  # so that the loop begins with its first pause
+        return call()
+
+    return retry_while_held(wait)(repeat)
 
 
 def is_unshared(error: BaseException) -> bool:

@@ -105,6 +105,9 @@ class Connector:
 
     def connect(self, config: Config) -> AnyTransport:
         """Return a transport for a configuration. May read certificates; raises ConfigError."""
+        # Not when a request first fails: the cause may be that no file descriptor is left.
+        import tenacity  # noqa: F401
+
         from palclient.transport.tls import Trust
 
         trusted = self.choose_trusted(config)

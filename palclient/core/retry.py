@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-
-from tenacity import BaseRetrying, RetryCallState, Retrying, retry_base, wait_exponential
-from tenacity.stop import stop_base
+from typing import TYPE_CHECKING, Any
 
 from palclient.errors import ConfigError
 from palclient.values import Value, as_float, quoted, replace
+
+# A program on a local license repeats no request, and tenacity would be a tenth of its start.
+if TYPE_CHECKING:
+    from tenacity import RetryCallState
+else:
+    RetryCallState = Any
 
 # No node is asked more often, however short a lease is.
 LEAST_PROBE_S = 0.005
@@ -56,8 +60,7 @@ class RetryPolicy(Value):
             raise ConfigError(
                 f"probe_s must be positive, stagger_s and longest_s 0 or more, got {self!r}."
             )
-        is_other_strategy = isinstance(self.wait, type | stop_base | retry_base | BaseRetrying)
-        if is_other_strategy or (self.wait and not callable(self.wait)):
+        if self.wait and not _is_wait_strategy(self.wait):
             raise ConfigError(
                 f"wait must be a wait strategy of tenacity, got {quoted(self.wait)}.",
                 advice="Write wait=tenacity.wait_fixed(1). The argument timeout ends the attempts.",
@@ -82,6 +85,8 @@ class RetryPolicy(Value):
         if self.wait is None and (failures <= 1 or self.longest_s <= self.probe_s):
             base_s = self.probe_s
         else:
+            from tenacity import wait_exponential
+
             wait = self.wait or wait_exponential(multiplier=self.probe_s, max=self.longest_s)
             base_s = _evaluate(wait, failures, elapsed_s)
         return max(self.probe_s, base_s) * (1 + JITTER * random())
@@ -100,8 +105,17 @@ class RetryPolicy(Value):
     unhurried = relaxed  # its name in 87c3004
 
 
+def _is_wait_strategy(wait: object) -> bool:
+    from tenacity import BaseRetrying, retry_base
+    from tenacity.stop import stop_base
+
+    return callable(wait) and not isinstance(wait, type | stop_base | retry_base | BaseRetrying)
+
+
 def _evaluate(wait: Callable[[RetryCallState], float], failures: int, elapsed_s: float) -> float:
     """Call a strategy with the state that tenacity has after a failed attempt."""
+    from tenacity import RetryCallState, Retrying
+
     state = RetryCallState(Retrying(wait=wait), fn=None, args=(), kwargs={})
     state.attempt_number = failures
     state.set_exception((ConnectionError, ConnectionError("a license server did not answer"), None))

@@ -12,8 +12,6 @@ import threading
 from collections.abc import Callable
 from functools import partial
 
-from tenacity import RetryCallState, Retrying
-
 from palclient import logs
 from palclient.core import renewal
 from palclient.core.checkout import sleep
@@ -131,18 +129,17 @@ class RenewalThread:
 
     def _supervise(self, begin: Callable[[float], Flow[None]]) -> Flow[None]:
         """Run a flow, and restart it whatever a transport of the application raises."""
-        # Other flows share the thread, so the pause is a step of this flow.
-        pauses_s: list[float] = []
-        for attempt in Retrying(
-            wait=lambda _: renewal.make_renewal_context(self._context, self._leases).policy.probe_s,
-            sleep=pauses_s.append,
-            before_sleep=_log_restart,
-        ):
-            if pauses_s:
-                now = monotonic()
-                yield from sleep(now, now + pauses_s.pop())
-            with attempt:
-                yield from begin(monotonic())
+        while True:
+            try:
+                return (yield from begin(monotonic()))
+            except Exception as error:  # noqa: BLE001 - it is logged
+                _log_restart(error)
+            # Other flows share the thread, so the pause is a step of this flow.
+            policy, now = (
+                renewal.make_renewal_context(self._context, self._leases).policy,
+                monotonic(),
+            )
+            yield from sleep(now, now + policy.probe_s)
 
     def submit(self, flow: Flow[Result]) -> FlowRun[Result]:
         """Run another flow on the thread, while there are leases. Returns the run, to wake it."""
@@ -215,8 +212,7 @@ def _warn_short_ttl(ttl_s: float, failover_s: float) -> None:
     )
 
 
-def _log_restart(state: RetryCallState) -> None:
-    error = state.outcome.exception() if state.outcome else None
+def _log_restart(error: Exception) -> None:
     logs.write("error", "lease renewal failed; it is retried soon", error=error)
 
 

@@ -86,9 +86,9 @@ async def until(condition: Callable[[], bool], what: str) -> None:
     await asyncio.to_thread(wait_until, condition, what)
 
 
-def renewal_threads() -> int:
-    """Return the number of renewal threads."""
-    return sum(thread.name == "palclient-renewal" for thread in threading.enumerate())
+def renewal_threads() -> set[threading.Thread]:
+    """Return the renewal threads."""
+    return {thread for thread in threading.enumerate() if thread.name == "palclient-renewal"}
 
 
 # ----------------------------------------------------------------------------------- how it is used
@@ -159,7 +159,7 @@ def test_event_loops_share_the_default_client_and_leases_outlive_them(
         await lease.checkin()
 
     leases = [asyncio.run(take()) for _ in range(3)]
-    before = renewal_threads()
+    before = renewal_threads()  # the threads of earlier tests may end meanwhile
     assert seats("X") == 3
     for lease in leases:
         asyncio.run(give(lease))
@@ -174,7 +174,7 @@ def test_event_loops_share_the_default_client_and_leases_outlive_them(
     for thread in threads:
         thread.join(LIMIT_S)
         assert not thread.is_alive()
-    assert renewal_threads() == before
+    assert renewal_threads() <= before
 
 
 # --------------------------------------------------------------------------------------- cancelling

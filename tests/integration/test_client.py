@@ -795,8 +795,11 @@ def test_another_renewal_thread_follows_one_that_an_error_ended(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """``select`` fails for high descriptors; the next checkout has all leases renewed again."""
+    others, wait = set(threading.enumerate()), thread_loop.SocketWakeup.wait
 
-    def fails(*_: object) -> None:
+    def fails(*arguments: object) -> None:
+        if threading.current_thread() in others:  # those of earlier tests' default clients
+            return wait(*arguments)
         raise ValueError("filedescriptor out of range in select()")
 
     with hostile.Server(CannedMaster()) as server, Client(f"{server.port}@127.0.0.1") as client:

@@ -107,7 +107,8 @@ def test_the_held_seat_becomes_the_borrowed_one(server, client, events, by_lease
         assert lease.borrowed_until == longer.until.replace(microsecond=0) > seat.until
         stays_valid(lease, 3.5)
     assert (client.borrowed(), server.pool()["in_use"]) == ((longer,), 1)
-    assert named(events, Lost, Reacquired) == []
+    wait_for(events, Reacquired, 2)  # the loan, and its extension
+    assert [type(each) for each in named(events, Lost, Reacquired)] == [Reacquired] * 2
     with pytest.raises(LeaseLost):
         lease.borrow(for_s=DAY_S)
     with Client(DEAD) as away, away.checkout("F", version="0.5", timeout=0) as lease:
@@ -260,7 +261,7 @@ def test_the_servers_are_asked_when_a_loan_ends(server, client, events, reacquir
             time.sleep(1)
             assert not lease.valid
             return
-        assert wait_for(events, Reacquired).lease_id == lease.id
+        assert wait_for(events, Reacquired, 2).lease_id == lease.id
         assert (lease.valid, lease.is_borrowed) == (True, False)
         assert "it ended at" in client.borrowed()[0].problem
     assert (server.pool()["in_use"], path.exists()) == (0, False)

@@ -15,7 +15,7 @@ import json, sys
 import palclient
 arguments, others = json.loads(sys.argv[1]), set()
 def report(lease):
-    prefixes = ("palclient.transport.", "http", "h11", "ssl", "urllib.request", "email")
+    prefixes = ("palclient.transport.", "http", "h11", "ssl", "urllib.request", "email", "tenacity")
     loaded = [name for name in sys.modules.keys() - others if name.startswith(prefixes)]
     print(json.dumps({"is_local": lease.is_local, "loaded": loaded}))
 """

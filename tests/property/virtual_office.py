@@ -200,10 +200,8 @@ class Office:
             self._locks.append((self.running, file))
             return try_lock(file, **how)
 
-        def fail(state):
-            raise AssertionError(
-                "a flow of the renewal thread failed"
-            ) from state.outcome.exception()
+        def fail(error):
+            raise AssertionError("a flow of the renewal thread failed") from error
 
         patch(borrowed_files, "try_lock", lock)
         patch(borrowed_files, "wait_for_shared_lock", lambda file, _: lock(file, shared=True))
