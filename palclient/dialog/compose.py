@@ -73,7 +73,7 @@ def _compose_deactivation(now: Situation) -> Page:
         icon="warning",
         heading=translate("Deactivate {feature} here?", feature=now.product.name),
         text=translate(
-            "The license is removed from this computer, and you can use your key on another one."
+            "This removes the license from this computer, so that you can use your key on another."
         ),
         default=Action.CONFIRM_DEACTIVATION,
         goes_back=True,
