@@ -210,6 +210,9 @@ def _compare(
     elif triad is not None and node.cluster != triad.cluster:
         why = ", or still serves alone; this triad names it" if right == str(entry) else instead
         found, message = Mismatch.OTHER_TRIAD, f"{entry} belongs to another triad{why}"
+        # A new server has a random cluster id until it reaches etcd, also with the right license.
+        if node.state in _NOT_LINKED and len(names) > 1 and node.triad == names:
+            message = f"{entry} has not joined this triad, and has no quorum"
     elif same:
         found = Mismatch.SAME_SERVER
         message = f"{entries[same[0]]} and {entry} are the same server{instead}"

@@ -176,7 +176,8 @@ ORDER = CheckKind(
     subject="SERVERNAME lists the three servers of one triad: primary, secondary, tertiary",
     reasons={
         Mismatch.OTHER_TRIAD.value: _failure(
-            f"{_CORRECT_NAMES} If it is right, start that server with the license of this triad."
+            f"{_CORRECT_NAMES} If it is right, start that server with the license of this triad,"
+            " or remove the cause that it warns of."
         ),
         Mismatch.SAME_SERVER.value: _failure(_CORRECT_NAMES),
         Mismatch.PART_OF_TRIAD.value: _failure(

@@ -81,9 +81,19 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
                 )
             ],
         ),
+        # A new server whose ports for etcd are closed has the right license, but no cluster id yet.
+        (
+            "1@a,2@b,3@c",
+            [node(PRIMARY), node(SECONDARY), replace(node(TERTIARY, "two"), state="no_quorum")],
+            [(Mismatch.OTHER_TRIAD, 2, "3@c has not joined this triad, and has no quorum")],
+        ),
         (
             "9@x,2@b,3@c",
-            [node(PRIMARY, "two", ("9@x", "8@y", "7@z")), node(SECONDARY), node(TERTIARY)],
+            [
+                replace(node(PRIMARY, "two", ("9@x", "8@y", "7@z")), state="no_quorum"),
+                node(SECONDARY),
+                node(TERTIARY),
+            ],
             [
                 (
                     Mismatch.OTHER_TRIAD,
