@@ -108,7 +108,8 @@ def _entries(path: Path, actions: Mapping[str, argparse.Action]) -> Iterator[_En
 
 
 def _suggest(key: str, keys: Iterable[str]) -> str:
-    if re.fullmatch(r"(?:server-|listen-|bind-)?(?:port|host(?:name)?|address|ip)|bind", key):
+    owner = "server|listen|bind|license|client|tcp|https?|tls"
+    if re.fullmatch(rf"(?:(?:{owner})-?)?(?:port|host(?:name)?|address|ip)|bind", key):
         return (
             "The host and the port are on the SERVER line of the license, where they are not"
             " signed. To listen elsewhere, write: listen = HOST:PORT"

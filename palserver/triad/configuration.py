@@ -160,10 +160,12 @@ def _find_keys(settings: Settings, files: Files) -> tuple[str, ...]:
         return ()
     if files.signer is None:
         raise ConfigError(
-            f"etcd needs this server's key, but no {KEY_FILE} beside the license has the KEY of its"
-            " SERVER line, or it cannot be read.",
-            advice="Put it there, or name it with --server-key FILE. If the other servers have"
-            f" {CA_FILE}, this one needs its files of `palserver etcd-certificates` instead.",
+            f"etcd needs this server's key, but no {KEY_FILE} beside the license has the KEY of the"
+            f" SERVER line for {host_of(files.server)}, or it cannot be read.",
+            advice="If the license is new, check that line: its KEY must be the key in this"
+            f" machine's request. Otherwise put {KEY_FILE} there, or name it with --server-key"
+            f" FILE. If the other servers have {CA_FILE}, this one needs its files of"
+            " `palserver etcd-certificates` instead.",
         )
     return keys
 

@@ -177,6 +177,7 @@ def test_each_alias_that_is_no_host_name_is_warned_of(check, monkeypatch, value,
     "line, words",
     [
         ("port = 27001", "listen = HOST:PORT"),
+        ("tcp-port = 27001", "listen = HOST:PORT"),
         ("host = lic1", "on the SERVER line"),
         ("etcd-prot = 2479", "Is etcd-port meant?"),
         ("listen = 27001", "listen in palserver.ini must be HOST or HOST:PORT"),

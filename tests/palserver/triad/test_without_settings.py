@@ -95,6 +95,18 @@ def test_a_missing_key_is_named(machine):
         machine.read()
 
 
+def test_swapped_keys_are_blamed_on_the_license_too(machine):
+    first, second, third = machine.requests
+    swapped = [
+        Server(name=one.name, hostid=one.hostid, key=other.key)
+        for one, other in [(first, second), (second, first)]
+    ]
+    machine.license_for(*swapped, third)
+    with pytest.raises(ConfigError, match=f"the SERVER line for {HOSTS[0]}") as refused:
+        machine.read()
+    assert "its KEY must be the key in this machine's request" in refused.value.advice
+
+
 def test_with_etcd_no_needs_another_etcd(machine):
     machine.set("with-etcd = no")
     with pytest.raises(ConfigError, match="three servers need etcd"):
