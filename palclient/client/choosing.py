@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from functools import partial
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
 from palclient.client.arguments import CheckoutArguments, make_closed_error, new_id
 from palclient.client.following import ask_following
@@ -20,7 +20,7 @@ from palclient.core.checkout import (
     WaitLimits,
 )
 from palclient.core.flow import Flow
-from palclient.core.lease_table import LeaseRecord
+from palclient.core.lease_record import LeaseOrigin, LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.core.source_choice import (
     AllowedSources,
@@ -178,7 +178,8 @@ class Checkout(Choice, Generic[NewLease]):
         self._new_record = partial(
             LeaseRecord,
             lease_id=self._lease_id,
-            origin=origin,
+            # A ``SourceFinder``, which is built on this module.
+            origin=cast("LeaseOrigin", origin),
             reacquire=arguments.reacquire,
             may_borrow=arguments.offline != "never",
         )
@@ -262,6 +263,12 @@ class Checkout(Choice, Generic[NewLease]):
         try:
             result = yield from ask_following(session, limits, self._ask)
         except PalError as error:
+            if self.allowed.has_loans and self.origin.session is not session:
+                # Only the former servers can extend their loan or take it back, and no denial of
+                # the new ones counts against it.
+                self._turn_to(session)
+                if self.use_loan():
+                    return None
             return error
         session = self.origin.session
         record = self._new_record(result.grant, self.request, sent_at=result.sent_at)
@@ -270,15 +277,18 @@ class Checkout(Choice, Generic[NewLease]):
             session.check_loans_later(self.request.feature, self.origin.policy)
         return None
 
+    def _turn_to(self, session: Session) -> None:
+        self._withdraw()
+        # The names of the former servers may come to lead to the new ones, where the return of the
+        # former id must then not free the seat.
+        self.request = replace(self.request, id=new_id())
+        self._progress = CheckoutProgress()
+        self.origin.session = session
+        session.register(self.request.id)
+
     def _ask(self, session: Session, limits: WaitLimits) -> Flow[CheckoutResult]:
         if session is not self.origin.session:
-            self._withdraw()
-            # The names of the former servers may come to lead to the new ones, where the return
-            # of the former id must then not free the seat.
-            self.request = replace(self.request, id=new_id())
-            self._progress = CheckoutProgress()
-            self.origin.session = session
-            session.register(self.request.id)
+            self._turn_to(session)
         return session.ask_flow(
             self.request,
             self.origin.policy,

@@ -188,6 +188,11 @@ class _MoveWithoutRequest(_Move):
             self.error = TriadUnavailable(f"{record.grant.feature}: no master renewed the seat.")
         # A site whose new servers answer, if only with a full pool, has not lost its servers.
         self.error = self.origin.successor_error or self.error
+        # A lease that had given its seats back has asked only its former servers so far. The trial
+        # must wait for the answer of those that the settings name now.
+        session = self.origin.session
+        if record.returned_id and session.settings.route not in {None, session.route}:
+            self.error = None
         self.answer = read_answer(self.error)
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:
@@ -220,10 +225,13 @@ class _MoveWithRequest(_Move):
         asked, progress = record.grant, CheckoutProgress()
         request = record.request() if is_claimed else replace(self.request, id=new_id())
 
-        def is_wanted() -> bool:
+        def has_seat() -> bool:
             # The renewal thread may have been faster, and has then reported the move itself.
             has_moved = record.grant is not asked and (is_claimed or self.origin.session is target)
-            return record.change is None and not (has_moved and _find_held(record) is Source.SERVER)
+            return has_moved and _find_held(record) is Source.SERVER
+
+        def is_wanted() -> bool:
+            return record.change is None and not has_seat()
 
         is_kept = False
         try:
@@ -236,9 +244,14 @@ class _MoveWithRequest(_Move):
                 limits,
                 lease_id=record.id,
                 may_leave=may_leave,
+                is_needless=has_seat,
             )
             if not is_claimed or record.grant is asked:
                 is_kept = self.origin.take_granted(record, target, result, is_wanted)
+        except PalError:
+            # The lease itself may have taken the last seat.
+            if not has_seat():
+                raise
         finally:
             is_in_use = is_kept or (is_claimed and target.leases.has_id(record, request.id))
             if progress.may_be_taken and not is_in_use:

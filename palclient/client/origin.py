@@ -76,8 +76,8 @@ class Origin:
                 return False
             same_seat = (grant.cluster, grant.seq) == (record.grant.cluster, record.grant.seq)
             former = leases.take_out(record, monotonic(), keeps_id=grant.id == record.grant.id)
-            self.session = target
             target.leases.hold_granted(record, grant, result.sent_at)
+            self._enter(record, target)
         if former is not None:
             former.end()
         moved = Reacquired(lease_id=record.id, grant=grant, same_seat=same_seat)
@@ -88,5 +88,12 @@ class Origin:
         """Move the lease with its present source to ``target``, if ``former`` still has it."""
         with target.leases.lock:
             if former.leases.hand_over(record, target.leases, monotonic()):
-                self.session = target
+                self._enter(record, target)
         target.watch_moved(record.id)
+
+    def _enter(self, record: LeaseRecord, target: Session) -> None:
+        former, self.session = self.session, target
+        # The former table would not find a lease that was garbage-collected during its move, and
+        # the new one would renew it for ever.
+        if record.id in tuple(former.leases.dropped):
+            target.leases.drop(record.id)

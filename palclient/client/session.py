@@ -313,14 +313,18 @@ class Session:
         has_loans: bool = False,
         lease_id: str = "",
         may_leave: bool = False,
+        is_needless: Callable[[], bool] = lambda: False,
     ) -> Flow[flows.CheckoutResult]:
         """Ask for seats; if they are taken, learn which loans must not stand in for them.
 
         ``lease_id`` names the lease that asks, whose listener gets the places in the queue. See
-        `context_for` for ``may_leave``.
+        `context_for` for ``may_leave``. A wait in the queue ends with an error once it
+        ``is_needless``.
         """
 
         def report_place(place: Waiting) -> None:
+            if is_needless():
+                raise PalError(f"{request.feature}: the lease has got its seats meanwhile.")
             self._report(replace(place, lease_id=lease_id or request.id))
 
         def ask() -> Flow[flows.CheckoutResult]:

@@ -1,8 +1,10 @@
 """A running program follows its INI file: the real client and server, on a virtual clock."""
 
 import logging
+import shutil
 from datetime import UTC, datetime, timedelta
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,9 +19,9 @@ from palclient import (
     TriadUnavailable,
     Waiting,
 )
-from palclient.client import family, settings
+from palclient.client import family, session, settings
 from palclient.core.flow import Step
-from palclient.issuing import Feature, issue_on
+from palclient.issuing import Feature, PublisherKey, Server, issue_license, issue_on
 from tests.property.moving_site import Administrator, own_default_clients  # noqa: F401 - a fixture
 from tests.property.virtual_office import SERVERNAME, TTL_S, Computer, Exchange, Office, Program
 
@@ -419,3 +421,111 @@ def test_a_full_pool_at_the_new_servers_is_the_answer_of_a_checkout(day):
         day.checkout(day.client)
     assert isinstance(caught.value, SeatsTaken)
     assert str(day.client.config.servername) == SERVERNAME
+
+
+@pytest.mark.parametrize("change", ["move", "secure", "move and fail"])
+def test_an_idle_user_gets_the_trial_only_if_the_new_servers_are_silent_too(day, change):
+    lease = day.checkout(day.with_trial())
+    lease.touch()
+    day.office.wait(IDLE_S + 5)
+    if change == "secure":
+        day.admin.secure()
+    else:
+        day.admin.move(ONE).is_off, day.old.is_off = change == "move and fail", True
+    lease.touch()
+    day.office.wait(30)
+    is_trial = [each.grant.is_trial for each in day.heard(Reacquired)]
+    assert (lease.valid, is_trial) == (True, [change == "move and fail"])
+
+
+def test_refresh_does_not_wait_behind_its_own_lease_at_the_new_servers(day):
+    lease = day.checkout()
+    lease.touch()
+    day.office.wait(IDLE_S + 5)
+    new, day.old.is_off = day.admin.move(ONE), True
+    new.take("theirs", for_s=3600)
+    with lease.busy():
+        day.office.wait(20)
+        day.later(10, lambda: new.give("theirs"))
+        began = day.office.now
+        lease.refresh(wait=300)
+    assert (lease.valid, day.office.now - began < 30) == (True, True)
+    lease.checkin()
+    day.office.wait(1)
+    assert new.in_use() == 0
+
+
+def test_refresh_is_not_denied_the_seat_that_its_lease_has_just_taken(day, monkeypatch):
+    lease, day.old.is_off, ask = day.checkout(), True, session.Session.ask_flow
+    day.office.wait(TTL_S / 2)
+    day.admin.move(ONE)
+
+    def ask_late(*arguments, **keywords):
+        yield Step(wake_at=day.office.now + 5)
+        return (yield from ask(*arguments, **keywords))
+
+    monkeypatch.setattr(session.Session, "ask_flow", ask_late)
+    lease.refresh()
+    assert (lease.valid, len(day.heard(Reacquired))) == (True, 1)
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_a_lease_that_is_dropped_during_its_move_is_returned(day, monkeypatch):
+    returned, leases, answer = day.checkout(), [day.client.checkout("F")], Exchange.answer
+    day.old.is_off = True
+    day.office.wait(TTL_S / 2)
+    # While this return gets no answer, the former table does not look at dropped leases.
+    returned.checkin(wait=False)
+    new = day.admin.move(ONE)
+    monkeypatch.setattr(Exchange, "answer", lambda *what: (leases.clear(), answer(*what)))
+    day.office.wait(10)
+    assert (leases, new.in_use()) == ([], 0)
+
+
+def test_a_trial_never_leaves_tls_by_itself(day):
+    day.admin.secure()
+    day.old.is_off = True
+    lease, new = day.checkout(day.with_trial()), day.admin.move(ONE, has_tls=False)
+    day.office.wait(3 * TTL_S)
+    assert (lease.is_trial, new.in_use()) == (True, 0)
+
+
+def test_a_lease_is_not_left_to_a_server_that_is_not_licensed_for_it(day):
+    lease, other = day.checkout(), day.admin.move(ONE)
+    day.old.is_off = True
+    # A server of the same publisher, for another feature, which has the same cluster id.
+    other.stop()
+    server_key = PublisherKey.load(other.settings.server_key).public
+    servers = [Server(name="127.0.0.1", hostid="ANY", port=27000, key=server_key)]
+    sold = {"vendor": other.vendor, "servers": servers, "features": [Feature("G", seats=1)]}
+    other.license.write_text(issue_license(day.office.key, **sold))
+    day.old.stop()
+    shutil.copytree(day.folder / "state", other.license.parent / "state", dirs_exist_ok=True)
+    day.old.start()
+    other.start()
+    day.office.wait(TTL_S * 0.6)
+    day.old.is_off = False
+    assert (day.stays_valid(lease), str(day.client.config.servername)) == (True, SERVERNAME)
+
+
+def test_a_late_grant_does_not_return_the_seat_of_a_lease_in_another_table(day):
+    lease = day.checkout()
+    record, former = lease._record, lease._session
+    other = session.Session(former.family, former.route, former.settings)
+    record.origin.hand_over(record, former, other)
+    late = SimpleNamespace(now=day.office.now, sent_at=day.office.now)
+    former.leases.accept_claim(record, late, SimpleNamespace(grant=lease.grant))
+    assert (day.stays_valid(lease), day.old.in_use()) == (True, 1)
+
+
+@pytest.mark.parametrize("is_full", [True, False])
+def test_a_checkout_that_the_new_servers_deny_has_the_loan_of_the_former_ones(day, is_full):
+    day.client.borrow("F", for_s=3000)
+    starts = datetime.fromtimestamp(day.office.wall_s, UTC).date() + timedelta(days=10)
+    new, day.old.is_off = day.admin.move(ONE if is_full else {**ONE, "starts": starts}), True
+    new.take("theirs", for_s=3600)
+    lease = day.checkout()
+    assert lease.is_borrowed
+    day.old.is_off = False
+    lease.return_borrowed()
+    assert (lease.valid, lease.is_borrowed, day.old.in_use()) == (True, False, 1)
