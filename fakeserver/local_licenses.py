@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.client.moving import Refresh
 from palclient.client.session import Session
 from palclient.core.checkout import WaitLimits
@@ -43,8 +43,8 @@ class LocalLicenses:
         self.path, self.trial_path = folder / "license.lic", folder / "trial.lic"
         self.key = PublisherKey.generate() if publisher is None else PublisherKey(publisher)
         self.publisher_keys = [self.key.public]
-        self._ahead_s, true_clock = 0.0, borrowing.read_clock
-        patch(borrowing, "read_clock", lambda: true_clock() + self._ahead_s)
+        self._ahead_s, true_clock = 0.0, wall_clock.read_clock
+        patch(wall_clock, "read_clock", lambda: true_clock() + self._ahead_s)
 
     @property
     def arguments(self) -> dict[str, Any]:

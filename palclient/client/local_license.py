@@ -14,7 +14,7 @@ from datetime import UTC, date, datetime, time
 from math import inf
 from typing import Literal, NamedTuple
 
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.client.first_and_last_use import FirstAndLastUse
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
@@ -103,7 +103,7 @@ class LocalLicense:
         if self.ends_at < inf:
             # Enough to end it for good, and no more: the clock may be years ahead.
             latest = self.ends_at + (0 if self.is_trial else CLOCK_SLACK_S)
-            self.uses.note(min(borrowing.read_clock(), latest))
+            self.uses.note(min(wall_clock.read_clock(), latest))
 
 
 class _Objection(NamedTuple):
@@ -126,7 +126,7 @@ class LocalUse:
     @staticmethod
     def make_grant(found: LocalLicense, request: CheckoutRequest) -> tuple[Grant, float]:
         """Return the grant for a lease that uses a license, and the instant of its end."""
-        now, at, line = monotonic(), borrowing.read_clock(), found.line
+        now, at, line = monotonic(), wall_clock.read_clock(), found.line
         left_s = found.ends_at - at
         grant = Grant(
             id=request.id,
@@ -287,13 +287,13 @@ def has_trial_ended(line: FeatureLine, keys: tuple[bytes, ...]) -> bool:
     signer = (read_sign(line.sign or "") or [b""])[0]
     if signer not in keys or explain_not_local(line):
         return False
-    verdict = _judge_time(line, keys, borrowing.read_clock())
+    verdict = _judge_time(line, keys, wall_clock.read_clock())
     return isinstance(verdict, _Objection) and verdict.cause == "trial-ended"
 
 
 def read_today() -> date:
     """Return the day in UTC by which local licenses are judged."""
-    return _day_of(borrowing.read_clock())
+    return _day_of(wall_clock.read_clock())
 
 
 def _choose(usable: list[LocalLicense]) -> LocalLicense:
@@ -357,7 +357,7 @@ def _judge_lines(
     at: float | None = None,
 ) -> Iterator[tuple[FeatureLine, LocalLicense | _Objection]]:
     """Yield each line with its verdict. A superseded line serves until its successor starts."""
-    now = borrowing.read_clock() if at is None else at
+    now = wall_clock.read_clock() if at is None else at
     successors = find_successors(read.features)
     for line in lines:
         successor = successors.get(line)

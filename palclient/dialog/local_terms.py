@@ -6,7 +6,7 @@ from contextlib import suppress
 from copy import copy
 from datetime import date, timedelta
 
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.client.first_and_last_use import FirstAndLastUse
 from palclient.client.local_license import (
     check_installable,
@@ -122,7 +122,7 @@ def claim_reminder(name: str) -> bool:
 
     A reminder that cannot be noted is left out: it would come at every start.
     """
-    record, now = FirstAndLastUse(f"reminder of {name}"), borrowing.read_clock()
+    record, now = FirstAndLastUse(f"reminder of {name}"), wall_clock.read_clock()
     try:
         record.read()
         if record.used_at is not None and now < record.used_at + DAY_S:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 
 from palclient import logs
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.client.lease import Lease
 from palclient.client.local_license import LocalLicense
 from palclient.dialog.kept_keys import KeptKey, Outcome
@@ -50,7 +50,7 @@ class DailyRenewal:
         # A lease that the program drops is returned, which a strong reference would prevent.
         self._lease = weakref.ref(lease)
         self._may_revive = may_revive
-        self._looked_at, self._ticked_at = borrowing.read_clock(), monotonic()
+        self._looked_at, self._ticked_at = wall_clock.read_clock(), monotonic()
         self._rests_until = 0.0
         self._first_look = BackgroundCall(self._look)
         repeat(self._tick, TICK_S, "palclient-license-renewal")
@@ -64,12 +64,12 @@ class DailyRenewal:
         kept = self._shop.kept
         if kept is None or kept.is_answered or kept.outcome is not Outcome.ACCEPTED:
             return False
-        return kept.answered_at < borrowing.read_clock() + left_s - remind_s
+        return kept.answered_at < wall_clock.read_clock() + left_s - remind_s
 
     def _tick(self) -> bool:
         if self._find_lease() is None:
             return False
-        now, by_date = monotonic(), borrowing.read_clock()
+        now, by_date = monotonic(), wall_clock.read_clock()
         if now - self._ticked_at > WAKING_S:
             self._rests_until = now + WAKING_S
         self._ticked_at = now

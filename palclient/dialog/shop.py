@@ -13,7 +13,7 @@ from datetime import date
 from functools import partial
 
 from palclient import logs
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.client.first_and_last_use import FirstAndLastUse
 from palclient.client.install import install_for, remove_lines
 from palclient.client.local_license import (
@@ -177,7 +177,7 @@ class Shop:
         failed = partial(
             replace,
             is_answered=True,
-            answered_at=borrowing.read_clock(),
+            answered_at=wall_clock.read_clock(),
             outcome=outcome,
             words="" if outcome is Outcome.UNREACHABLE else error.user_message[:_TEXT_LIMIT],
             detail=detail,
@@ -198,7 +198,7 @@ class Shop:
         with changing_keys(self._file) as keys:
             if (kept := self._choose(keys)) is None:
                 return
-            keys[kept.key] = replace(kept, asked_at=borrowing.read_clock())
+            keys[kept.key] = replace(kept, asked_at=wall_clock.read_clock())
         _call("deactivate", self.product.deactivate, kept.key)
         with changing_keys(self._file) as keys:
             brought = keys.pop(kept.key, kept).signatures
@@ -221,10 +221,10 @@ class Shop:
         if has_trial and version_key(self._version) > version_key(kept.version):
             return True
         # A call that a wrong clock has put into the future must not stop renewals until then.
-        return not abs(borrowing.read_clock() - kept.asked_at) < DAY_S
+        return not abs(wall_clock.read_clock() - kept.asked_at) < DAY_S
 
     def _count_call(self, keys: dict[str, KeptKey], kept: KeptKey) -> None:
-        now = borrowing.read_clock()
+        now = wall_clock.read_clock()
         if not kept.is_answered and not _is_under_way(kept) and kept.outcome is Outcome.ACCEPTED:
             detail = "activate had not returned when the program ended."
             kept = replace(kept, outcome=Outcome.UNREACHABLE, answered_at=now, detail=detail)
@@ -252,7 +252,7 @@ class Shop:
                 product=self.product.name,
                 signatures=earlier,
                 version=self._version,
-                asked_at=borrowing.read_clock(),
+                asked_at=wall_clock.read_clock(),
             )
             self.kept = keys[key] = self._take_lines(kept, new)
 
@@ -287,7 +287,7 @@ class Shop:
             signatures=tuple(sorted(signatures)),
             replaced=tuple(sorted(set(kept.signatures) - signatures)),
             is_answered=True,
-            answered_at=borrowing.read_clock(),
+            answered_at=wall_clock.read_clock(),
             outcome=Outcome.ACCEPTED,
             words="",
             detail="",
@@ -345,7 +345,7 @@ def _forget_uses(signatures: Collection[str]) -> None:
 def _is_under_way(kept: KeptKey | None) -> bool:
     if kept is None or kept.is_answered:
         return False
-    return abs(borrowing.read_clock() - kept.asked_at) < ANSWER_S
+    return abs(wall_clock.read_clock() - kept.asked_at) < ANSWER_S
 
 
 def _classify(error: PalError) -> Outcome:

@@ -550,11 +550,11 @@ def test_the_thread_of_a_running_lease_notices_the_next_day(world, monkeypatch):
 SLOW_SHOP = """
 import json, sys, threading
 from palclient import Product
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.dialog.work import Work
 
-clock, is_called = borrowing.read_clock, threading.Event()
-borrowing.read_clock = lambda: clock() + 2 * 86_400
+clock, is_called = wall_clock.read_clock, threading.Event()
+wall_clock.read_clock = lambda: clock() + 2 * 86_400
 hang = lambda *_: (is_called.set(), threading.Event().wait())
 product = Product("Sketch", renews=True, activate=hang)
 with Work("F", json.loads(sys.argv[1]), product).check_out(None, 0.0):

@@ -5,7 +5,7 @@ from datetime import UTC, date, datetime
 import pytest
 
 from palclient import PalError, checkout, computer_id, install_license
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.issuing import Feature, PublisherKey, issue_on
 
 ISSUED = date(2090, 1, 5)
@@ -36,7 +36,7 @@ class Desk:
     def start(self, at, **more):
         """Return the last day, or else the cause of the refusal."""
         now = datetime.fromisoformat(at).replace(tzinfo=UTC).timestamp()
-        self._patch.setattr(borrowing, "read_clock", lambda: now)
+        self._patch.setattr(wall_clock, "read_clock", lambda: now)
         try:
             with checkout("CAM", license_file=self.path, publisher_keys=self.keys, **more) as lease:
                 return str(lease.license_expires)

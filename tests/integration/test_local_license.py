@@ -9,7 +9,7 @@ import pytest
 
 import palclient
 from palclient import Client, ConfigError, LeaseLost, Lost, PalError, checkout, cli
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.folders import find_state_directory
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key
@@ -156,7 +156,7 @@ def test_a_bought_line_wins_over_the_trial_beside_it(local_license):
 def test_the_lease_is_lost_when_the_license_ends(local_license, monkeypatch):
     local_license.write("CAM", expires=LATER)
     end = datetime(LATER.year, LATER.month, LATER.day, tzinfo=UTC).timestamp() + 86_400
-    monkeypatch.setattr(borrowing, "read_clock", lambda: end - 0.3)
+    monkeypatch.setattr(wall_clock, "read_clock", lambda: end - 0.3)
     events = []
     with checkout("CAM", on_event=events.append, **local_license.arguments) as lease:
         assert lease.wait_lost(LIMIT_S)

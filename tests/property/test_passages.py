@@ -15,7 +15,7 @@ from random import Random
 import pytest
 
 from palclient import Client, Holder, PalError, SeatsTaken, computer_id, install_license, seat
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.client.loans.files import get_owner, read_seats
 from palclient.core.lease_table import TRIAL_PAUSE_S
 from palclient.issuing import Feature, issue_on
@@ -111,7 +111,7 @@ class Days:
                 leases.append(program.lease)
         office.running = Program(computer)
         files = [each.content for each in read_seats()]
-        loans = sum(not each.objection(get_owner(each), borrowing.read_clock()) for each in files)
+        loans = sum(not each.objection(get_owner(each), wall_clock.read_clock()) for each in files)
         borrowed = sum(lease.is_borrowed for lease in leases)
         count = len(leases) - borrowed + max(borrowed, loans)
         if self.dup_group:

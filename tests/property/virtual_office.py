@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import palclient.client
 from palclient import folders, values
-from palclient.client import arguments, borrowing, route, session, settings
+from palclient.client import arguments, route, session, settings, wall_clock
 from palclient.client.loans import files as borrowed_files
 from palclient.core.flow import Answered, Failed, Outcome
 from palclient.core.lease_states import Phase
@@ -182,7 +182,7 @@ class Office:
             importlib.import_module(each.name)
         swaps = {
             clock.monotonic: lambda: self.now,
-            borrowing.read_clock: lambda: self.wall_s,
+            wall_clock.read_clock: lambda: self.wall_s,
             threads.run: self._call,
             folders.find_state_directory: lambda _: self.running.computer.folder,
             arguments.new_id: lambda: format_id(f"{rng.getrandbits(128):032x}"),

@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 
 from palclient import logs
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.client.arguments import CheckoutArguments, new_id
 from palclient.client.loans import use as loans
 from palclient.client.loans.extension import extend, settle_extension
@@ -162,7 +162,7 @@ def _borrow(
     stored, is_passed_on = None, False
     try:
         # Before the request: a seat that nobody knows of would be gone for days.
-        sent_at = borrowing.read_clock()
+        sent_at = wall_clock.read_clock()
         seat = SeatFile(
             id=asked.id,
             feature=asked.feature,
@@ -545,5 +545,5 @@ def _end_removed(servers: LoanServers, feature: str) -> Flow[None]:
 
 def _end_now(seat_id: str, seat: SeatFile) -> SeatFile:
     """End a loan, unless it was extended meanwhile, which took other seats."""
-    until = min(seat.until, borrowing.read_clock())
+    until = min(seat.until, wall_clock.read_clock())
     return replace(seat, until=until) if seat.id == seat_id else seat

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from palclient import logs
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.client.loans import use as loans
 from palclient.client.loans.files import GONE, StoredSeat, get_owner
 from palclient.client.loans.requests import LoanServers, explain_no_loan
@@ -36,7 +36,7 @@ def extend(servers: LoanServers, path: Path, request: BorrowRequest) -> Flow[Bor
         if isinstance(stored.content, str):
             return None
         yield from settle_extension(servers, stored)
-        seat, sent_at = stored.seat, borrowing.read_clock()
+        seat, sent_at = stored.seat, wall_clock.read_clock()
         notes = stored.read_notes() or LoanNotes(holder=asked.holder)
         extension = Extension(
             former=seat.id,
@@ -119,7 +119,7 @@ def _repeat(
     servers: LoanServers, stored: StoredSeat, notes: LoanNotes, extension: Extension
 ) -> Flow[str]:
     """Repeat the request, and store its answer. Returns the id to give back, or an empty one."""
-    seat, now = stored.seat, borrowing.read_clock()
+    seat, now = stored.seat, wall_clock.read_clock()
     request = _make_request(seat, notes, extension, NO_MORE_S)
     ended = yield from servers.ask(request)
     reply = ended.reply if isinstance(ended, Served) else None

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Protocol, TypeVar
 
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.client.loans.files import StoredSeat, get_owner, read_seats, remove_leftovers
 from palclient.client.returns import Returns
 from palclient.core.borrowing import SeatFile
@@ -76,10 +76,10 @@ def list_borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
 
 def has_ended(stored: StoredSeat) -> bool:
     """Return whether a loan is over, even if the servers have made its unsettled extension."""
-    if not isinstance(stored.content, SeatFile) or borrowing.read_clock() < stored.content.until:
+    if not isinstance(stored.content, SeatFile) or wall_clock.read_clock() < stored.content.until:
         return False
     extension = stored.read_extension()
-    return extension is None or borrowing.read_clock() >= extension.until
+    return extension is None or wall_clock.read_clock() >= extension.until
 
 
 def describe(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
@@ -103,7 +103,7 @@ def describe(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
 def find_problem(verifier: Verifier | None, seat: SeatFile) -> str:
     """Return why a seat cannot be used now; empty if it can."""
     check = None if verifier is None else verifier.objection
-    return seat.objection(get_owner(seat), borrowing.read_clock(), check)
+    return seat.objection(get_owner(seat), wall_clock.read_clock(), check)
 
 
 class BorrowedUse:
@@ -121,7 +121,7 @@ class BorrowedUse:
 
     def end(self) -> None:
         """Note until when the seat was used, and let others have it."""
-        at, has_run_out = borrowing.read_clock(), self.record.phase is Phase.LOST
+        at, has_run_out = wall_clock.read_clock(), self.record.phase is Phase.LOST
 
         def note_use(seat: SeatFile) -> SeatFile:
             # A loan that has run out stays ended, even if the clock was set back a little.
@@ -225,7 +225,7 @@ def _read_grant(
 ) -> tuple[Grant, float]:
     """Return the grant for a lease that uses a seat, and the instant of its end."""
     seat, now = stored.seat, monotonic()
-    left_s = seat.until - borrowing.read_clock()
+    left_s = seat.until - wall_clock.read_clock()
     if session.verifier is not None:
         seat = replace(seat, answer=session.verifier.completed(seat.evidence()).body.decode())
     # Both times come from this computer, so no margin is needed.
@@ -256,7 +256,7 @@ def take_seat(
         try:
             # Written again, so that a clock that is set back later is noticed (B5).
             stored.update(
-                lambda seat: replace(seat, used_at=max(borrowing.read_clock(), seat.used_at))
+                lambda seat: replace(seat, used_at=max(wall_clock.read_clock(), seat.used_at))
             )
         except ConfigError as error:
             stored.release()
