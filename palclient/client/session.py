@@ -1,7 +1,6 @@
-"""The state of a client after its configuration is read.
+"""The leases of a client at one cluster of servers, with the route and the thread that keep them.
 
-Combines what is known of the triad with connections, leases and threads; contains no policy.
-Nothing here blocks: longer operations are flows, which run on threads and event loops alike.
+It contains no policy. Longer operations are flows, which run on threads and event loops alike.
 """
 
 from __future__ import annotations
