@@ -91,7 +91,7 @@ class Connector:
         adapt: Callable[[Trust | None], AnyTransport] | None,
         publisher_keys: tuple[bytes, ...],
     ) -> None:
-        self._tls = tls
+        self._tls = self._given_tls = tls
         self._adapt = adapt
         self._publisher_keys = publisher_keys
 
@@ -124,8 +124,10 @@ class Connector:
         """Name the settings that an injected transport does not follow."""
         if self._adapt is None:
             return
-        if not isinstance(trusted := self.choose_trusted(config), bool):
-            what = f"CA file {trusted}" if isinstance(trusted, str) else "context in tls="
+        trusted = config.tls.argument if self._given_tls is None else self._given_tls
+        if not isinstance(trusted, bool):
+            is_path = isinstance(trusted, str | os.PathLike)
+            what = f"CA file {trusted}" if is_path else "context in tls="
             yield (
                 f"The {what} is ignored: transport= decides which certificates to trust. Give it to"
                 " the transport (verify=), and pass tls=True."

@@ -201,7 +201,7 @@ def test_a_seat_that_is_taken_while_the_client_closes_is_free_again(
 
         if when == "before":
             client.close()
-        lease = session.start_borrowed(request, new_lease, [])
+        lease = session.start_borrowed(request, new_lease, [], LeaseRecord)
     assert lease is None
     assert session.leases.borrowed == {}
     with Client(triad.servername) as client:
