@@ -68,6 +68,7 @@ def commands() -> Iterator[tuple[str, str | None]]:
 
 @pytest.mark.real
 @pytest.mark.skipif(os.name != "posix", reason="the page is for a POSIX shell")
+@pytest.mark.long
 def test_the_commands_redirect_a_fleet_and_undo_it(tmp_path: Path) -> None:
     """Each step has the exit code and the output that the page says."""
     clients = [tmp_path / "clients" / name / "app" / "palclient.ini" for name in ("pc001", "pc002")]

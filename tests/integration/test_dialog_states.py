@@ -23,7 +23,7 @@ from tests.children import LIMIT_S, wait_until
 from tests.dialogs import begin, environ, finish, reach, server, set_site, sign  # noqa: F401
 from tests.servers import new_id
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.long]
 
 KEY = "the-key-of-the-site-0123"
 

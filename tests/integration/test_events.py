@@ -438,6 +438,7 @@ with Client(sys.argv[1]) as client, client.checkout("X") as lease:
 
 @pytest.mark.parametrize("imported", ["before", "after"])
 @pytest.mark.parametrize("owner", ["logging", "handler"])
+@pytest.mark.long
 def test_renewals_do_not_wait_for_the_logging_lock(imported: str, owner: str) -> None:
     """Ctrl-C inside ``getLogger`` leaves the logging lock held.
 

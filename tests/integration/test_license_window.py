@@ -37,7 +37,7 @@ from tests.dialogs import (  # noqa: F401
 )
 from tests.servers import PalServer, new_id
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.long]
 
 SHOP = "https://shop.test/buy?pc={computer_id}&x={y}"
 SKETCH = Product("Sketch", buy_url=SHOP, support="help@shop.test")

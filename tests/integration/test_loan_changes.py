@@ -39,7 +39,7 @@ from tests.compat.servers import Single
 from tests.servers import DAY_S, HOST, PalServer
 from tests.systems import needs_posix
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.long]
 
 DEAD = "1@127.0.0.1"
 NO_POOL = httpx.Limits(max_keepalive_connections=0)

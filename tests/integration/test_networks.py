@@ -244,6 +244,7 @@ main([*sys.argv[1:], "--servers", "1@127.0.0.1,2@localhost,3@127.0.0.1"])
         ("60 doctor --timeout 20", "Repeat this with --timeout"),
     ],
 )
+@pytest.mark.long
 def test_the_slow_refusal_of_windows_is_no_firewall(command, words):
     """The defaults wait long enough; a shorter wait says that it cannot tell."""
     program = [sys.executable, "-c", SLOW_REFUSAL, *command.split()]

@@ -30,7 +30,7 @@ from tests.compat.servers import Single
 from tests.servers import DAY_S, PalServer
 from tests.systems import needs_posix
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.long]
 
 DEAD = "1@127.0.0.1"
 SHORT_TTL = "--ttl=3"

@@ -197,6 +197,7 @@ def test_a_mistake_in_servername_is_not_hidden_by_the_trial(local_license, tmp_p
 
 
 @pytest.mark.real
+@pytest.mark.long
 def test_a_running_trial_ends_in_a_seat_without_an_invalid_moment(local_license, site, monkeypatch):
     local_license.write_trial("CAM", days=1)
     end_soon(local_license, 14, after_days=1)

@@ -34,6 +34,7 @@ def wait_for_renewal(client):
     wait_until(lambda: client.counters.renewals > before, "a renewal", 90)
 
 
+@pytest.mark.long
 def test_tls_is_turned_on_step_by_step_and_no_program_loses_its_seat(server, tmp_path):
     flags, ca_file = write_certificate(tmp_path)
     ini, events = tmp_path / "site.ini", []

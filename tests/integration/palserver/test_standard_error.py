@@ -14,6 +14,7 @@ from tests.children import LIMIT_S, clean_environment, wait_until
 pytestmark = pytest.mark.real
 
 
+@pytest.mark.long
 def test_seats_are_granted_while_standard_error_is_full(server):
     """So it is in a Windows console while text is selected, and in a terminal after Ctrl-S."""
     run = ["run", "--license", server.license, "--state-dir", server.state]

@@ -38,6 +38,7 @@ def test_no_guarantee_is_broken(profile):
         ("etcd", 1616),  # the master waited for a lost answer while it cleaned a full etcd
     ],
 )
+@pytest.mark.long
 def test_a_history_that_once_failed(profile, seed):
     """A change of the servers or the simulator may turn it into another history."""
     assert not play(seed, PROFILES[profile]).violations

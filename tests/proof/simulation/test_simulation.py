@@ -155,6 +155,7 @@ def test_no_history_violates_a_guarantee(profile: str) -> None:
 
 
 @pytest.mark.parametrize("profile, seed, was", REGRESSIONS)
+@pytest.mark.long
 def test_seeds_that_once_failed_pass(profile: str, seed: int, was: dict[str, Any]) -> None:
     """Run every seed that once failed again, with the same load as then."""
     as_found = replace(PROFILES[profile], **was)
@@ -232,6 +233,7 @@ def test_a_history_that_raises_an_exception_has_a_trace() -> None:
     assert "VIOLATION" in trace[-1]
 
 
+@pytest.mark.long
 def test_the_trace_of_a_failure_contains_its_faults_and_its_violation() -> None:
     """The trace of a failing seed contains few faults, and the violation."""
     with MUTATIONS["E5 a master serves no longer than its lease"].off():
