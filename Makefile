@@ -25,9 +25,9 @@ Usage: make TARGET
 
 Every day; the times are for two cores
   demo                  start three servers, kill the master, check that the seat is kept (10 s)
-  test                  run all checks, and the short tests (4 min)
-  test-long             run seeded histories, random inputs and long stories (4 min)
-  fast                  run the fast tests: those of test, test-long and a few others (8 min)
+  test                  run all checks, and the short tests (6 min)
+  test-long             run seeded histories, random inputs and long stories (10 min)
+  fast                  run the fast tests: those of test, test-long and a few others (15 min)
   test-unit             run only the unit tests, which start no process (1 min)
   lint                  run only the checks: ruff, import-linter, mypy (5 s; at first 1 min)
   fmt                   format the code, and apply the fixes of ruff (1 s)
@@ -39,8 +39,8 @@ Build
   docs                  the manual as a site, with a search
 
 Test one part; each target installs the tools that it needs
-  test-compat           programs and files of all releases (3 min)
-  test-triad            three servers on etcd
+  test-compat           programs and files of all releases (5 min)
+  test-triad            three servers on etcd (15 min)
   test-hosts            three servers on virtual hosts of their own (Linux, root; 5 min)
   test-proxies          checkouts through tinyproxy, nginx and haproxy
   test-page             the console and the page of the fake triad, in Chromium
