@@ -145,6 +145,8 @@ def test_the_use_by_department(server):
     server.start("--ttl", DAY_S, "--trusted-proxy", "127.0.0.1", ahead_s=0)
     server.take(user="Ann", host="lab1.example.edu", count=2)
     server.execute("ahead_s += 3600")
+    # A report writes the history. What is not yet written at the reread would get its host.
+    assert server.command("report").returncode == 0
     refused = server.command("report", "--by-group")
     assert (refused.returncode, "no GROUP or HOST_GROUP" in refused.stderr) == (2, True)
     users = "GROUPCASEINSENSITIVE ON\nGROUP design ann bob\nGROUP leads ann\n"

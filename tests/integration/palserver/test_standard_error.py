@@ -50,6 +50,8 @@ def test_lines_that_were_left_out_are_counted(monkeypatch):
         reading.start()
         try:
             wait_until(lambda: any("left out" in line for line in seen), "the count")
+            # Until its thread is back from that write, a further line would be left out too.
+            wait_until(lambda: not output._characters, "the end of the write")
             output.write("last\n")
         finally:
             output.close()
