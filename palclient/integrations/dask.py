@@ -16,7 +16,7 @@ from distributed import Worker, WorkerPlugin
 from distributed.core import Status
 
 from palclient.client.shared_seat import SharedLease, share_lease
-from palclient.errors import PalError
+from palclient.errors import LeaseLost, PalError
 from palclient.events import Event, Waiting
 from palclient.formats.access_key import parse_access_key
 from palclient.integrations.dask_budget import (
@@ -150,15 +150,19 @@ class WorkerSeat:
     def _hold_until_ended(self) -> None:
         while not self._ended.is_set():
             with share_lease(
-                **self._arguments, wait=None, reacquire="never", on_event=self._on_event
+                **self._arguments, wait=None, reacquire="auto", on_event=self._on_event
             ) as self._lease:
                 self._call(self._gate.resume, self)
                 self._report(None)
                 while not (self._lease.wait_lost(SHORT_TTL_S) or self._ended.is_set()):
                     pass
-            if not self._ended.is_set():
-                self._call(self._gate.pause, self)
-                self._warn("has lost its seat")
+                if not self._ended.is_set():
+                    self._call(self._gate.pause, self)
+                    self._warn("has lost its seat")
+                    # Running tasks keep the lost lease, which claims its seat again. A new lease
+                    # would be a second seat.
+                    with suppress(LeaseLost):  # `end` has returned the lease meanwhile
+                        self._lease.refresh(wait=None)
 
     def _on_event(self, event: Event) -> None:
         if isinstance(event, Waiting) and event.position:

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeTriad
-from palclient import CheckoutDenied, Client, ConfigError, LeaseLost, NoServerReachable
+from palclient import CheckoutDenied, Client, ConfigError, LeaseLost, NoServerReachable, seat
+from palclient.redirect import plan_redirect
 from tests.children import wait_until
 from tests.engines.recipes import (
     FEATURE,
@@ -172,6 +173,58 @@ def test_the_seat_of_a_killed_worker_expires(triad: FakeTriad) -> None:
         wait_until(lambda: not holders(triad) <= {worker}, "its successor has one")
         client.unregister_worker_plugin(f"palclient-{FEATURE}")
         check_ending(triad, "Dask", "a worker is killed")
+
+
+def use_seat_until(ini: Path, path: Path) -> None:
+    """Use the worker's seat from when this file exists until it is removed."""
+    with seat(FEATURE, ini=ini) as lease:
+        path.touch()
+        while path.exists():
+            lease.ensure_held()
+            time.sleep(0.02)
+
+
+def test_workers_and_budgets_follow_a_redirect(
+    triad: FakeTriad, triad_ini: Path, tmp_path: Path
+) -> None:
+    """A running task keeps its seat, and no worker is paused."""
+    from palclient.integrations.dask import SeatBudget, SeatPlugin
+
+    settings, running = {"ini": triad_ini, "ttl": 8}, tmp_path / "running"
+    with FakeTriad(features={FEATURE: 3}) as new, cluster(1) as client:
+        new.wait_until_serving()
+        client.register_plugin(SeatPlugin(FEATURE, **settings))
+        with SeatBudget(FEATURE, 2, **settings) as budget:
+            task = client.submit(use_seat_until, triad_ini, running)
+            wait_until(running.exists, "the task runs")
+            plan_redirect(triad_ini, to=new.servername).apply(journal=tmp_path / "journal")
+            for node in triad.nodes:
+                node.kill()
+            wait_until(lambda: in_use(new) == 3, "all seats have moved")
+            running.unlink()
+            task.result()
+            assert client.submit(borrow, 7, budget).result() == 7
+        assert not client.get_events("warn")
+
+
+@pytest.mark.triad(features={FEATURE: 2})
+def test_a_worker_takes_one_seat_after_a_loss(triad: FakeTriad, triad_ini: Path) -> None:
+    """It runs no task in between."""
+    from palclient.integrations.dask import SeatPlugin
+
+    def find_status(dask_worker: Any) -> str:
+        return dask_worker.status.name
+
+    with cluster(1) as client:
+        client.register_plugin(SeatPlugin(FEATURE, ini=triad_ini, ttl=2))
+        for node in triad.nodes:
+            node.kill()
+        wait_until(lambda: [*client.run(find_status).values()] == ["paused"], "the loss")
+        task = client.submit(work, 1)
+        for node in triad.nodes:
+            node.restart()
+        worker = task.result()
+        wait_until(lambda: (holders(triad), in_use(triad)) == ({worker}, 1), "it has one seat")
 
 
 @pytest.mark.slow
