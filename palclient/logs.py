@@ -12,10 +12,12 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from logging import Handler, Logger, LogRecord
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from palclient.secrecy import hide_secrets
+
+if TYPE_CHECKING:
+    from logging import Handler, Logger, LogRecord
 
 VARIABLE = "PALCLIENT_LOG"
 # The numbers of the levels in ``logging``.

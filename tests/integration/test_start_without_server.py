@@ -16,6 +16,7 @@ import palclient
 arguments, others = json.loads(sys.argv[1]), set()
 def report(lease):
     prefixes = ("palclient.transport.", "http", "h11", "ssl", "urllib.request", "email", "tenacity")
+    prefixes += ("logging",)
     loaded = [name for name in sys.modules.keys() - others if name.startswith(prefixes)]
     print(json.dumps({"is_local": lease.is_local, "loaded": loaded}))
 """
@@ -25,7 +26,7 @@ STARTS = {
     "Client": "with palclient.Client(**arguments) as client: lease = client.checkout('CAM')",
     "acheckout": """
 import asyncio
-others = {"ssl"}  # of asyncio
+others = {"ssl", "logging"}  # of asyncio
 async def main():
     async with palclient.acheckout('CAM', **arguments) as lease:
         return lease
