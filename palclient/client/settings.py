@@ -127,7 +127,7 @@ class Settings:
         try:
             self._read_again()
         except Exception as error:  # noqa: BLE001 - such as a warning that the program made an error
-            logs.write("debug", "the settings cannot be read again: %s", error)
+            self._note_failure(ConfigError(f"The settings cannot be read again: {error!r}"))
         finally:
             self._is_reading = False
 
@@ -139,9 +139,12 @@ class Settings:
             if self._overruled is None or _identify(found) != _identify(self._overruled):
                 self._keep(found, self._family.find_route(found))
         except ConfigError as error:
-            if self.config is not None and self.error is None:
-                logs.write("warning", "The former settings stay in force: %s", error.message)
-            self.error = copy(error)
+            self._note_failure(error)
+
+    def _note_failure(self, error: ConfigError) -> None:
+        if self.config is not None and self.error is None:
+            logs.write("warning", "The former settings stay in force: %s", error.message)
+        self.error = copy(error)
 
     def _check_not_skipped(self, found: Config) -> None:
         """Raise ConfigError if the search has passed over the file that was in force.

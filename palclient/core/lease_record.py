@@ -94,7 +94,7 @@ class LeaseRecord:
         reacquire: bool = False,
         may_borrow: bool = False,
         lease_id: str = "",
-        origin: object = None,
+        origin: LeaseOrigin | None = None,
         until: float | None = None,
         error: PalError | None = None,
     ) -> None:

@@ -211,6 +211,17 @@ def test_a_file_that_is_gone_or_invalid_changes_nothing(day, text, caplog):
     assert ["former settings stay" in each for each in warnings] == [True]
 
 
+def test_an_unexpected_failure_of_a_read_is_logged_once(day, monkeypatch, caplog):
+    lease = day.checkout()
+    monkeypatch.setattr(settings, "find_servername", lambda **_: 1 / 0)
+    day.old.is_off = True
+    day.office.wait(TTL_S * 0.75)
+    day.old.is_off = False
+    assert day.stays_valid(lease)
+    warnings = [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
+    assert ["ZeroDivisionError" in each for each in warnings] == [True]
+
+
 def test_a_file_of_lower_rank_does_not_count_while_the_file_in_force_is_gone(day, monkeypatch):
     monkeypatch.setattr("palclient.environment.find_application_directory", lambda: str(day.folder))
     keys = day.admin.arguments["publisher_keys"]
