@@ -172,7 +172,7 @@ def test_a_loop_closed_without_shutdown_leaks_no_descriptor() -> None:
     transport = Transport()
     counts: list[int] = []
     with hostile.Server(hostile.answers) as server:
-        for _ in range(4):
+        for _ in range(20):
             loop = asyncio.new_event_loop()
             loop.run_until_complete(answered(transport, call_to(server.port)))
             loop.close()
@@ -181,7 +181,8 @@ def test_a_loop_closed_without_shutdown_leaks_no_descriptor() -> None:
         gc.collect()
         assert len(server.visits) == 1
     assert open_connections(transport) == 0
-    assert counts[-1] <= counts[0]
+    # A leak grows with each loop. Another thread may have a descriptor open at any one count.
+    assert min(counts[10:]) <= max(counts[:3])
 
 
 def open_descriptors() -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from threading import current_thread
 
 import pytest
 
@@ -54,15 +55,17 @@ def test_leases_of_a_replaced_cluster_are_lost_at_once() -> None:
 
 
 class RecordingTransport(Transport):
-    """Records every call; no server is reachable."""
+    """Records the calls of the test's thread; no server is reachable."""
 
     def __init__(self) -> None:
         super().__init__()
         self.calls: list[Call] = []
+        self._thread = current_thread()
 
     def exchange(self, call: Call, wakeup: Nudged) -> RemoteExchange:
-        """Record the call."""
-        self.calls.append(call)
+        """Record the call. A renewal thread repeats returns, with time limits of its own."""
+        if current_thread() is self._thread:
+            self.calls.append(call)
         return super().exchange(call, wakeup)
 
 
