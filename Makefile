@@ -26,7 +26,7 @@ Usage: make TARGET
 Every day; the times are for two cores
   demo                  start three servers, kill the master, check that the seat is kept (10 s)
   test                  run all checks, and the short tests (6 min)
-  test-long             run seeded histories, random inputs and long stories (10 min)
+  test-long             run seeded histories, random inputs and long stories (7 min)
   fast                  run the fast tests: those of test, test-long and a few others (15 min)
   test-unit             run only the unit tests, which start no process (1 min)
   lint                  run only the checks: ruff, import-linter, mypy (5 s; at first 1 min)
