@@ -302,7 +302,12 @@ def test_usage_has_the_seats_of_a_pool_that_the_new_master_lacks(
     more = written(tmp_path, f"{two.read_text()}FEATURE Y palisade 1.0 permanent 3\n", "more.dat")
     hosts = ["127.0.0.1"] * 3
     with FakeTriad(
-        license_file=[more, two, two], ports=(0, 0, 0), hosts=hosts, in_process=True, ttl_s=60.0
+        license_file=[more, two, two],
+        ports=(0, 0, 0),
+        hosts=hosts,
+        in_process=True,
+        heartbeat_s=BRISK_S,
+        ttl_s=60.0,
     ) as triad:
         assert code(triad.wait_until_serving(LIMIT_S), "ann", feature="Y") == 201
         triad.primary.kill()
