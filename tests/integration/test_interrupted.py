@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import sys
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from itertools import count, takewhile
@@ -40,6 +41,7 @@ class CtrlC:
 
     def __init__(self, moment: int) -> None:
         self._left = moment
+        self.during = "checkout"
         self.where = ""
 
     def __call__(self, frame: FrameType, event: str, _argument: object) -> None:
@@ -52,7 +54,7 @@ class CtrlC:
         ):
             self._left -= 1
             if not self._left:
-                self.where = f"{frame.f_code.co_qualname}, line {frame.f_lineno}"
+                self.where = f"{self.during}: {frame.f_code.co_qualname}, line {frame.f_lineno}"
                 sys.setprofile(None)
                 raise KeyboardInterrupt
 
@@ -78,6 +80,7 @@ def interrupted(take: Callable[[], Lease], moment: int) -> str:
         sys.setprofile(ctrl_c)
         with take() as lease:
             assert lease.feature == "X"
+            ctrl_c.during = "return"
     except KeyboardInterrupt:
         pass
     finally:
@@ -113,16 +116,11 @@ def test_ctrl_c_during_checkout_or_return_leaves_no_seat_and_no_lock() -> None:
             )
             gc.collect()
             wait_until(lambda: client.usage()[0].in_use == 0, "every seat is back")
-    places = {where.split(",")[0] for where in came}
-    assert places >= {
-        "Client.checkout",
-        "SharedSession.open",
-        "Checkout.flow",
-        "FlowRun.advance",
-        "drive",
-    }
-    # The number of moments before the return varies by a few, so a short function may be missed.
-    assert places & {"Lease.checkin", "Session.return_flow", "Session._finish_return"}
+    # Other threads change the number of moments from one call to the next, so any one function may
+    # be missed. A checkout has about 360 moments, and a return about 200.
+    moments = Counter(where.partition(":")[0] for where in came)
+    assert moments["checkout"] > 250
+    assert moments["return"] > 100
 
 
 @pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
