@@ -6,8 +6,13 @@ from tests.integration.test_start_without_server import read_report, start
 
 BEGINNINGS = {
     "Tk": "import tkinter; from palclient.tk import acquire; root = tkinter.Tk()",
-    "Qt": "from {}.QtWidgets import QApplication; from palclient.qt import acquire\n"
-    "application = QApplication([])",
+    "Qt": """
+earlier = set(sys.modules)
+from {}.QtWidgets import QApplication
+others = sys.modules.keys() - earlier  # PySide6 loads logging
+from palclient.qt import acquire
+application = QApplication([])
+""",
 }
 ACQUIRE = """
 product = palclient.Product(name="CAM", activate=lambda *_: "", renews=True)
