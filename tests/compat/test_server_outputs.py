@@ -11,6 +11,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from palserver.history.denials import UNLICENSED
+from tests.children import wait_until
 from tests.compat.releases import DESKTOP_RELEASES, SERVER_RELEASES, SITE_RELEASES, TODAY, released
 from tests.compat.servers import (
     FEATURES,
@@ -176,6 +177,13 @@ def of_keys(triad):
                 yield from (f"{form} {each}" for each in members(json.loads(value)))
 
 
+def has_warning(triad):
+    """Whether a server has shared a warning in etcd, which it does at intervals."""
+    entries = read_keys(triad)[0]
+    told = (entries[key][0] for key in entries if key.startswith("live/conditions/"))
+    return any(json.loads(value)["warnings"] for value in told)
+
+
 def observe_triad(source, successor, folder, expected):
     """Return the facts of each use of a triad. They must have those ``expected``.
 
@@ -191,7 +199,11 @@ def observe_triad(source, successor, folder, expected):
         seen["metrics of a standby"] = set(of_metrics(standby))
         seen |= {path: of_answer(standby.ask("GET", path)) for path in ("/v1/status", "/healthz")}
         facts = fill(triad)
-        for node in sorted(triad.nodes, key=lambda node: node is master):
+        first, *others = sorted(triad.nodes, key=lambda node: node is master)
+        first.stop()
+        if (source.folder / "palserver/triad/conditions.py").exists():
+            wait_until(lambda: has_warning(triad), "a server tells that another is down")
+        for node in others:
             node.stop()
         seen["etcd"] = set(of_keys(triad))
         entries = read_keys(triad)[0]
