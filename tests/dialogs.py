@@ -65,7 +65,8 @@ def reach(dialog, state, words=""):
     def has_come():
         pages[:] = [page := dialog.advance()]
         assert not dialog.is_done
-        return page and page.state is state and words in str(page)
+        # Buttons depend on the user's files, which another thread reads faster than a person does.
+        return page and page.state is state and words in str(page) and "look" not in dialog._calls
 
     try:
         wait_until(has_come, f"{state} with {words!r}")
