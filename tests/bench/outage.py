@@ -3,7 +3,7 @@
 The model has a share of 15,000 desktops, and gives each server that share of a core, so that the
 load generator has CPU time to spare. The certificate has an RSA key, and all answers are signed.
 A desktop of the model has an address and a connection of its own, and keeps the times of palclient.
-Real clients of today and of the releases run among them. Each episode takes about seven minutes.
+Real clients of today and of the releases run among them. Each episode takes about eleven minutes.
 
 ``python -m tests.bench.outage EPISODE [SHARE]`` runs one episode.
 """
@@ -43,8 +43,8 @@ SHARE = 0.25
 REAL_CLIENTS = 20
 RELEASES = ("3c9e8fe3", "4e4238f4")
 
-ARRIVAL_S = 200.0
-"""In this time all desktops take their seats."""
+ARRIVAL_S = 400.0
+"""In this time all desktops take their seats. A share of a slow core cannot serve them sooner."""
 
 SETTLING_S = 200.0
 """The longest wait until all leases have been renewed with the same ttl."""
