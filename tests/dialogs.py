@@ -65,7 +65,7 @@ def reach(dialog, state, words=""):
     def has_come():
         pages[:] = [page := dialog.advance()]
         assert not dialog.is_done
-        # Buttons depend on the user's files, which another thread reads faster than a person does.
+        # Until another thread has read the user's files, a page may lack buttons or ignore one.
         return page and page.state is state and words in str(page) and "look" not in dialog._calls
 
     try:
