@@ -31,5 +31,5 @@ Where to change what:
                     name_log and local_causes (what this computer can add to an error)
     the source      choosing (for a new lease), moving (for a running one),
                     origin (what a lease remembers of its checkout)
-    without servers loans/, local_license, install, first_and_last_use, wall_clock
+    without servers loans/, local/ (license files and trials), wall_clock
 """

@@ -39,7 +39,7 @@ from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
 if TYPE_CHECKING:
-    from palclient.client.local_license import LocalLicense
+    from palclient.client.local.license import LocalLicense
 
 NewLease = TypeVar("NewLease")
 _ONLY_SERVERS = AllowedSources()
@@ -133,7 +133,7 @@ class Choice:
         return error
 
     def _try_local(self, source: Source) -> bool:
-        from palclient.client.local_license import begin_use
+        from palclient.client.local.license import begin_use
 
         sources, request = self.origin.sources, self.request
         wanted = (request.feature, request.version, sources.keys)
@@ -226,7 +226,7 @@ class Checkout(Choice, Generic[NewLease]):
 
     def use_local(self, found: LocalLicense, source: Source) -> bool:
         """See `Choice`."""
-        from palclient.client.local_license import LocalUse
+        from palclient.client.local.license import LocalUse
 
         session = self.origin.session
         # Servers refuse an id that was returned, so a later claim needs another.

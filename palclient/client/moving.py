@@ -43,7 +43,7 @@ from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
 if TYPE_CHECKING:
-    from palclient.client.local_license import LocalLicense
+    from palclient.client.local.license import LocalLicense
 
 # How long ``refresh()`` of a lease with a loan waits for servers: its user may be on the road.
 LOAN_REFRESH_S = 2.0
@@ -104,7 +104,7 @@ class SourceFinder(Origin):
 
     def _is_renewed(self, record: LeaseRecord) -> bool:
         """Return whether ``license_file`` has a license for the instant at which this one ends."""
-        from palclient.client.local_license import find_license
+        from palclient.client.local.license import find_license
 
         sources, present = self.sources, get_local_license(record)
         if sources.license_file is None or present is None:
@@ -137,7 +137,7 @@ class _Move(Choice):
         self.record = record
 
     def use_local(self, found: LocalLicense, source: Source) -> bool:
-        from palclient.client.local_license import LocalUse
+        from palclient.client.local.license import LocalUse
 
         record, now = self.record, monotonic()
         grant, until = LocalUse.make_grant(found, replace(self.request, id=new_id()))

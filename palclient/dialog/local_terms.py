@@ -7,8 +7,8 @@ from copy import copy
 from datetime import date, timedelta
 
 from palclient.client import wall_clock
-from palclient.client.first_and_last_use import FirstAndLastUse
-from palclient.client.local_license import (
+from palclient.client.local.first_and_last_use import FirstAndLastUse
+from palclient.client.local.license import (
     check_installable,
     explain_damage,
     find_license,

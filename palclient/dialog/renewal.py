@@ -9,7 +9,7 @@ from functools import partial
 from palclient import logs
 from palclient.client import wall_clock
 from palclient.client.lease import Lease
-from palclient.client.local_license import LocalLicense
+from palclient.client.local.license import LocalLicense
 from palclient.dialog.kept_keys import KeptKey, Outcome
 from palclient.dialog.shop import Shop, ShopUnreachable
 from palclient.errors import PalError

@@ -14,9 +14,9 @@ from functools import partial
 
 from palclient import logs
 from palclient.client import wall_clock
-from palclient.client.first_and_last_use import FirstAndLastUse
-from palclient.client.install import install_for, remove_lines
-from palclient.client.local_license import (
+from palclient.client.local.first_and_last_use import FirstAndLastUse
+from palclient.client.local.install import install_for, remove_lines
+from palclient.client.local.license import (
     DAY_S,
     LocalLicense,
     check_installable,

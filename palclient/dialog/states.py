@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from palclient.client.lease import Lease
-from palclient.client.local_license import read_today
+from palclient.client.local.license import read_today
 from palclient.config import TypedServers
 from palclient.dialog import desktop, running
 from palclient.dialog.compose import compose

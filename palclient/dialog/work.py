@@ -246,7 +246,7 @@ class Work:
 
     def install_license(self, source: Path | str | bytes) -> Gain:
         """Check a file or a text, and add it to ``license_file``. Raises PalError."""
-        from palclient.client.install import install_for
+        from palclient.client.local.install import install_for
 
         assert self.license_file is not None
         if isinstance(source, str):

@@ -13,7 +13,7 @@ import pytest
 from examples import activation
 from examples import shop as example
 from palclient import Product, computer_id
-from palclient.client.local_license import read_today
+from palclient.client.local.license import read_today
 from palclient.dialog import renewal
 from palclient.dialog.states import Acquisition, Action, State
 from tests.children import LIMIT_S, wait_until

@@ -25,7 +25,7 @@ from palclient import (
     computer_id,
     install_license,
 )
-from palclient.client.local_license import read_today
+from palclient.client.local.license import read_today
 from palclient.dialog import renewal
 from palclient.dialog import shop as shop_module
 from palclient.dialog.kept_keys import Outcome

@@ -18,7 +18,7 @@ from palclient import (
     find_servername,
     seat,
 )
-from palclient.client.first_and_last_use import FirstAndLastUse
+from palclient.client.local.first_and_last_use import FirstAndLastUse
 from palclient.dialog import states
 from palclient.dialog.standing import format_end, list_loan_ends
 from palclient.dialog.states import Acquisition, Action, State

@@ -26,7 +26,7 @@ from palclient import (
 )
 from palclient.cli.exec import ChildProcess
 from palclient.client import default_clients, shared_seat
-from palclient.client.local_license import LocalUse
+from palclient.client.local.license import LocalUse
 from palclient.core import renewal
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.platforms.clock import monotonic

@@ -16,7 +16,7 @@ from palclient import (
     read_license_file,
 )
 from palclient.client import install as installing
-from palclient.client.local_license import read_today
+from palclient.client.local.license import read_today
 from palclient.folders import find_state_directory
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.feature_lines import format_date

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from palclient import CheckoutDenied, PalError, errors, install_translation
-from palclient.client.local_license import _CODES
+from palclient.client.local.license import _CODES
 from palclient.core.error_messages import ADVICE
 from palclient.core.flow import Outcome
 

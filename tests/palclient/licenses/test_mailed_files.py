@@ -15,7 +15,7 @@ from palclient import (
     install_license,
     read_license_file,
 )
-from palclient.client.local_license import begin_use
+from palclient.client.local.license import begin_use
 from palclient.issuing import Feature, PublisherKey, Server, issue_license, sign_template
 from palclient.licenses.file import guesses
 from palclient.licenses.file.signing import Signature, check_signature

@@ -14,7 +14,7 @@ from pathlib import Path
 from palclient import logs
 from palclient.atomic_write import create_file, replace_file
 from palclient.client.arguments import check_keys, check_license_file
-from palclient.client.local_license import (
+from palclient.client.local.license import (
     check_installable,
     explain_damage,
     has_trial_ended,

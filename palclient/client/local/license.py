@@ -15,7 +15,7 @@ from math import inf
 from typing import Literal, NamedTuple
 
 from palclient.client import wall_clock
-from palclient.client.first_and_last_use import FirstAndLastUse
+from palclient.client.local.first_and_last_use import FirstAndLastUse
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.errors import ConfigError, LocalLicenseRefused
