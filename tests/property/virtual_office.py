@@ -205,7 +205,7 @@ class Office:
 
         patch(borrowed_files, "try_lock", lock)
         patch(borrowed_files, "wait_for_shared_lock", lambda file, _: lock(file, shared=True))
-        patch(route, "_make_transport", lambda trust, _: Network(self, has_tls=trust is not None))
+        self._replace_transport(patch)
         patch(settings, "start_thread", lambda read, _: read())
         patch(process_exit, "register", lambda _: None)
         patch(session.Session, "close_later", lambda _: False)
@@ -213,6 +213,9 @@ class Office:
         patch(renewal_thread, "start_thread", lambda *_: None)
         patch(renewal_thread, "_log_restart", fail)
         patch(renewal_thread.RenewalThread, "join", lambda *_: None)
+
+    def _replace_transport(self, patch):
+        patch(route, "_make_transport", lambda trust, _: Network(self, has_tls=trust is not None))
 
     def __enter__(self):
         self.site.start()
