@@ -246,9 +246,9 @@ class FakeNode(FaultMethods):
 
     def wait_down(self, timeout: float = 5.0) -> None:
         """Wait until the process has ended by itself. Raises FakeTriadError on a timeout."""
-        deadline = time.monotonic() + timeout
+        deadline = now_s() + timeout
         while self._process.is_running:
-            if time.monotonic() > deadline:
+            if now_s() > deadline:
                 raise FakeTriadError(f"The {self.role} still runs after {timeout:g} s.")
             time.sleep(POLL_S)
 

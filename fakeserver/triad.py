@@ -18,6 +18,7 @@ from fakeserver.faults.catalog import read_fault, with_id
 from fakeserver.faults.partition import Partition
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.timing import DEFAULT_HEARTBEAT_S
+from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.journal import Entry, Journal, merged
 from fakeserver.runtime.log_follower import LogFollower
 from palclient.formats.access_key import INI_KEY, is_sendable
@@ -362,14 +363,14 @@ class FakeTriad:
         settled: bool = False,
     ) -> FakeNode:
         """Poll until ``find`` returns a node. With ``settled``, all nodes must serve or follow."""
-        deadline = time.monotonic() + timeout
+        deadline = now_s() + timeout
         while True:
             if settled and self._launcher is not None and self.is_open:
                 self._launcher.wait_settled(min(SETTLE_S, max(timeout, 0.0)))
             master = find()
             if master is not None:
                 return master
-            if time.monotonic() > deadline:
+            if now_s() > deadline:
                 raise NotServing(f"{failure} after {timeout:g} s: {self._node_states()}.")
             time.sleep(POLL_S)
 

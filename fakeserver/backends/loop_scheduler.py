@@ -13,12 +13,12 @@ import selectors
 import socket
 import sys
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any
 
+from fakeserver.runtime.clock import now_s
 from palclient.platforms.loops import RESOLUTION_S, fire_timers_on_time
 from palserver.model.timing import NEVER
 
@@ -91,7 +91,8 @@ class StepSelector(selectors.DefaultSelector):
 class SteppedLoop(asyncio.SelectorEventLoop):
     """An asyncio event loop that can run one turn at a time.
 
-    During a turn its clock stands still, so that the timers due are known at the start.
+    During a turn its clock stands still, so that the timers due are known at the start. It reads
+    ``now_s``, since asyncio's own clock stops when a test freezes the time.
     """
 
     def __init__(self) -> None:
@@ -102,11 +103,11 @@ class SteppedLoop(asyncio.SelectorEventLoop):
 
     def time(self) -> float:
         """Return the loop's time; during a turn, the time of its start."""
-        return super().time() if self._turn_s is None else self._turn_s
+        return now_s() if self._turn_s is None else self._turn_s
 
     def take_turn(self) -> float | None:
         """Run what is due now. Return the seconds until the next timer, or None."""
-        self._turn_s = super().time()
+        self._turn_s = now_s()
         self.step_selector.end_turn = self.stop
         try:
             self.run_forever()
@@ -128,7 +129,7 @@ class ScheduledLoop:
     ) -> None:
         self.loop = SteppedLoop()
         self.is_held = False
-        self.due_s = 0.0  # time.monotonic() of the next turn, if no event comes before
+        self.due_s = 0.0  # now_s() of the next turn, if no event comes before
         self._runner = asyncio.Runner(loop_factory=lambda: self.loop)
         self._runner.get_loop()  # otherwise ``close`` would not close the loop
         self._main = main
@@ -140,7 +141,7 @@ class ScheduledLoop:
         if self._task is None:
             self._task = self.loop.create_task(self._main(), name="main")
         idle_s = self.loop.take_turn()
-        self.due_s = NEVER if idle_s is None else time.monotonic() + idle_s
+        self.due_s = NEVER if idle_s is None else now_s() + idle_s
         return not self._task.done()
 
     def hold(self, held: OneShotEvent) -> None:
@@ -236,12 +237,12 @@ class LoopScheduler:
     def _run_once(self) -> None:
         up = [scheduled for scheduled in self._loops if not scheduled.is_held]
         due_s = min((scheduled.due_s for scheduled in up), default=NEVER)
-        ready = self._wait(up, None if due_s == NEVER else max(due_s - time.monotonic(), 0.0))
+        ready = self._wait(up, None if due_s == NEVER else max(due_s - now_s(), 0.0))
         self._run_queued()
         for scheduled in up:
             if (
                 not scheduled.is_held
-                and (scheduled in ready or scheduled.due_s <= time.monotonic())
+                and (scheduled in ready or scheduled.due_s <= now_s())
                 and not scheduled.take_turn()
             ):
                 self._loops.remove(scheduled)

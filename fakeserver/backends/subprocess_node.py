@@ -22,6 +22,7 @@ from fakeserver.faults.behavior import Fault
 from fakeserver.http.ports import Port
 from fakeserver.model.config import Settings
 from fakeserver.model.errors import FakeTriadError
+from fakeserver.runtime.clock import now_s
 from palclient.platforms.console import is_closed_pipe, wait_readable
 from palclient.platforms.processes import set_frozen, start_dependent
 from palserver.model.addresses import named
@@ -205,7 +206,7 @@ class SubprocessNode:
 
     def receive(self, number: int, *, limit_s: float = COMMAND_LIMIT_S) -> dict[str, Any]:
         """Return the reply to a command, within ``limit_s`` seconds. Raises like ``execute``."""
-        deadline = time.monotonic() + limit_s
+        deadline = now_s() + limit_s
         with self._lock:
             if number <= self._sent_to_earlier:
                 raise failure(self.settings, "has ended. It was started again.")
@@ -223,7 +224,7 @@ class SubprocessNode:
             if process is None or process.stdout is None:
                 raise failure(self.settings, "is down.")
             descriptor = process.stdout.fileno()
-            if not wait_readable(descriptor, max(deadline - time.monotonic(), 0.0)):
+            if not wait_readable(descriptor, max(deadline - now_s(), 0.0)):
                 raise failure(self.settings, "did not reply to a command in time.")
             chunk = os.read(descriptor, 65536)
             if not chunk:
@@ -253,12 +254,13 @@ class SubprocessNode:
             return
         limit_s = STOP_LIMIT_S + self.settings.failover_s
         self._write_line(self._process, "stop")
-        try:
-            self._process.wait(limit_s)
-        except subprocess.TimeoutExpired as error:
-            self.kill()
-            reason = f"was killed: it did not stop within {limit_s:g} s."
-            raise failure(self.settings, reason) from error
+        # The timeout of Popen.wait never comes while freezegun stops the time.
+        deadline = now_s() + limit_s
+        while self.is_running:
+            if now_s() > deadline:
+                self.kill()
+                raise failure(self.settings, f"was killed: it did not stop within {limit_s:g} s.")
+            time.sleep(0.001)
         self._release()
 
     def pause(self) -> None:
@@ -284,12 +286,12 @@ class SubprocessNode:
     @staticmethod
     def _wait_changed(process: subprocess.Popen[bytes] | Forked, flag: int) -> None:
         """Wait until the kernel reports that the process has stopped or continued."""
-        deadline = time.monotonic() + SIGNAL_LIMIT_S
+        deadline = now_s() + SIGNAL_LIMIT_S
         check: Callable[[int], bool] = partial(has_changed, process.pid)
         if isinstance(process, Forked):
             check = process.has_changed
         while not check(flag):
-            if time.monotonic() > deadline:
+            if now_s() > deadline:
                 raise FakeTriadError(
                     f"Process {process.pid} ignored a signal for {SIGNAL_LIMIT_S:g} s."
                 )

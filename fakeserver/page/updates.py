@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import queue
-import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -22,6 +21,7 @@ from fakeserver.runtime.clock import wall_epoch_s
 from fakeserver.runtime.journal import Entry
 from fakeserver.runtime.log_follower import LogFollower
 from fakeserver.triad import FakeTriad
+from palclient.platforms.clock import monotonic
 
 STREAMS_LIMIT = 4  # a browser has six connections to a server, and needs some for commands
 UNSENT_LIMIT = 64  # enough for a few seconds of a failover under load
@@ -160,7 +160,7 @@ class Updates:
 
     def _look(self, *, has_new_entries: bool) -> dict[str, Any]:
         """Return the members of the state that have changed, if it is time to look again."""
-        now_s = time.monotonic()
+        now_s = monotonic()
         self._has_old_pools |= has_new_entries
         if self._state and not has_new_entries and now_s < self._looked_s + STATUS_POLL_S:
             return {}
@@ -178,7 +178,7 @@ class Updates:
         if not is_due or now_s < self._usage_due_s:
             return {}
         pools = snapshot.pools(master)
-        self._usage_read_s = time.monotonic()
+        self._usage_read_s = monotonic()
         self._usage_due_s = self._usage_read_s + (self._usage_read_s - now_s) / USAGE_SHARE
         self._has_old_pools = pools is None
         return {} if pools is None else {"pools": pools}

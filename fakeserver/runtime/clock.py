@@ -10,7 +10,10 @@ from pathlib import Path
 from palclient.platforms.clock import monotonic
 
 now_s = monotonic
-"""Return the reading of the clock, in seconds."""
+"""Return the reading of the clock, in seconds.
+
+All waits use it: unlike ``time.monotonic``, it goes on while a test freezes the time.
+"""
 
 wall_s: Callable[[], float] = time.time
 """Return the wall clock, in seconds since 1970. It can be set at any time."""

@@ -13,7 +13,10 @@ from functools import partial
 if sys.platform == "linux":
     monotonic: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 elif sys.platform == "win32":
-    monotonic = time.monotonic
+    # In an application's tests, freezegun replaces time.monotonic in all modules by a clock that
+    # stands still, and no timeout would end. It does not look into a partial. If the time is
+    # frozen already, only freezegun has the real function.
+    monotonic = partial(getattr(sys.modules.get("freezegun.api"), "real_monotonic", time.monotonic))
 else:
     monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 

@@ -30,10 +30,11 @@ def is_closed_pipe(error: OSError) -> bool:
 def wait_readable(pipe: int, limit_s: float) -> bool:
     """Wait for data or the end of a pipe; return False after ``limit_s`` seconds."""
     if sys.platform == "win32":
+        from palclient.platforms.clock import monotonic
         from palclient.platforms.windows.console import is_readable
 
-        deadline = time.monotonic() + limit_s
-        while not is_readable(pipe) and time.monotonic() < deadline:
+        deadline = monotonic() + limit_s
+        while not is_readable(pipe) and monotonic() < deadline:
             time.sleep(0.001)
         return is_readable(pipe)
     import select

@@ -13,6 +13,8 @@ import time
 from contextlib import suppress
 from typing import BinaryIO
 
+from palclient.platforms.clock import monotonic
+
 # A lock of Windows keeps others from reading, so it is on a byte far behind the end.
 _LOCKED_BYTE = 1 << 40
 # From file systems without extended attributes.
@@ -123,16 +125,16 @@ def try_lock(file: BinaryIO, *, shared: bool = False) -> bool | None:
 
 def wait_for_shared_lock(file: BinaryIO, wait_s: float) -> bool | None:
     """Repeat `try_lock` for a shared lock, for ``wait_s`` seconds at most."""
-    deadline = time.monotonic() + wait_s
-    while (is_locked := try_lock(file, shared=True)) is False and time.monotonic() < deadline:
+    deadline = monotonic() + wait_s
+    while (is_locked := try_lock(file, shared=True)) is False and monotonic() < deadline:
         time.sleep(0.01)
     return is_locked
 
 
 def wait_for_lock(file: BinaryIO, limit_s: float) -> None:
     """Repeat `try_lock` while another process has the lock, for at most ``limit_s``."""
-    deadline = time.monotonic() + limit_s
-    while try_lock(file) is False and time.monotonic() < deadline:
+    deadline = monotonic() + limit_s
+    while try_lock(file) is False and monotonic() < deadline:
         time.sleep(0.02)
 
 
