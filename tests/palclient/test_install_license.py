@@ -15,7 +15,7 @@ from palclient import (
     install_license,
     read_license_file,
 )
-from palclient.client import install as installing
+from palclient.client.local import install as installing
 from palclient.client.local.license import read_today
 from palclient.folders import find_state_directory
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
