@@ -6,14 +6,16 @@ working directory. ``python shop.py --help`` lists the commands for sales and su
 """
 
 import argparse
+import inspect
 import json
 import re
 import secrets
 import sqlite3
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import UTC, date, datetime, timedelta
+from typing import Any
 
 import uvicorn
 from starlette.applications import Starlette
@@ -25,18 +27,22 @@ from starlette.routing import Route
 from palclient import ConfigError
 from palclient.issuing import Feature, PublisherKey, issue_license
 
-VENDOR, FEATURE, VERSION = "acme", "SKETCH", "1.0"
+VENDOR, FEATURE = "acme", "SKETCH"
+# A key that is sold now covers all versions up to VERSION. Raise it before each major release.
+VERSION = "1.0"
+ALL_VERSIONS = "9999999999"  # for subscriptions: no release has a higher number
 # No file can be revoked, so every license ends: that limits what a released computer keeps.
 TERM = timedelta(days=365)
-# A subscription gets short licenses, which the program renews. They outlast the paid time by more
-# than the program's remind_days, so that a subscriber who pays on the last day is not reminded.
+# A subscription gets short licenses, which the program renews, and works for GRACE after the paid
+# time. That is longer than remind_days, so a subscriber who pays on the last day is not reminded.
 SHORT_TERM, GRACE = timedelta(days=30), timedelta(days=14)
 # How often support can release a computer of a key, and how often its owner can in one TERM.
 RELEASES, DEACTIVATIONS = 3, 3
 REQUEST_LIMIT_BYTES = 1024
 LETTERS = "23456789ABCDEFGHJKLMNPQRSTUVWXYZ"  # without 0, 1, I and O, which people confuse
 
-SCHEMA = """
+COMPUTER = "key TEXT NOT NULL REFERENCES sales, computer_id TEXT NOT NULL"
+SCHEMA = f"""
 CREATE TABLE IF NOT EXISTS sales (
     key TEXT PRIMARY KEY,
     order_id TEXT NOT NULL UNIQUE,
@@ -47,31 +53,21 @@ CREATE TABLE IF NOT EXISTS sales (
     releases_left INTEGER NOT NULL,
     is_blocked INTEGER NOT NULL DEFAULT 0
 );
-CREATE TABLE IF NOT EXISTS activations (
-    key TEXT NOT NULL REFERENCES sales,
-    computer_id TEXT NOT NULL,
-    PRIMARY KEY (key, computer_id)
-);
 -- The keys that get short licenses. Their last_day is the last one that is paid.
 CREATE TABLE IF NOT EXISTS subscriptions (key TEXT PRIMARY KEY REFERENCES sales);
 -- An activation takes a place of its key until the last of its licenses has ended.
-CREATE TABLE IF NOT EXISTS licenses (
-    key TEXT NOT NULL REFERENCES sales,
-    computer_id TEXT NOT NULL,
-    last_day TEXT NOT NULL,
-    PRIMARY KEY (key, computer_id)
-);
-CREATE TABLE IF NOT EXISTS released (
-    key TEXT NOT NULL REFERENCES sales,
-    computer_id TEXT NOT NULL,
-    PRIMARY KEY (key, computer_id)
-);
+CREATE TABLE IF NOT EXISTS activations ({COMPUTER}, PRIMARY KEY (key, computer_id));
+CREATE TABLE IF NOT EXISTS licenses ({COMPUTER}, last_day TEXT, PRIMARY KEY (key, computer_id));
+CREATE TABLE IF NOT EXISTS released ({COMPUTER}, PRIMARY KEY (key, computer_id));
+CREATE TABLE IF NOT EXISTS last_asked ({COMPUTER}, day TEXT, PRIMARY KEY (key, computer_id));
 CREATE TABLE IF NOT EXISTS deactivations (key TEXT NOT NULL REFERENCES sales, day TEXT NOT NULL);
 CREATE INDEX IF NOT EXISTS deactivations_of_key ON deactivations (key);
 -- The shop of palclient 0.4.0 noted no licenses. None of them outlasts its sale.
 INSERT OR IGNORE INTO licenses
     SELECT key, computer_id, last_day FROM activations JOIN sales USING (key);
-"""
+"""  # noqa: S608 - made of constants
+
+Sale = dict[str, Any]  # a row of the table sales, with what `_read_sale` adds
 
 
 class Refused(Exception):
@@ -89,119 +85,152 @@ class Shop:
 
     def sell(self, order_id: str, customer: str, computers: int = 1) -> str:
         """Return the key of an order: the same again if a payment service repeats its call."""
-        with self._transaction() as db:
-            return _add_sale(db, order_id, customer, computers, _today() + TERM, renews=False)
+        return self._add_sale(order_id, customer, computers, _today() + TERM, renews=False)
 
     def subscribe(self, order_id: str, customer: str, computers: int, last_day: date) -> str:
-        """Sell a key that is paid until the last day, and gets licenses of 30 days."""
-        with self._transaction() as db:
-            return _add_sale(db, order_id, customer, computers, last_day, renews=True)
+        """Sell a key that is paid until the last day, and gets short licenses for all versions."""
+        return self._add_sale(order_id, customer, computers, last_day, renews=True)
 
     def activate(self, key: str, computer_id: str) -> str:
-        """Return a license for the whole paid time, to send by mail; also after a release."""
+        """Return a license that lasts as long as the key, to send by mail; also after a release."""
         computer_id = _check_computer(computer_id)
-        with self._transaction() as db:
-            sale = _find_paid_sale(db, key)
-            where = (sale["key"], computer_id)
-            db.execute("DELETE FROM released WHERE key = ? AND computer_id = ?", where)
-            return self._issue(db, sale, computer_id, date.fromisoformat(sale["last_day"]))
+        with self._open_sale(key) as (db, sale):
+            place = (sale["key"], computer_id)
+            db.execute("DELETE FROM released WHERE key = ? AND computer_id = ?", place)
+            return self._issue(db, sale, computer_id, date.max)
 
     def activate_online(self, key: str, computer_id: str) -> str:
         """Return a license to a program, whose user has typed the key or which renews by itself."""
         computer_id = _check_computer(computer_id)
-        with self._transaction() as db:
-            sale = _find_paid_sale(db, key)
-            # Otherwise its next renewal would take the place that was freed for a new computer.
-            if computer_id in _list_released(db, sale):
-                raise Refused(
-                    "This key was moved to another computer. Our support can move it back."
+        with self._open_sale(key) as (db, sale):
+            try:
+                # Otherwise its next renewal would take the place that was freed for a new computer.
+                if computer_id in sale["released"]:
+                    raise Refused(
+                        "This key was moved to another computer. Our support can move it back."
+                    )
+                latest = _today() + SHORT_TERM if sale["renews"] else date.max
+                return self._issue(db, sale, computer_id, latest)
+            finally:
+                # Also after a refusal. Only for a computer that has had a license, since anybody
+                # with a leaked key could fill the table with invented IDs.
+                db.execute(
+                    "REPLACE INTO last_asked SELECT key, computer_id, ? FROM licenses"
+                    " WHERE key = ? AND computer_id = ?",
+                    (str(_today()), sale["key"], computer_id),
                 )
-            last_day = date.fromisoformat(sale["last_day"])
-            if sale["renews"]:
-                last_day = _today() + min(SHORT_TERM, last_day - _today() + GRACE)
-            return self._issue(db, sale, computer_id, last_day)
+                db.commit()
 
     def deactivate(self, key: str, computer_id: str) -> None:
         """Free the place of a computer at its user's request."""
         computer_id = _check_computer(computer_id)
-        with self._transaction() as db:
-            sale = _find_sale(db, key)
+        with self._open_sale(key) as (db, sale):
+            place = (sale["key"], computer_id)
             # A program whose answer was lost asks again. That must succeed, and count once.
-            if computer_id not in _list_computers(db, sale):
+            if computer_id not in sale["in_use_on"]:
                 return
             # A copy of the license file goes on working, so each deactivation may add a computer.
-            if _count_deactivations(db, sale) >= DEACTIVATIONS:
+            if sale["deactivations_left"] <= 0:
                 raise Refused("This key has been moved too often. Please write to our support.")
             db.execute("INSERT INTO deactivations VALUES (?, ?)", (sale["key"], str(_today())))
-            _free_place(db, sale, computer_id)
+            db.execute("DELETE FROM activations WHERE key = ? AND computer_id = ?", place)
 
     def release(self, key: str, computer_id: str) -> None:
         """Make room for another computer. This one keeps its license, but gets no new one."""
-        with self._transaction() as db:
-            sale, computer_id = _find_sale(db, key), computer_id.upper()
-            if computer_id not in _list_computers(db, sale):
+        computer_id = computer_id.upper()
+        with self._open_sale(key) as (db, sale):
+            place = (sale["key"], computer_id)
+            if computer_id not in sale["in_use_on"]:
                 raise Refused(f"This key is not in use on {computer_id}.")
             if sale["releases_left"] == 0:
                 raise Refused("No more computers of this key can be released.")
-            _free_place(db, sale, computer_id)
-            db.execute("INSERT OR IGNORE INTO released VALUES (?, ?)", (sale["key"], computer_id))
+            db.execute("DELETE FROM activations WHERE key = ? AND computer_id = ?", place)
+            db.execute("INSERT OR IGNORE INTO released VALUES (?, ?)", place)
             db.execute(
-                "UPDATE sales SET releases_left = releases_left - 1 WHERE key = ?", (sale["key"],)
+                "UPDATE sales SET releases_left = releases_left - 1 WHERE key = ?", place[:1]
             )
 
     def renew(self, key: str, last_day: date) -> None:
         """Move the last day that is paid. The next license of each computer follows it."""
-        with self._transaction() as db:
-            sale = _find_sale(db, key)
+        with self._open_sale(key) as (db, sale):
             if str(last_day) < sale["last_day"]:
                 raise Refused(f"This key already lasts until {sale['last_day']}.")
             db.execute("UPDATE sales SET last_day = ? WHERE key = ?", (str(last_day), sale["key"]))
 
     def upgrade(self, key: str, version: str) -> None:
-        """Let the next licenses of a key cover all versions up to this one."""
+        """Let the next licenses of a key cover this version. A subscription covers all anyway."""
         Feature(FEATURE, version=version)  # raises for a version that no license can have
-        with self._transaction() as db:
-            sale = _find_sale(db, key)
+        with self._open_sale(key) as (db, sale):
             db.execute("UPDATE sales SET version = ? WHERE key = ?", (version, sale["key"]))
 
     def block(self, key: str) -> None:
         """Issue no more licenses for a key that was refunded or has leaked."""
-        with self._transaction() as db:
-            db.execute(
-                "UPDATE sales SET is_blocked = 1 WHERE key = ?", (_find_sale(db, key)["key"],)
-            )
+        with self._open_sale(key) as (db, sale):
+            db.execute("UPDATE sales SET is_blocked = 1 WHERE key = ?", (sale["key"],))
 
     def show(self, key: str) -> str:
-        """Describe a sale and its computers."""
-        with self._transaction() as db:
-            sale = _find_sale(db, key)
-            computers = {
-                "in_use_on": sorted(_list_computers(db, sale)),
-                "released": sorted(_list_released(db, sale)),
-                "deactivations_left": DEACTIVATIONS - _count_deactivations(db, sale),
-            }
-            return json.dumps({**sale, **computers}, indent=2)
+        """Describe a sale and its computers, as JSON."""
+        with self._open_sale(key) as (_, sale):
+            return json.dumps(sale, indent=2, ensure_ascii=False)
 
-    def _issue(
-        self, db: sqlite3.Connection, sale: sqlite3.Row, computer_id: str, last_day: date
+    def find(self, text: str) -> str:
+        """List as JSON the sales that have this order ID, or this text in the customer's name."""
+        with self._transaction() as db:
+            found = [
+                _read_sale(db, key)
+                for key, order_id, name in db.execute("SELECT key, order_id, customer FROM sales")
+                if text == order_id or text.casefold() in name.casefold()
+            ]
+        return json.dumps(found, indent=2, ensure_ascii=False)
+
+    def _add_sale(
+        self, order_id: str, customer: str, computers: int, last_day: date, *, renews: bool
     ) -> str:
-        """Return a license for a computer. One that the key already has is not counted again."""
-        if len(_list_computers(db, sale) - {computer_id}) >= sale["computers"]:
+        # A name that no license can have must fail now, and not at the customer's desk.
+        Feature(FEATURE, vendor_string=customer)
+        if computers < 1:
+            raise Refused("A key needs at least one computer.")
+        key = _format_key("".join(secrets.choice(LETTERS) for _ in range(20)))
+        with self._transaction() as db:
+            for known in db.execute("SELECT key FROM sales WHERE order_id = ?", (order_id,)):
+                return known["key"]
+            if last_day < _today():
+                raise Refused(f"{last_day} is in the past.")
+            sale = (key, order_id, customer, VERSION, computers, str(last_day), RELEASES)
+            db.execute("INSERT INTO sales VALUES (?, ?, ?, ?, ?, ?, ?, 0)", sale)
+            if renews:
+                db.execute("INSERT INTO subscriptions VALUES (?)", (key,))
+        return key
+
+    def _issue(self, db: sqlite3.Connection, sale: Sale, computer_id: str, latest: date) -> str:
+        """Return a license that ends with the key, or on the day ``latest`` if that is earlier."""
+        version, grace = (ALL_VERSIONS, GRACE) if sale["renews"] else (sale["version"], timedelta())
+        # The grace is added last, since a key may be paid until date.max.
+        last_day = min(date.fromisoformat(sale["last_day"]), latest - grace) + grace
+        if sale["is_blocked"]:
+            raise Refused("This key is no longer valid. Please write to our support.")
+        if last_day < _today():
+            raise Refused(f"This key ended on {sale['last_day']}. Please renew it in our shop.")
+        if len({*sale["in_use_on"], computer_id}) > sale["computers"]:
             raise Refused(
                 "This key is in use on as many computers as it allows. Deactivate it on one of"
                 " them, or ask our support to move it."
             )
+        # Issued anew each time: that delivers a renewal, and helps after a wrong clock.
+        sold = Feature(FEATURE, version=version, expires=last_day, vendor_string=sale["customer"])
+        text = issue_license(self._publisher, vendor=VENDOR, hostid=computer_id, features=[sold])
         db.execute("INSERT OR IGNORE INTO activations VALUES (?, ?)", (sale["key"], computer_id))
         db.execute(
             "INSERT INTO licenses VALUES (?, ?, ?) ON CONFLICT (key, computer_id)"
             " DO UPDATE SET last_day = max(last_day, excluded.last_day)",
             (sale["key"], computer_id, str(last_day)),
         )
-        # Issued anew each time: that delivers a renewal, and helps after a wrong clock.
-        sold = Feature(
-            FEATURE, version=sale["version"], expires=last_day, vendor_string=sale["customer"]
-        )
-        return issue_license(self._publisher, vendor=VENDOR, hostid=computer_id, features=[sold])
+        return text
+
+    @contextmanager
+    def _open_sale(self, key: str) -> Iterator[tuple[sqlite3.Connection, Sale]]:
+        with self._transaction() as db:
+            yield db, _read_sale(db, _format_key(key))
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
@@ -212,75 +241,23 @@ class Shop:
             yield db
 
 
-def _add_sale(
-    db: sqlite3.Connection,
-    order_id: str,
-    customer: str,
-    computers: int,
-    last_day: date,
-    *,
-    renews: bool,
-) -> str:
-    # A name that no license can have must fail now, and not at the customer's desk.
-    Feature(FEATURE, vendor_string=customer)
-    if computers < 1:
-        raise Refused("A key needs at least one computer.")
-    if known := db.execute("SELECT key FROM sales WHERE order_id = ?", (order_id,)).fetchone():
-        return known["key"]
-    if last_day < _today():
-        raise Refused(f"{last_day} is in the past.")
-    key = _format_key("".join(secrets.choice(LETTERS) for _ in range(20)))
-    db.execute(
-        "INSERT INTO sales VALUES (?, ?, ?, ?, ?, ?, ?, 0)",
-        (key, order_id, customer, VERSION, computers, str(last_day), RELEASES),
-    )
-    if renews:
-        db.execute("INSERT INTO subscriptions VALUES (?)", (key,))
-    return key
+def _read_sale(db: sqlite3.Connection, key: str) -> Sale:
+    def select(what: str, condition: str = "") -> list[Any]:
+        values = {"key": key, "today": str(_today()), "since": str(_today() - TERM)}
+        return db.execute(f"SELECT {what} WHERE key = :key {condition}", values).fetchall()
 
-
-def _find_sale(db: sqlite3.Connection, typed: str) -> sqlite3.Row:
-    sale = db.execute(
-        "SELECT *, key IN (SELECT key FROM subscriptions) AS renews FROM sales WHERE key = ?",
-        (_format_key(typed),),
-    ).fetchone()
-    if sale is None:
+    if not (sales := select("* FROM sales")):
         raise Refused("We do not know this key. Please compare it with the one in your order.")
-    return sale
-
-
-def _find_paid_sale(db: sqlite3.Connection, typed: str) -> sqlite3.Row:
-    sale = _find_sale(db, typed)
-    if sale["is_blocked"]:
-        raise Refused("This key is no longer valid. Please write to our support.")
-    if sale["last_day"] < str(_today()):
-        raise Refused(f"This key ended on {sale['last_day']}. Please renew it in our shop.")
-    return sale
-
-
-def _list_computers(db: sqlite3.Connection, sale: sqlite3.Row) -> set[str]:
-    rows = db.execute(
-        "SELECT computer_id FROM activations JOIN licenses USING (key, computer_id)"
-        " WHERE key = ? AND last_day >= ?",
-        (sale["key"], str(_today())),
-    )
-    return {computer_id for (computer_id,) in rows}
-
-
-def _list_released(db: sqlite3.Connection, sale: sqlite3.Row) -> set[str]:
-    rows = db.execute("SELECT computer_id FROM released WHERE key = ?", (sale["key"],))
-    return {computer_id for (computer_id,) in rows}
-
-
-def _count_deactivations(db: sqlite3.Connection, sale: sqlite3.Row) -> int:
-    recent = (sale["key"], str(_today() - TERM))
-    rows = db.execute("SELECT count(*) FROM deactivations WHERE key = ? AND day >= ?", recent)
-    return rows.fetchone()[0]
-
-
-def _free_place(db: sqlite3.Connection, sale: sqlite3.Row, computer_id: str) -> None:
-    where = (sale["key"], computer_id)
-    db.execute("DELETE FROM activations WHERE key = ? AND computer_id = ?", where)
+    placed = "computer_id FROM activations JOIN licenses USING (key, computer_id)"
+    return {
+        **sales[0],
+        "renews": len(select("* FROM subscriptions")),
+        "in_use_on": sorted(row[0] for row in select(placed, "AND last_day >= :today")),
+        "released": sorted(row[0] for row in select("computer_id FROM released")),
+        "deactivations_left": DEACTIVATIONS
+        - len(select("* FROM deactivations", "AND day >= :since")),
+        "last_asked": dict(select("computer_id, day FROM last_asked")),
+    }
 
 
 def _check_computer(computer_id: str) -> str:
@@ -301,25 +278,7 @@ def _today() -> date:
 def make_app(shop: Shop) -> Starlette:
     """Return the web application. Put it behind a proxy with TLS."""
 
-    def activate(key: str, computer_id: str) -> dict[str, str]:
-        return {"license": shop.activate_online(key, computer_id)}
-
-    def deactivate(key: str, computer_id: str) -> dict[str, str]:
-        shop.deactivate(key, computer_id)
-        return {"deactivated": computer_id}
-
-    return Starlette(
-        routes=[
-            Route("/activate", _make_endpoint(activate), methods=["POST"]),
-            Route("/deactivate", _make_endpoint(deactivate), methods=["POST"]),
-        ]
-    )
-
-
-def _make_endpoint(
-    answer: Callable[[str, str], dict[str, str]],
-) -> Callable[[Request], Awaitable[JSONResponse]]:
-    async def endpoint(request: Request) -> JSONResponse:
+    async def answer(request: Request) -> JSONResponse:
         body = b""
         async for chunk in request.stream():
             body += chunk
@@ -331,11 +290,16 @@ def _make_endpoint(
         except (ValueError, TypeError, KeyError, RecursionError):
             return JSONResponse({"error": "Send JSON with key and computer_id."}, 400)
         try:
-            return JSONResponse(await run_in_threadpool(answer, key, computer_id))
+            if request.scope["path"].endswith("/deactivate"):
+                await run_in_threadpool(shop.deactivate, key, computer_id)
+                return JSONResponse({"deactivated": computer_id})
+            text = await run_in_threadpool(shop.activate_online, key, computer_id)
         except Refused as refusal:
             return JSONResponse({"refusal": str(refusal)}, 403)
+        return JSONResponse({"license": text})
 
-    return endpoint
+    paths = ("/activate", "/deactivate")
+    return Starlette(routes=[Route(path, answer, methods=["POST"]) for path in paths])
 
 
 def serve(shop: Shop, port: int) -> None:
@@ -347,28 +311,17 @@ def main() -> None:
     """Run one command."""
     parser = argparse.ArgumentParser(description="Sell keys, and help their owners.")
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
-    order = {"order_id": str, "customer": str, "computers": int}
-    for run, arguments in (
-        (serve, {"port": int}),
-        (Shop.sell, order),
-        (Shop.subscribe, {**order, "last_day": date.fromisoformat}),
-        (Shop.show, {"key": str}),
-        (Shop.activate, {"key": str, "computer_id": str}),
-        (Shop.release, {"key": str, "computer_id": str}),
-        (Shop.renew, {"key": str, "last_day": date.fromisoformat}),
-        (Shop.upgrade, {"key": str, "version": str}),
-        (Shop.block, {"key": str}),
-    ):
-        command = commands.add_parser(run.__name__, help=run.__doc__)
+    kinds: dict[str, Any] = {"port": int, "computers": int, "last_day": date.fromisoformat}
+    for name in "serve sell subscribe renew find show activate release upgrade block".split():
+        run = getattr(Shop, name, serve)
+        command = commands.add_parser(name, help=run.__doc__)
         command.set_defaults(run=run)
-        for name, kind in arguments.items():
-            command.add_argument(name, type=kind)
+        for argument in list(inspect.signature(run).parameters)[1:]:
+            command.add_argument(argument, type=kinds.get(argument, str))
     given = vars(parser.parse_args())
     try:
-        print(
-            given.pop("run")(Shop("shop.db", PublisherKey.load("publisher.pem")), **given)
-            or "Done."
-        )
+        shop = Shop("shop.db", PublisherKey.load("publisher.pem"))
+        print(given.pop("run")(shop, **given) or "Done.")
     except (Refused, ConfigError) as error:
         sys.exit(str(error))
 

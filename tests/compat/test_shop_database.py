@@ -1,4 +1,4 @@
-"""A shop.db that the example shop of 0.4.0 has written opens in today's shop, and the reverse."""
+"""A shop.db that the example shop of a release has written opens in today's shop, and the reverse."""
 
 import json
 import runpy
@@ -41,3 +41,24 @@ def test_the_sales_of_0_4_0_go_on(local_license, tmp_path, monkeypatch):
     shop.deactivate(key, B)
     assert C in old.activate(key, C)
     assert old.sell("19", "Example Ltd") != key
+
+
+def test_the_subscriptions_of_0_5_0_go_on_and_cover_all_versions(local_license, tmp_path):
+    released = runpy.run_path(str(examples("4c794396") / "shop.py"))
+    old = released["Shop"](database := str(tmp_path / "shop.db"), local_license.key)
+    key = old.subscribe("17", "Müller & Söhne", 1, example._today() + timedelta(60))
+    old.activate_online(key, C)
+    old.release(key, C)
+    old.activate_online(key, B)
+    old.deactivate(key, B)
+    old.activate_online(key, A)
+    before = json.loads(old.show(key))
+
+    shop = example.Shop(database, local_license.key)
+    assert json.loads(shop.find("17")) == [before | {"last_asked": {}}]
+    for computer, words in ((B, "as many computers"), (C, "moved to another")):
+        with pytest.raises(example.Refused, match=words):
+            shop.activate_online(key, computer)
+    [line] = read_license_file(shop.activate_online(key, A).encode()).features
+    assert line.version == example.ALL_VERSIONS
+    assert A in released["Shop"](database, local_license.key).activate_online(key, A)

@@ -131,14 +131,14 @@ def test_a_sale_that_could_not_be_activated_is_refused(shop):
 
 def test_concurrent_requests_get_no_more_than_was_sold(shop, url, monkeypatch):
     """Each request waits after counting, so that any two without a lock would count the same."""
-    count, together = example._list_computers, threading.Barrier(8)
+    count, together = example._read_sale, threading.Barrier(8)
 
-    def count_and_wait(db, sale):
-        found = count(db, sale)
+    def count_and_wait(db, key):
+        found = count(db, key)
         threading.Event().wait(0.05)
         return found
 
-    monkeypatch.setattr(example, "_list_computers", count_and_wait)
+    monkeypatch.setattr(example, "_read_sale", count_and_wait)
     with ThreadPoolExecutor(8) as pool, httpx.Client(timeout=LIMIT_S) as client:
         [key] = set(pool.map(lambda _: shop.sell("17", "Example Ltd", 2), range(8)))
 
@@ -178,11 +178,31 @@ def test_a_subscription_gets_30_days_and_at_most_14_after_the_paid_time(shop, pa
     assert days_left(shop.activate_online(key, A)) == 24
     pass_days(10)
     assert days_left(shop.activate_online(key, A)) == 14
+    shop.renew(key, date.max)
+    assert days_left(shop.activate_online(key, A)) == 30
+    assert "31-dec-9999" in shop.activate(key, A)
+
+
+@pytest.mark.parametrize("activate", [example.Shop.activate_online, example.Shop.activate])
+def test_the_days_of_grace_reach_who_first_asks_in_them(shop, pass_days, activate):
+    key, paid = subscribe(shop, 60), example._today() + timedelta(60)
+    pass_days(63)
+    # The first answer may have been lost.
+    assert [days_left(activate(shop, key, A)) for _ in range(2)] == [11, 11]
+    pass_days(11)
+    assert days_left(activate(shop, key, A)) == 0
+    pass_days(1)
+    with pytest.raises(example.Refused, match=f"ended on {paid}"):
+        activate(shop, key, A)
+
+
+def test_a_bought_key_has_no_days_of_grace(shop, pass_days):
+    key = shop.sell("17", "Example Ltd")
+    pass_days(365)
+    assert days_left(shop.activate_online(key, A)) == 0
     pass_days(1)
     with pytest.raises(example.Refused, match="ended on"):
         shop.activate_online(key, A)
-    shop.renew(key, date.max)
-    assert days_left(shop.activate_online(key, A)) == 30
 
 
 def test_the_sale_decides_on_the_term_and_no_request_does(shop, url):
@@ -192,7 +212,7 @@ def test_the_sale_decides_on_the_term_and_no_request_does(shop, url):
         for renews in (True, False):
             asked = {"key": key, "computer_id": A, "renews": renews}
             assert days_left(httpx.post(url, json=asked).json()["license"]) == days
-    assert days_left(shop.activate(subscribed, A)) == 100
+    assert days_left(shop.activate(subscribed, A)) == 114
 
 
 def test_a_place_is_free_when_its_last_license_has_ended(shop, pass_days):
@@ -239,12 +259,74 @@ def test_deactivations_are_limited_in_a_year_and_a_repeated_one_counts_once(shop
 
 
 def test_support_upgrades_a_key(shop):
-    shop.upgrade(key := subscribe(shop), "2.0")
+    shop.upgrade(key := shop.sell("17", "Example Ltd"), "2.0")
     with pytest.raises(ConfigError, match="version"):
         shop.upgrade(key, "two")
     assert "SKETCH acme 2.0 " in shop.activate_online(key, A)
     with pytest.raises(example.Refused, match="in the past"):
         shop.subscribe("18", "Example Ltd", 1, date(2020, 1, 1))
+
+
+def test_a_bought_key_covers_the_version_of_its_day_of_sale(shop, monkeypatch):
+    before = shop.sell("17", "Example Ltd")
+    monkeypatch.setattr(example, "VERSION", "2.0")
+    assert "SKETCH acme 1.0 " in shop.activate_online(before, A)
+    assert "SKETCH acme 2.0 " in shop.activate_online(shop.sell("18", "Example Ltd"), A)
+
+
+@pytest.mark.parametrize("activate", [example.Shop.activate_online, example.Shop.activate])
+def test_a_subscription_covers_all_versions(shop, local_license, activate):
+    shop.upgrade(key := subscribe(shop), "2.0")
+    install_license(activate(shop, key, computer_id()), **local_license.arguments)
+    for version in ("1", "3.0", "2040.1", "20400131"):
+        with checkout("SKETCH", version=version, **local_license.arguments) as lease:
+            assert lease.valid
+
+
+def test_support_finds_a_sale_by_its_order_or_customer(shop):
+    keys = [shop.sell("17", "Müller & Söhne"), shop.sell("170", "Anna MÜLLER")]
+    for text, found in (("17", keys[:1]), ("müller", keys), ("%", []), ("' OR 1=1 --", [])):
+        assert json.loads(shop.find(text)) == [json.loads(shop.show(key)) for key in found]
+    assert "Müller & Söhne" in shop.find("17")
+    with pytest.raises(example.Refused, match="do not know"):
+        shop.activate_online("17", A)
+
+
+def test_support_sees_when_each_computer_last_asked(shop, pass_days):
+    key, other = shop.sell("17", "Example Ltd", 3), shop.sell("18", "Example Ltd")
+    first = str(example._today())
+    for each, computer in ((key, A), (key, B), (other, A)):
+        shop.activate_online(each, computer)
+    shop.activate(key, C)
+    pass_days(5)
+    shop.block(key)
+    for computer in (A.lower(), "00000000FFFF"):
+        with pytest.raises(example.Refused, match="no longer valid"):
+            shop.activate_online(key, computer)
+    assert json.loads(shop.show(key))["last_asked"] == {A: str(example._today()), B: first}
+    assert json.loads(shop.show(other))["last_asked"] == {A: first}
+
+
+def test_the_commands(local_license, tmp_path, monkeypatch, capsys):
+    def run(*words):
+        monkeypatch.setattr(sys, "argv", ["shop.py", *words])
+        example.main()
+        return capsys.readouterr().out.strip()
+
+    monkeypatch.chdir(tmp_path)
+    local_license.key.save("publisher.pem")
+    key = run("subscribe", "17", "Example Ltd", "2", "2140-01-31")
+    bought = run("sell", "18", "Other Ltd", "1")
+    assert run("renew", key, "2140-02-29") == run("upgrade", bought, "2") == "Done."
+    assert "14-mar-2140" in run("activate", key, A)
+    assert run("release", key, A) == run("block", key) == "Done."
+    assert json.loads(run("find", "example")) == [json.loads(run("show", key))]
+    with pytest.raises(SystemExit, match="no longer valid"):
+        run("activate", key, A)
+    served = {}
+    monkeypatch.setattr(uvicorn, "run", lambda _app, **where: served.update(where))
+    run("serve", "8000")
+    assert served == {"host": "127.0.0.1", "port": 8000}
 
 
 @pytest.mark.parametrize("has_truststore", [True, False])

@@ -126,9 +126,13 @@ def test_an_unused_trial_does_not_hide_that_the_shop_is_away(user, local_license
     reach(dialog, State.LEASE, "is licensed")
 
 
-def test_who_buys_an_upgrade_notices_nothing(user, shop):
-    shop.upgrade(user.key, "2.0")
+def test_a_major_release_is_not_noticed_even_without_the_shop(user):
+    user.is_online = False
     assert user.notices_nothing(version="2.0") == day(30)
+
+
+def test_who_was_away_when_the_card_failed_gets_the_days_of_grace(user):
+    assert user.notices_nothing(after_days=63) == day(11)
 
 
 def test_an_outage_is_noticed_only_in_the_last_days_and_sells_nothing(user):
@@ -158,7 +162,7 @@ def test_a_cancelled_subscription_is_told_in_the_last_days_and_at_the_end(user):
     words = f"This key ended on {day(60)}."
     assert user.notices_nothing(after_days=60) == day(14)
     assert user.notices_nothing(after_days=1) == day(13)
-    user.is_reminded(7, words)
+    user.is_reminded(7, "days")
     assert find_purchase(reach(user.starts(after_days=7), State.NO_LICENSE, words))
 
 
