@@ -193,7 +193,7 @@ class Shop:
         key = _format_key("".join(secrets.choice(LETTERS) for _ in range(20)))
         with self._transaction() as db:
             for known in db.execute("SELECT key FROM sales WHERE order_id = ?", (order_id,)):
-                return known["key"]
+                return str(known["key"])
             if last_day < _today():
                 raise Refused(f"{last_day} is in the past.")
             sale = (key, order_id, customer, VERSION, computers, str(last_day), RELEASES)
