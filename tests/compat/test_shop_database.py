@@ -1,4 +1,4 @@
-"""A shop.db that the example shop of a release has written opens in today's shop, and the reverse."""
+"""A shop.db that the shop of a release has written opens in the current shop, and the reverse."""
 
 import json
 import runpy
