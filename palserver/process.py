@@ -117,6 +117,7 @@ class Server:
             port = sockets[0].getsockname()[1]
             node, admin = _open_node(settings, files, debug_log, lock, port, member=member)
             addresses = [each.getsockname()[0] for each in sockets]
+            node.addresses = addresses
             node.notices["listen"] = machine.listen_alerts(files.server, settings.listen, addresses)
             node.notices["member"] = member_alerts
             stack.push_async_callback(node.store.close)
@@ -210,6 +211,7 @@ async def _listen_on_late_addresses(
     host, _ = machine.find_place(server, wanted)
     async for sock in late_addresses.new_sockets(host, port, addresses):
         addresses.append(sock.getsockname()[0])
+        node.addresses = addresses
         node.notices["listen"] = machine.listen_alerts(server, wanted, addresses)
         web.add(sock)
 

@@ -67,6 +67,7 @@ def _ask_server(arguments: argparse.Namespace, folder: Path) -> dict[str, Any] |
 
 
 def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
+    from palserver.licensing.address_families import family_alerts
     from palserver.model.alerts import Alert
     from palserver.process import read_site
     from palserver.serving.administration import describe_files
@@ -89,6 +90,7 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
         *refusal_alerts(files, settings),
         *files.alerts_at(clock.wall_s()),
         *machine.listen_alerts(files.server, settings.listen, addresses),
+        *family_alerts(files.one_family, addresses),
         *OptionsMemory(folder).alerts(files),
         *signer_alerts(read_confirmed(folder), Served.of(files).signers),
     ]

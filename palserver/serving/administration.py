@@ -12,6 +12,7 @@ from palclient.errors import ConfigError, PalError
 from palclient.text.excerpt import as_word
 from palserver import clock
 from palserver.events.event import Query
+from palserver.licensing.address_families import family_alerts
 from palserver.model.alerts import Alert
 from palserver.model.license_lines import count_seats, describe_seats, valid_spans
 from palserver.serving.disk_watch import DiskWatch
@@ -22,7 +23,7 @@ from palserver.site.access_keys import key_alerts
 from palserver.site.changes import FORCE, Comparison, Served, compare, count_held
 from palserver.site.license_lock import LicenseLock
 from palserver.site.loaded_files import Files, read_files
-from palserver.site.machine import check_next_place
+from palserver.site.machine import check_next_place, find_addresses
 from palserver.site.reread_plan import Plan, Read
 from palserver.site.wording import fitting_errors, name_keys
 from palserver.state.password import Password, decode_password, last_password, write_password
@@ -115,6 +116,7 @@ class Administration:
                 if preview:
                     late = self._reread_warnings.for_result(denied, self.disk.found.signers)
                     late += await self._foresee(self.disk.plan)
+                    late += family_alerts(files.one_family, node.addresses)
                     alerts = [*late, *self.disk.notes, *files.alerts_at(clock.wall_s())]
                     return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
                 if harms and not force:
@@ -156,6 +158,8 @@ class Administration:
             notes += await asyncio.to_thread(
                 check_next_place, files.server, settings.listen, self._port
             )
+            addresses = await asyncio.to_thread(find_addresses, files.server, settings.listen)
+        notes += family_alerts(files.one_family, addresses)
         late = self._reread_warnings.for_result(
             await self._reread_warnings.find_denied(files), found.signers
         )

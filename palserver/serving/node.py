@@ -19,6 +19,7 @@ from palserver.events.causes import with_cause
 from palserver.events.log import FAILS, EventLog
 from palserver.history.denials import Denials, problem_of
 from palserver.history.recorder import Change, Recorder
+from palserver.licensing.address_families import family_alerts
 from palserver.licensing.decision import deny
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.addresses import named
@@ -66,6 +67,7 @@ class Node:
     Attributes:
         files: What is in force; ``config``, ``guard`` and ``digests`` follow from it.
         trust: How far the wall clock can be believed.
+        addresses: The IP addresses on which the server listens.
         notices: Alerts from outside the node, by what has found them.
         denials: Since the start, by feature and problem. Unknown features have an empty name.
     """
@@ -88,6 +90,7 @@ class Node:
         self._repeated_denials = Denials()
         self.growing_ttl = GrowingTtl(is_given=settings.ttl is not None)
         self.plain_clients = plain_clients.PlainClients()
+        self.addresses: Sequence[str] = ()
         self.notices: dict[str, Sequence[Alert]] = {}
         self.debug_log = debug_log
         self._port = port
@@ -300,6 +303,7 @@ class Node:
             *self.plain_clients.alerts(self.settings, is_master=bool(self.master)),
             *(alert for alerts in self.notices.values() for alert in alerts),
             *self.files.alerts_at(clock.wall_s()),
+            *family_alerts(self.files.one_family, self.addresses),
         ]
         return [replace(e, text=name_keys(e.text, self.settings)) for e in dict.fromkeys(alerts)]
 

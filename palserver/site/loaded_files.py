@@ -22,7 +22,8 @@ from palclient.licenses.judgment import (
     Judgment,
     place_problems,
 )
-from palclient.licenses.options.reader import OptionsFile
+from palclient.licenses.options.addresses import Family
+from palclient.licenses.options.reader import LOST_LINE_ENDS, OptionsFile
 from palclient.licenses.rivals import find_signers
 from palclient.licenses.site_files import (
     explain_no_options,
@@ -31,6 +32,7 @@ from palclient.licenses.site_files import (
 from palclient.text.diagnostics import Diagnostic
 from palserver import clock
 from palserver.licensing import license_check
+from palserver.licensing.address_families import find_one_family
 from palserver.licensing.lockout import find_closed
 from palserver.licensing.served_lines import licensed_lines
 from palserver.model.alerts import (
@@ -61,6 +63,10 @@ _REMEDIES = {
     " `palclient license hostid` to the publisher for a new license.",
     license_check.BAD_SIGNATURE: RESTORE,
 }
+_ASK_WITH_REQUEST = (
+    "Start the server on the licensed machine. Or run `palserver init DIR` on this one, and send"
+    " the request.json that it writes to the publisher for a new license."
+)
 _NOBODY = "The options file admits nobody. Correct it, and run `palserver reread`."
 _NO_TLS = "--allow-plain is set, but TLS is off. Add --tls-cert."
 _NO_RULES = (
@@ -81,6 +87,7 @@ class Files:
         sources: The license files and the options file, each as it was read.
         coming_lines: When other lines will count; see `at`.
         closed: The features that the options file gives to nobody, with the cause.
+        one_family: The lines of the options file that name only IPv4 or only IPv6 addresses.
         server: The SERVER line of this server, which has ``role``.
         lines: The served lines of each feature.
         key_path: The file of ``signer``.
@@ -101,6 +108,7 @@ class Files:
     sources: Sources
     coming_lines: ComingLines
     closed: Mapping[str, str]
+    one_family: Mapping[Family, Sequence[int]]
     role: Role
     server: ServerLine
     lines: Mapping[str, tuple[LicensedLine, ...]]
@@ -194,6 +202,7 @@ def _choose(sources: Sources, judgment: Judgment, wall_s: float, notice_s: float
         "lines": lines,
         "features": {name: count_seats(all_spans(each)) for name, each in lines.items()},
         "closed": find_closed(sources.options, lines),
+        "one_family": find_one_family(sources.options, lines),
         "remarks": tuple(_list_remarks(judgment)),
     }
 
@@ -246,7 +255,7 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         )
     hostids = own_hostids(read)
     if refused := license_check.objection(read, hostids):
-        raise LicenseFileError(str(refused), advice=_REMEDIES.get(refused.code, ""))
+        raise LicenseFileError(str(refused), advice=_advise(refused, read))
     settings = choose_etcd(settings, read)
     role, server = own_line(read, hostids, settings.node, running)
     tls, certificates = _read_certificate(settings.tls_cert, settings.tls_key)
@@ -282,6 +291,14 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
     )
 
 
+def _advise(refused: license_check.Objection, read: LicenseFile) -> str:
+    """Return the remedy for a license that this machine may not serve."""
+    # With the host ID alone, the publisher could not write the KEY of the new SERVER line.
+    if refused.code == license_check.WRONG_HOST and any(each.key for each in read.servers):
+        return _ASK_WITH_REQUEST
+    return _REMEDIES.get(refused.code, "")
+
+
 def with_defaults(settings: Settings, files: Files) -> Settings:
     """Return the settings of a server that starts with these files. Blocks.
 
@@ -305,7 +322,8 @@ def _find_key(licenses: Sequence[LicenseFile], server: ServerLine) -> Path | Non
 
 
 def _list_remarks(judgment: Judgment) -> Iterator[str]:
-    yield from map(str, judgment.findings)
+    # Lost line ends are an alert, which the status and the console show too.
+    yield from (str(each) for each in judgment.findings if each.problem.message != LOST_LINE_ENDS)
     unserved = [
         Diagnostic(line=line, column=1, severity="warning", message=reason, advice="")
         for line, reason in not_served(judgment.license)
@@ -353,6 +371,12 @@ def _check_options(licenses: Sequence[LicenseFile], options: OptionsFile | None)
         yield from (f"{cause} {_NO_RULES}" for cause in explain_no_options(licenses))
     elif not options.text.strip():
         yield f"No rule is in force: {Path(options.path or '').name} is empty. {_NO_RULES}"
+    elif joined := [str(each.line) for each in options.problems if each.message == LOST_LINE_ENDS]:
+        yield (
+            f"{Path(options.path or '').name} has lost line ends, so the options inside line"
+            f" {some_of(joined)} are not in force. Put each option on a line of its own, and run"
+            " `palserver reread`. A # directly before an option turns it off."
+        )
 
 
 def _check_flags(settings: Settings, sources: Sources) -> Iterator[str]:

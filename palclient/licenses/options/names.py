@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from unicodedata import normalize
 
+from palclient.licenses.options.addresses import ADDRESS_TYPES, spell_address, spell_pattern
 from palclient.text.lexical import list_spellings
 
 GROUP_TYPES = ("GROUP", "HOST_GROUP")
@@ -80,7 +81,8 @@ class NameMatcher:
             kind, name = target
             for member in groups.get(target, ()) if kind in GROUP_TYPES else (name,):
                 listed = list_spellings(self._fold(kind, member))[0]
-                self._names[kind].add(listed, target)
+                for form in spell_pattern(listed) if kind in ADDRESS_TYPES else (listed,):
+                    self._names[kind].add(form, target)
                 if (short := self._without_domain(kind, listed)) and "*" not in short:
                     self._short[kind].add(short, target)
 
@@ -90,7 +92,7 @@ class NameMatcher:
         for kind, names in self._names.items():
             for name in filter(None, _names_of(kind, client)):
                 own = self._fold(kind, name)
-                for spelling in list_spellings(own):
+                for spelling in spell_address(own):
                     found.update(names.find(spelling))
                 if short := self._without_domain(kind, own):
                     found.update(names.find(short))

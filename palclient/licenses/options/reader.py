@@ -11,10 +11,12 @@ from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import date
+from functools import cache
 
 from palclient.licenses.file.lexer import Record, read_decoded, read_records, split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import entitlements
+from palclient.licenses.options.joined_lines import JoinedLines
 from palclient.licenses.options.names import GROUP_TYPES, NameMatcher, Target
 from palclient.licenses.options.slips import check_name
 from palclient.licenses.rivals import count_licensed
@@ -31,6 +33,9 @@ from palclient.text.diagnostics import (
 from palclient.text.excerpt import clip
 from palclient.text.lexical import IPV4, is_number, parse_ipv6
 from palclient.text.source import Source
+
+LOST_LINE_ENDS = "This line has lost its line ends, so the options inside it are not in force."
+"""The message of that warning, by which a server finds it among the problems of a file."""
 
 _TYPES = ("USER", "HOST", "DISPLAY", "INTERNET", "PROJECT", *GROUP_TYPES)
 _ENTITLEMENT_TYPES = ("USER", "HOST", *GROUP_TYPES)
@@ -215,6 +220,9 @@ def read_options_file(source: Source) -> OptionsFile:
     others: list[OtherOption] = []
     lines: list[dict[str, Token]] = []
     ignores_group_case = False
+    for token in _make_joined_lines().find(text):
+        advice = "Put each option on a line of its own. A # directly before it turns it off."
+        log.warning(token, LOST_LINE_ENDS, advice)
     for record in read_records(text, frozenset(_FORMS), log, _lists_members):
         keyword = record.keyword
         if keyword in GROUP_TYPES:
@@ -252,9 +260,17 @@ def read_options_file(source: Source) -> OptionsFile:
 
 
 def is_options_text(text: str) -> bool:
-    """Return whether a file's first non-comment line starts with an option keyword."""
+    """Return whether a file's first non-comment line starts with an option keyword.
+
+    A file of nothing but comments counts if it has lost its line ends.
+    """
     first = re.search(r"^\s*(\w+)", text, re.MULTILINE)
-    return first is not None and first[1].upper() in _FORMS
+    return first[1].upper() in _FORMS if first else any(_make_joined_lines().find(text))
+
+
+@cache
+def _make_joined_lines() -> JoinedLines:
+    return JoinedLines(_FORMS, _TYPES, _NUMBERS)
 
 
 def _lists_members(keyword: str, line: str) -> bool:

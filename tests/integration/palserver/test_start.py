@@ -19,6 +19,7 @@ from palclient.licenses.file.signing import read_key
 from palserver import cli as server_cli
 from palserver.install import systemd
 from palserver.process import Server
+from palserver.site import machine
 from palserver.site.settings import Settings
 from palserver.state import state_folder
 from tests.children import LIMIT_S
@@ -260,3 +261,33 @@ def test_only_its_own_unit_is_installed_and_removed(server, tmp_path, monkeypatc
     assert server_cli.main(["service", "--uninstall", "--name", "mail"]) == 2
     assert calls == ["daemon-reload", "enable", "restart", "disable", "daemon-reload"]
     assert [path.stem for path in tmp_path.glob("*.service")] == ["mail"]
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
+def test_check_warns_of_rules_for_one_family_before_a_start_on_both(server):
+    """Also if the running server is asked."""
+    server.options.write_text("INCLUDE F INTERNET 10.7.0.*")
+    for _ in "stopped", "running":
+        for listen, count in ("::", 1), (HOST, 0):
+            done = server.command("check", "--license", server.license, "--listen", listen)
+            assert (done.stdout + done.stderr).count("only IPv4 addresses (line 1)") == count
+        if not server.process:
+            server.start()
+
+
+@pytest.mark.skipif(not machine.is_own("::1"), reason="needs IPv6")
+def test_a_server_whose_name_has_both_families_warns_of_rules_for_one(server, monkeypatch):
+    """It judges by the sockets that it has opened."""
+    monkeypatch.setattr(machine, "own_addresses", lambda _: [HOST, "::1"])
+    server.options.write_text("EXCLUDE F INTERNET 10.7.0.*")
+    ready = threading.Event()
+    inside = Server(Settings(license=server.license, state_dir=server.state), ready.set)
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(inside.run)
+        try:
+            assert ready.wait(LIMIT_S)
+            assert "only IPv4 addresses (line 1)" in server.status()["warnings"][0]["text"]
+        finally:
+            inside.stop()
+        running.result(LIMIT_S)

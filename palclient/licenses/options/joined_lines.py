@@ -1,0 +1,110 @@
+"""Find the lines of an options file that have swallowed the lines after them.
+
+A mail program or a web form may drop the line ends of a file. Most lines then have an error. But a
+comment takes any text, and a GROUP line takes any words as members, so the options after them end
+without an error.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from palclient.licenses.file.lexer import split_lines
+from palclient.licenses.options.names import GROUP_TYPES
+from palclient.text.diagnostics import Token
+
+# A comma between two options is a sign of a sentence about them. The limits on the lengths keep the
+# search fast in a file of megabytes without a blank.
+_WORD = r'(?:"[^"]{0,200}"|[^\s,#]{1,200}?)'
+# What is left of a line end may follow a number directly, such as ``^M`` or ``<br>``.
+_NUMBER = r"[0-9]{1,10}[^\s,#]{0,8}?"
+
+
+class _Option(NamedTuple):
+    """A complete option in a line. ``before`` is the text since the option before it, stripped."""
+
+    keyword: str
+    column: int
+    before: str
+
+
+class JoinedLines:
+    """Finds options in the middle of a line, and tells them from a remark about an option.
+
+    Args:
+        forms: The names of the arguments of each keyword, such as ``FEATURE SECONDS``.
+        types: The words that the argument TYPE can be.
+        numbers: The names of the arguments that are numbers.
+    """
+
+    def __init__(
+        self, forms: Mapping[str, str], types: Iterable[str], numbers: Iterable[str]
+    ) -> None:
+        words = "|".join(forms)
+        # A keyword in capitals also counts at the end of a word: ``bobMAX 2 DRAW USER ann``.
+        keyword = rf"(?:{words}|\b(?i:{words}))(?=\s)"
+        self._search_keyword = re.compile(keyword).search
+        self._forms = forms
+        self._patterns = dict.fromkeys(numbers, _NUMBER)
+        self._patterns |= {"TYPE": f"(?i:{'|'.join(types)})"}
+        self._end = rf"(?=[\s;]*+(?:#|\Z|{keyword}))"
+
+    def find(self, text: str) -> Iterator[Token]:
+        """Yield the first swallowed option of each line that has lost its line ends."""
+        lines = split_lines(text)
+        is_alone = sum(bool(line.strip()) for line in lines) == 1
+        for number, line in enumerate(lines, start=1):
+            if "#" in line or line.lstrip().upper().startswith(GROUP_TYPES):
+                options = list(self._list_options(line))
+                if lost := _find_swallowed(options, is_alone=is_alone):
+                    yield Token(text=lost.keyword, line=number, column=lost.column)
+
+    def _list_options(self, line: str) -> Iterator[_Option]:
+        """Yield the options that end at another option, at a ``#`` or at the end of the line."""
+        position = last_end = 0
+        while found := self._search_keyword(line, position):
+            keyword, position = found[0], found.end()
+            # "group" is too common a word in a sentence, and any words can be its members.
+            if keyword.upper() in GROUP_TYPES and not keyword.isupper():
+                continue
+            arguments = self._write_pattern(keyword.upper())
+            end = r"\s" if keyword in GROUP_TYPES else self._end
+            if whole := re.compile(arguments + end).match(line, position):
+                yield _Option(keyword, found.start() + 1, line[last_end : found.start()].strip())
+                position = last_end = whole.end()
+            elif in_sentence := re.compile(arguments + r"[\s,]").match(line, position):
+                # Skip the arguments: the type GROUP among them begins no GROUP line.
+                position = in_sentence.end()
+
+    def _write_pattern(self, keyword: str) -> str:
+        """Return a regular expression for the arguments of an option; of a group, for its name."""
+        names = self._forms[keyword].partition(" [")[0].split()
+        return "".join(
+            r"\s++" + (f"(?i:{name})" if "|" in name else self._patterns.get(name, _WORD))
+            for name in names
+            if not name.endswith("...")
+        )
+
+
+def _find_swallowed(options: Sequence[_Option], *, is_alone: bool) -> _Option | None:
+    """Return the first option of a line that was meant to be a line of its own, or None.
+
+    An option directly after ``#`` is commented out on purpose. One option after other words may be
+    a remark, as in ``# Until June we had MAX 2 DRAW USER ann``. So a line counts only if it has two
+    options in a row, or two options after other words, or if it ``is_alone`` in the file.
+    """
+    if all(each.keyword in GROUP_TYPES for each in options):
+        return None
+    swallowed = [
+        each
+        for index, each in enumerate(options)
+        if (index or each.before) and not each.before.endswith("#")
+    ]
+    if not swallowed:
+        return None
+    first = swallowed[0]
+    follows_option = first is not options[0] and "#" not in first.before
+    is_only_rule = is_alone and first.keyword.isupper() and not first.before.endswith(":")
+    return first if follows_option or len(swallowed) > 1 or is_only_rule else None

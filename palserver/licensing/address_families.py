@@ -1,0 +1,76 @@
+"""Find the rules of an options file that name addresses of only one family, IPv4 or IPv6.
+
+A server that listens on both families sees a computer under the address by which it connects. With
+``EXCLUDE MESH INTERNET 10.7.0.*``, a computer of that network still gets a seat over IPv6.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from palclient.licenses.options.addresses import ADDRESS_TYPES, Family, list_families
+from palclient.licenses.options.reader import OptionsFile
+from palclient.licenses.options.slips import matches_nobody
+from palserver.model.alerts import Alert, some_of
+from palserver.model.license_lines import LicensedLine
+
+
+def find_one_family(
+    options: OptionsFile | None, pools: Mapping[str, Sequence[LicensedLine]]
+) -> dict[Family, list[int]]:
+    """Return, for each family, the numbers of the lines that lack a rule for the other family.
+
+    The rules of one feature and one keyword are judged together, INCLUDEALL with INCLUDE and
+    EXCLUDEALL with EXCLUDE. So an IPv6 address in a rule for DRAW does not hide the gap for MESH.
+    """
+    if options is None:
+        return {}
+    groups = [each for each in options.groups if each.kind == "HOST_GROUP"]
+    of_group = {each.name: _families_of(each.members) for each in groups}
+    by_feature = defaultdict[str | None, list[tuple[str, Family, int]]](list)
+    for rule in options.rules:
+        if rule.type in ADDRESS_TYPES and rule.name:
+            is_group = rule.type == "HOST_GROUP"
+            for family in of_group.get(rule.name, ()) if is_group else _families_of([rule.name]):
+                keyword = rule.keyword.removesuffix("ALL")
+                by_feature[rule.feature].append((keyword, family, rule.line))
+    found = defaultdict[Family, set[int]](set)
+    for feature, lines in pools.items():
+        scopes = {None, feature, *(line.package for line in lines if not line.suite)}
+        rules = [each for scope in scopes for each in by_feature.get(scope, ())]
+        named = {(keyword, family) for keyword, family, _ in rules}
+        for keyword, family, number in rules:
+            if (keyword, _other(family)) not in named:
+                found[family].add(number)
+    return {family: sorted(numbers) for family, numbers in sorted(found.items())}
+
+
+def family_alerts(
+    one_family: Mapping[Family, Sequence[int]], addresses: Sequence[str]
+) -> Iterator[Alert]:
+    """Warn of the lines of `find_one_family`, if the server listens on both families.
+
+    ``addresses`` are those on which it listens. A socket on ``::`` takes IPv4 clients too.
+    """
+    if "::" not in addresses and len({":" in each for each in addresses}) < 2:
+        return
+    for family, numbers in one_family.items():
+        other = _other(family)
+        lines = f"line{'s' if len(numbers) > 1 else ''} {some_of([str(n) for n in numbers])}"
+        text = (
+            f"Rules of the options file name only {family} addresses ({lines}), but the server also"
+            f" listens on {other}. They do not match a computer that connects by {other}. Add the"
+            f" {other} addresses, for MAX and RESERVE in one HOST_GROUP with the others, and run"
+            f" `palserver reread`. Or give --listen an {family} address, and restart the server."
+        )
+        yield Alert(kind="options", text=text)
+
+
+def _families_of(names: Iterable[str]) -> set[Family]:
+    valid = (name for name in names if not matches_nobody("HOST", name))
+    return {family for name in valid for family in list_families(name)}
+
+
+def _other(family: Family) -> Family:
+    return "IPv6" if family == "IPv4" else "IPv4"
