@@ -33,8 +33,10 @@ def require_triad(
     only_master: bool = False,
     timeout_s: float = TIMEOUT_S,
     paths: Sequence[str] = (),
-) -> None:
+) -> set[str]:
     """Raise unless the servers are those that SERVERNAME says, in order, and one is master.
+
+    Returns the cluster ids of the servers that have answered.
 
     Blocks for at most ``timeout_s`` seconds. With ``only_master`` one of the servers must be
     master; the others are not checked. ``paths`` are those that will be redirected.
@@ -44,7 +46,7 @@ def require_triad(
         NoQuorum: some answer, and none is master.
         ConfigError: a server does not match its entry in SERVERNAME.
     """
-    with Client(servername, proxy=_find_proxy(paths)) as client:
+    with Client(servername, proxy=find_proxy(paths)) as client:
         hint = client.config.proxy.hint
         nodes = client.status(timeout=timeout_s).nodes
     states = "".join(f"\n    {node.endpoint!s:<28} {node.state}{_cause(node)}" for node in nodes)
@@ -69,13 +71,14 @@ def require_triad(
         remedy = _CERTIFICATE if is_untrusted else _START
         advice = f"{_advise(servername, nodes)} If the value is right: {remedy}"
         raise NoServerReachable(message, advice=f"{advice} --verify=master asks for a master only.")
+    return {node.cluster for node in nodes if node.cluster}
 
 
 def _cause(node: NodeStatus) -> str:
     return f" ({node.detail})" if node.detail else ""
 
 
-def _find_proxy(paths: Sequence[str]) -> Proxy | str:
+def find_proxy(paths: Sequence[str]) -> Proxy | str:
     """Return the proxy of the variable, of the only file to redirect, or of this computer."""
     document = None
     if len(paths) == 1:

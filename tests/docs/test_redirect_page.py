@@ -15,6 +15,7 @@ from tests.children import BRISK_S, LIMIT_S
 from tools.markdown import ROOT, Block, run_blocks
 
 PAGE = ROOT / "docs" / "howto" / "redirect-a-fleet.md"
+OLD = "27000@lic1,27000@lic2,27000@lic3"
 NEW = "27000@new1,27000@new2,27000@new3"
 OLD_INI = """\
 ; written by the installer
@@ -72,12 +73,14 @@ def commands() -> Iterator[tuple[str, str | None]]:
 def test_the_commands_redirect_a_fleet_and_undo_it(tmp_path: Path) -> None:
     """Each step has the exit code and the output that the page says."""
     clients = [tmp_path / "clients" / name / "app" / "palclient.ini" for name in ("pc001", "pc002")]
-    for ini in clients:
-        ini.parent.mkdir(parents=True)
-        ini.write_text(OLD_INI, encoding="utf-8")
-    with FakeTriad(heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(heartbeat_s=BRISK_S) as triad, FakeTriad(in_process=True) as old:
+        old_ini = OLD_INI.replace(OLD, old.servername)
+        for ini in clients:
+            ini.parent.mkdir(parents=True)
+            ini.write_text(old_ini, encoding="utf-8")
         triad.wait_until_serving(LIMIT_S)
         names = {"/mnt/clients": str(tmp_path / "clients"), NEW: triad.servername}
+        names[OLD] = old.servername
         codes = []
         for command, expected in commands():
             code, output = run(command, tmp_path, names)
@@ -86,4 +89,4 @@ def test_the_commands_redirect_a_fleet_and_undo_it(tmp_path: Path) -> None:
             if "--verify" in command:
                 assert triad.servername in clients[0].read_text(encoding="utf-8"), output
     assert codes == [REFUSED, 0, 0, 0, NEEDS_CHANGE, 0, 0, 0, 0, 0]
-    assert [ini.read_text(encoding="utf-8") for ini in clients] == [OLD_INI, OLD_INI]
+    assert [ini.read_text(encoding="utf-8") for ini in clients] == [old_ini, old_ini]

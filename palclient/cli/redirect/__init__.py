@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
@@ -46,7 +47,13 @@ from palclient.redirect.file_batches import Limits
 from palclient.redirect.plan import RedirectPlan, make_ini, make_request, name_run, read_undo_plan
 from palclient.redirect.planning import plan_files
 from palclient.redirect.registry_values import plan_values
-from palclient.redirect.results import FileOutcome, RedirectInterrupted, RedirectReport, Status
+from palclient.redirect.results import (
+    FileChange,
+    FileOutcome,
+    RedirectInterrupted,
+    RedirectReport,
+    Status,
+)
 from palclient.redirect.run_history import PastRun, clean_up_killed_runs, list_runs, remember_run
 from palclient.redirect.undo_journal import choose_path
 from palclient.secrecy import hide_secrets
@@ -133,13 +140,16 @@ def _run(options: argparse.Namespace) -> int:
         return _make_reg(options)
     with open_table(options.report) if options.report else nullcontext() as table:
         plan = _plan(paths, options)
+        notes: list[str] = []
         if options.verify:
-            _verify(_list_new_servers(plan), options)
+            clusters = _verify(_list_new_servers(plan), options)
+            notes = _describe_loans(plan, clusters, options)
         words = name_statuses(
             is_undo=options.undo is not None, is_trial=options.dry_run or options.check
         )
         report, is_interrupted = _apply(plan, options)
-        report = replace(report, outcomes=tuple(map(_hide_key_in_path, report.outcomes)))
+        outcomes = tuple(map(_hide_key_in_path, report.outcomes))
+        report = replace(report, outcomes=outcomes, notes=(*report.notes, *notes))
         failure = write_table(table, report, words) if table is not None else ""
         if failure:
             note = f"{options.report}: the table is incomplete: {failure}."
@@ -231,19 +241,48 @@ def _list_new_servers(plan: RedirectPlan) -> Iterator[str]:
             yield change.new
 
 
-def _verify(values: Iterable[str], options: argparse.Namespace) -> None:
-    """Ask the servers of each SERVERNAME to write, and always those of ``--to`` (R3)."""
+def _verify(values: Iterable[str], options: argparse.Namespace) -> set[str]:
+    """Ask the servers of each SERVERNAME to write, and always those of ``--to`` (R3).
+
+    Returns the cluster ids of the servers that have passed.
+    """
     from palclient.cli.verify import require_triad
 
+    clusters: set[str] = set()
     try:
         for value in [options.to] if options.to else dict.fromkeys(values):
-            require_triad(
+            clusters |= require_triad(
                 parse_servername(value), only_master=options.verify == "master", paths=options.paths
             )
     except (TriadUnavailable, ConfigError) as error:
         if not options.force:
             raise
         print_message(f"warning: {error.message}\nWriting anyway (--force).")
+    return clusters
+
+
+def _describe_loans(
+    plan: RedirectPlan, new_clusters: set[str], options: argparse.Namespace
+) -> list[str]:
+    """Return notes on the loans of the servers that ``--from`` or ``--from-host`` names."""
+    from palclient.cli.redirect.loans import describe_old_loans
+
+    # With --port and no file to change, no new server is known.
+    if not (options.to or plan.changes):
+        return []
+    values = list(options.only_from)
+    if options.from_host:
+        found = Counter(value for change in plan.changes for value in _list_old_servers(change))
+        values += [value for value, _ in found.most_common()]
+    return describe_old_loans(values, new_clusters, options.paths)
+
+
+def _list_old_servers(change: FileChange) -> list[str]:
+    """Return the SERVERNAMEs that a change replaces. A registry value may have several."""
+    if not is_value_path(change.path):
+        return [change.old]
+    kept = find_servers(change.new).values()
+    return [each for each in find_servers(change.old).values() if each not in kept]
 
 
 def _make_ini(options: argparse.Namespace) -> int:
