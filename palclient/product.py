@@ -16,9 +16,13 @@ def is_link(text: str) -> bool:
     return re.fullmatch(r"(?i:https://|mailto:)[^\s/]\S*", text) is not None and text.isprintable()
 
 
+def _is_link_or_empty(given: object) -> bool:
+    return not given or (isinstance(given, str) and is_link(given))
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Product:
-    """A program as its users know it, for ``acquire`` and ``show_license``.
+    """A program as its users know it, for the license dialog and for its license keys.
 
     Attributes:
         name: Shown in place of the name of the feature.
@@ -29,13 +33,17 @@ class Product:
             shop, or raises ``ActivationRefused``. It runs on a worker thread.
         remind_days: In this many last days of a trial or a local license, ``acquire`` reminds the
             user once a day; 0 for never.
-        renews: Keep the key, and let ``acquire`` call ``activate`` with it again in the background,
-            at most once a day. Needs ``activate``.
+        renews: Keep each key, and call ``activate`` with it again: once a day, and sooner after a
+            failure. ``acquire`` does that in the background, and ``renew_license`` on request.
+            Needs ``activate``.
         deactivate: ``deactivate(key, computer_id)`` frees the place of this computer at the shop,
             or raises ``ActivationRefused``. It runs on a worker thread. With it the key is kept,
             and the license window offers "Deactivate".
         icon: The path of a PNG file with the publisher's logo. One that cannot be read is left out,
             with a warning.
+        renew_url: What the Renew button opens, by the rules of ``buy_url``; None for ``buy_url``.
+        offers_servers: Whether the windows offer to name a license server. A server that is set
+            serves in any case.
 
     Raises:
         ConfigError: A member is invalid.
@@ -49,28 +57,28 @@ class Product:
     renews: bool = False
     deactivate: Callable[[str, str], object] | None = None
     icon: str | os.PathLike[str] | None = None
+    renew_url: str | None = None
+    offers_servers: bool = True
 
     def __post_init__(self) -> None:
         # A caller may have passed anything.
         members: tuple[object, ...] = (self.name, self.buy_url, self.support, self.activate)
         name, link, support, activate = members
-        members = (self.renews, self.deactivate, self.icon)
-        renews, deactivate, icon = members
+        members = (self.renews, self.deactivate, self.icon, self.offers_servers)
+        renews, deactivate, icon, offers_servers = members
         days = as_int(self.remind_days)
-        is_openable = not link or (isinstance(link, str) and is_link(link))
+        address = "an address without blanks that starts with https: or mailto:"
         for member, is_right, rule in (
             ("name", isinstance(name, str) and name.strip(), "a text that is not empty"),
-            (
-                "buy_url",
-                is_openable,
-                "an address without blanks that starts with https: or mailto:",
-            ),
+            ("buy_url", _is_link_or_empty(link), address),
+            ("renew_url", _is_link_or_empty(self.renew_url), address),
             ("support", isinstance(support, str | None), "a text"),
             ("activate", activate is None or callable(activate), "a function"),
             ("remind_days", days is not None and days >= 0, "a whole number from 0"),
             ("renews", isinstance(renews, bool), "True or False"),
             ("deactivate", deactivate is None or callable(deactivate), "a function"),
             ("icon", isinstance(icon, str | os.PathLike | None), "the path of a PNG file"),
+            ("offers_servers", isinstance(offers_servers, bool), "True or False"),
         ):
             if not is_right:
                 given = quoted(getattr(self, member))

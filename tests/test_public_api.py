@@ -28,6 +28,7 @@ NAMES = (
     " RedirectReport plan_redirect undo_redirect seat doctor Diagnosis Check Verdict"
     " computer_id install_license LocalLicenseRefused ActivationRefused Product"
     " Acquiring BorrowedSeat RedirectInterrupted FeatureNotLicensed"
+    " activate_license renew_license"
 ).split()
 
 

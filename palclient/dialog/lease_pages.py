@@ -5,7 +5,6 @@ from __future__ import annotations
 from datetime import date
 
 from palclient.core.source_choice import Answer
-from palclient.dialog.kept_keys import Outcome
 from palclient.dialog.page import Action, Field, Page, Row
 from palclient.dialog.situation import (
     NOTHING_BOUGHT,
@@ -17,6 +16,7 @@ from palclient.dialog.situation import (
     spell_servers,
 )
 from palclient.dialog.standing import Kind, Standing, format_end
+from palclient.keys.model import Outcome
 from palclient.text.excerpt import printable
 from palclient.translation import translate
 from palclient.values import replace

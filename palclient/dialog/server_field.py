@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from unicodedata import category
 
 from palclient.client.client import Client
 from palclient.config import Config, TypedServers
@@ -13,6 +12,7 @@ from palclient.core.flow import Outcome
 from palclient.errors import PalError, ServerNameError
 from palclient.formats.access_key import INI_KEY, AccessKey, parse_access_key
 from palclient.formats.servername import parse_servername
+from palclient.keys.shop import tidy
 from palclient.models import ROLES, NodeStatus, ServerName
 from palclient.user_messages import NO_TLS
 from palclient.values import Value, replace
@@ -34,11 +34,6 @@ class Finding(Value):
     typed: TypedServers
     has_answered: bool
     triad: ServerName | None = None
-
-
-def tidy(text: str) -> str:
-    """Remove the outer blanks and the invisible characters that come with a copy from a mail."""
-    return "".join(char for char in text if category(char) != "Cf").strip()
 
 
 def read_typed(text: str) -> TypedServers:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from palclient.dialog.kept_keys import KeptKey, Outcome
 from palclient.dialog.page import Action, Field, Page, Row, State
 from palclient.dialog.standing import Standing, tell
 from palclient.dialog.work import Surroundings
 from palclient.errors import CheckoutDenied, ConfigError, LocalLicenseRefused, PalError
 from palclient.events import Waiting
+from palclient.keys.model import KeptKey, Outcome
 from palclient.models import SeatHolder
 from palclient.product import Product
 from palclient.text.excerpt import printable

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from palclient.dialog.kept_keys import Outcome
 from palclient.dialog.page import Action, Field, Page, State
 from palclient.dialog.situation import (
     NOTHING_BOUGHT,
@@ -16,6 +15,7 @@ from palclient.dialog.situation import (
 )
 from palclient.dialog.standing import Kind, tell
 from palclient.errors import CheckoutDenied, PalError, SeatsTaken
+from palclient.keys.model import Outcome
 from palclient.models import SeatHolder
 from palclient.text.excerpt import printable
 from palclient.translation import mark, translate

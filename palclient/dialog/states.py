@@ -24,8 +24,7 @@ from palclient.dialog.local_terms import Gain
 from palclient.dialog.page import Action as Action
 from palclient.dialog.page import Page as Page
 from palclient.dialog.page import State as State
-from palclient.dialog.server_field import Finding, read_key, read_typed, tidy
-from palclient.dialog.shop import ShopUnreachable
+from palclient.dialog.server_field import Finding, read_key, read_typed
 from palclient.dialog.situation import Situation
 from palclient.dialog.standing import Kind, Standing, format_end, read_standing, tell
 from palclient.dialog.start_pages import wants_access_key
@@ -41,6 +40,7 @@ from palclient.errors import (
 )
 from palclient.events import Waiting
 from palclient.formats.servername import parse_servername
+from palclient.keys.shop import NO_KEY, ShopUnreachable, tidy
 from palclient.licenses.computer import computer_id
 from palclient.models import SeatHolder, ServerName
 from palclient.platforms.clock import monotonic
@@ -540,7 +540,7 @@ class Acquisition:
             activate = partial(self._work.activate, self._product, key)
             self._ask_shop(activate, partial(self._use_installed, is_activation=True))
         else:
-            self._problem = translate("Enter the key that you got from your supplier.")
+            self._problem = translate(NO_KEY)
 
     def _ask_shop(self, call: Callable[[], Result], take: Callable[[Result], None]) -> None:
         self._start_task(translate("Asking your supplier"), call, take)

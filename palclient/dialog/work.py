@@ -28,7 +28,6 @@ from palclient.client.lease import Lease
 from palclient.config import Config, TypedServers, check_search, find_servername, find_site_config
 from palclient.core.retry import RetryPolicy
 from palclient.dialog import running
-from palclient.dialog.kept_keys import KeptKey
 from palclient.dialog.local_terms import (
     Gain,
     LocalTerms,
@@ -37,9 +36,7 @@ from palclient.dialog.local_terms import (
     judge_gain,
     read_terms,
 )
-from palclient.dialog.renewal import DailyRenewal, leave_removed_license, try_kept_key
 from palclient.dialog.server_field import Finding, examine
-from palclient.dialog.shop import Shop, hide_key
 from palclient.dialog.standing import DAY_S
 from palclient.errors import (
     CheckoutDenied,
@@ -51,6 +48,10 @@ from palclient.errors import (
 )
 from palclient.events import Event, Waiting
 from palclient.formats.access_key import ACCESS_KEY_VARIABLE, hide_access_key, parse_access_key
+from palclient.keys.keyring import Keyring
+from palclient.keys.model import KeptKey
+from palclient.keys.renewer import Renewer, leave_removed_license
+from palclient.keys.shop import hide_key
 from palclient.licenses.versions import version_key
 from palclient.models import FeatureUsage, SeatHolder, ServerName
 from palclient.product import Product
@@ -130,8 +131,8 @@ class Work:
         self.secrets: list[str] = []
         # Whether an attempt is waiting for the shop's answer to the kept key.
         self.is_asking_shop = False
-        self._shop = self._find_shop(product)
-        self._renewal: DailyRenewal | None = None
+        self._keyring = self._open_keyring(product)
+        self.renewer: Renewer | None = None
         self._is_first_attempt, self._is_repeated = True, False
 
     # -------------------------------------------------------------------------------------- servers
@@ -159,9 +160,9 @@ class Work:
             raise
         if not lease.is_borrowed and not lease.is_local:
             self._save(typed)
-        if self._shop is not None and self._shop.product.renews:
+        if self._keyring is not None and self._keyring.product.renews:
             may_revive = self._arguments["reacquire"] != "never"
-            self._renewal = DailyRenewal(self._shop, lease, may_revive=may_revive)
+            self.renewer = Renewer(self._keyring, lease, may_revive=may_revive)
         return lease
 
     def refresh(self, lease: Lease, typed: TypedServers | None, wait_s: float) -> Lease:
@@ -257,9 +258,9 @@ class Work:
 
     def activate(self, product: Product, key: str) -> Gain:
         """Get the license of a key from the publisher's shop, and pass it to `install_license`."""
-        shop = self._shop or self._find_shop(product)
-        assert shop is not None
-        return judge_gain(*shop.activate(key), self.feature)
+        keyring = self._keyring or self._open_keyring(product)
+        assert keyring is not None
+        return judge_gain(*keyring.activate(key), self.feature)
 
     def borrow(self, lease: Lease, until: datetime) -> datetime:
         """Borrow the seat of a lease, or extend its loan; return the end. Raises PalError."""
@@ -268,19 +269,18 @@ class Work:
     def is_reminder_due(self, lease: Lease, product: Product) -> bool:
         """Return whether to remind the user now that the lease ends, and note that."""
         # The trial would otherwise hide from a buyer why the key has brought no license.
-        if lease.is_trial and self._shop is not None and self._shop.has_lapsed():
+        if lease.is_trial and self._keyring is not None and self._keyring.has_lapsed():
             return claim_reminder(product.name)
         terms, last_day = self._read_terms(lease), lease.license_expires
         if last_day is None or (terms is not None and terms.outlasts(last_day)):
             return False
-        remind_s = product.remind_days * DAY_S
-        if (left_s := lease.expires_in()) > remind_s:
+        if lease.expires_in() > product.remind_days * DAY_S:
             return False
-        if self._renewal is not None and self._shop is not None and self._shop.read_key():
-            if self._renewal.holds_back_reminder(left_s, remind_s):
+        if self.renewer is not None and self._keyring is not None and self._keyring.read():
+            if self.renewer.holds_back_reminder():
                 return False
             # The shop may have answered meanwhile.
-            if (self._shop.read_last_day() or last_day) > last_day:
+            if (self._keyring.read_last_day() or last_day) > last_day:
                 return False
         return claim_reminder(product.name)
 
@@ -295,7 +295,7 @@ class Work:
     @property
     def kept_key(self) -> KeptKey | None:
         """The key as of the latest attempt, task or `look_around`, if one is kept. Never blocks."""
-        return None if self._shop is None else self._shop.kept
+        return next(iter(self._keyring.keys), None) if self._keyring else None
 
     def repeat_with_key(self) -> None:
         """Let the next `check_out` or `refresh` try the kept key: "Try again". Does not block."""
@@ -304,22 +304,25 @@ class Work:
     def deactivate(self, lease: Lease | None) -> None:
         """Give up the place of this computer, and move the lease to its next source, if any.
 
-        Raises ActivationRefused, ShopUnreachable or ConfigError, and then nothing is removed.
+        Raises ActivationRefused, ShopUnreachable or ConfigError if a key has to stay.
         """
-        assert self._shop is not None
-        self._shop.deactivate()
-        if lease is not None:
-            leave_removed_license(lease)
+        assert self._keyring is not None
+        before = self._keyring.read()
+        try:
+            self._keyring.deactivate()
+        finally:
+            if lease is not None and len(self._keyring.keys) < len(before):
+                leave_removed_license(lease)
 
-    def _find_shop(self, product: Product | None) -> Shop | None:
+    def _open_keyring(self, product: Product | None) -> Keyring | None:
         if product is None or self.license_file is None:
             return None
         version = self._arguments["version"]
-        return Shop(product, self.license_file, self._keys, self.feature, version)
+        return Keyring(product, self.license_file, self._keys, self.feature, version)
 
     def _start_with_key(self, attempt: Callable[[], Lease]) -> Lease:
         """Check out. For a buyer whose license has lapsed, the kept key comes before the trial."""
-        if self._shop is None or not self._shop.has_lapsed():
+        if self._keyring is None or not self._keyring.has_lapsed():
             return self._try_with_key(attempt)
         try:
             self._find_config()
@@ -347,14 +350,14 @@ class Work:
 
     def _ask_shop(self) -> bool:
         """Renew with the kept key; return whether ``license_file`` then has a bought license."""
-        if (shop := self._shop) is None or shop.read_key() is None or not shop.product.renews:
+        if (keyring := self._keyring) is None or not keyring.read() or not keyring.product.renews:
             return False
         self.is_asking_shop = True
         try:
-            try_kept_key(shop)
+            keyring.renew_now()
         finally:
             self.is_asking_shop = False
-        return shop.read_last_day() is not None
+        return keyring.read_last_day() is not None
 
     # -------------------------------------------------------------------------------- this computer
 
@@ -363,8 +366,8 @@ class Work:
         from palclient.licenses.computer import computer_id, explain_weak_id
         from palclient.user_settings import find_user_file
 
-        if self._shop is not None:
-            self._shop.read_key()
+        if self._keyring is not None:
+            self._keyring.read()
         seen = Surroundings(
             computer_id=computer_id(),
             is_id_weak=bool(explain_weak_id()),
@@ -421,7 +424,8 @@ class Work:
         for key in known:
             if isinstance(key, str) and key.strip():
                 text = text.replace(key.strip(), "***")
-        for key in (*self.secrets, *([self.kept_key.key] if self.kept_key else [])):
+        kept = self._keyring.keys if self._keyring else ()
+        for key in (*self.secrets, *(each.key for each in kept)):
             text = hide_key(text, key)
         return hide_access_key(text)
 

@@ -8,14 +8,15 @@ from collections.abc import Callable
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import start_thread
 
-_STEP_S = 0.02
+_FIRST_STEP_S, _STEP_S = 0.0005, 0.02
 
 
 def wait_until(has_happened: Callable[[], bool], limit_s: float) -> bool:
     """Block until ``has_happened`` returns True, or for ``limit_s``; return its last answer."""
-    deadline = monotonic() + limit_s
+    deadline, step_s = monotonic() + limit_s, _FIRST_STEP_S
     while not (answer := has_happened()) and monotonic() < deadline:
-        time.sleep(_STEP_S)
+        time.sleep(step_s)
+        step_s = min(_STEP_S, step_s * 1.5)
     return answer
 
 

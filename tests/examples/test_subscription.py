@@ -14,8 +14,8 @@ from examples import activation
 from examples import shop as example
 from palclient import Product, computer_id
 from palclient.client.local.license import read_today
-from palclient.dialog import renewal
 from palclient.dialog.states import Acquisition, Action, State
+from palclient.keys import renewer
 from tests.children import LIMIT_S, wait_until
 from tests.dialogs import environ, find_purchase, finish, reach  # noqa: F401
 from tests.examples.test_shop import shop, url  # noqa: F401
@@ -37,7 +37,7 @@ class Subscriber:
             lambda: self._uuids.setdefault(self.laptop, str(uuid4())),
         )
         # The shop answers in time for the reminder, however slow this machine is.
-        monkeypatch.setattr(renewal, "REMINDER_S", LIMIT_S)
+        monkeypatch.setattr(renewer, "REMINDER_S", LIMIT_S)
         self.key = shop.subscribe("17", "Example Ltd", 1, day(60))
         self.product = Product(
             "Sketch",
@@ -67,7 +67,7 @@ class Subscriber:
     def works(self, dialog):
         """Yield the lease once the renewal of the start is over."""
         with finish(dialog) as lease:
-            wait_until(lambda: dialog._work._renewal._first_look.is_done, "the renewal")
+            wait_until(lambda: dialog._work.renewer._check.is_done, "the renewal")
             yield lease
 
     def notices_nothing(self, after_days=0, version="1.0"):

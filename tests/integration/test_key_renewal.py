@@ -26,12 +26,11 @@ from palclient import (
     install_license,
 )
 from palclient.client.local.license import read_today
-from palclient.dialog import renewal
-from palclient.dialog import shop as shop_module
-from palclient.dialog.kept_keys import Outcome
-from palclient.dialog.shop import ShopUnreachable
 from palclient.dialog.work import Work
 from palclient.issuing import Feature, issue_license
+from palclient.keys import keyring, renewer
+from palclient.keys.model import Outcome
+from palclient.keys.shop import ShopUnreachable
 from palclient.licenses.file.reader import read_license_file
 from palclient.runtime.polling import repeat
 from tests.children import LIMIT_S, Child, wait_until
@@ -58,16 +57,18 @@ class World:
         self.is_open = threading.Event()
         self.is_open.set()
         self.ticks, self._started = [], []
-        monkeypatch.setattr(renewal, "repeat", lambda tick, *_: self.ticks.append(tick))
+        monkeypatch.setattr(renewer, "repeat", lambda tick, *_: self.ticks.append(tick))
         # A stall of the machine is no sleep.
-        monkeypatch.setattr(renewal, "WAKING_S", 3600.0)
-        start = renewal.BackgroundCall
+        monkeypatch.setattr(renewer, "WAKING_S", 3600.0)
+        monkeypatch.setattr(renewer, "REMINDER_S", 0.0)
+        start = renewer.BackgroundCall
 
         def start_noted(call):
             self._started.append(started := start(call))
             return started
 
-        monkeypatch.setattr(renewal, "BackgroundCall", start_noted)
+        for module in (renewer, keyring):
+            monkeypatch.setattr(module, "BackgroundCall", start_noted)
 
     def issue(self, name="F", hostid=None, **terms):
         features, hostid = [Feature(name, **terms)], hostid or computer_id()
@@ -217,18 +218,23 @@ def test_a_mistyped_key_does_not_replace_the_kept_one(world):
     assert [key for key, _ in world.calls] == ["WRONG-KEY", "WRONG-KEY", KEY]
 
 
-def test_each_feature_renews_with_its_own_key_and_another_product_gets_none(world):
+def test_a_program_renews_all_keys_of_its_product_and_none_of_another(world):
+    world.answer = lambda: world.issue("F" if world.calls[-1][0] == KEY else "G", expires=day(30))
     world.activate()
-    world.answer = lambda: world.issue("G", expires=day(30))
     world.activate("MODULE-KEY", "G")
     world.pass_days(1)
-    world.run_once("G")
-    world.answer = lambda: world.issue(expires=day(30))
-    world.run_once("F")
     with pytest.raises(PalError):
         world.start("H", world.product("Other"))
-    assert [key for key, _ in world.calls] == ["MODULE-KEY", KEY]
+    assert world.calls == []
+    world.run_once("F")
+    assert [key for key, _ in world.calls] == [KEY, "MODULE-KEY"]
     assert sorted(world.lines()) == [("F", day(30)), ("G", day(30))]
+
+
+def test_a_renamed_product_renews_the_key_that_has_brought_its_feature(world):
+    world.activate()
+    world.pass_days(1)
+    assert world.run_once("F", world.product("Sketch Pro")) == day(30)
 
 
 def test_a_module_that_is_bought_on_the_key_starts_at_once(world):
@@ -441,7 +447,7 @@ def test_only_the_first_attempt_and_try_again_call_the_shop_without_a_license(wo
 
 
 def test_the_wait_for_the_shop_ends_and_a_late_answer_is_installed(world, monkeypatch):
-    monkeypatch.setattr(renewal, "ATTEMPT_S", 0.0)
+    monkeypatch.setattr(keyring, "ATTEMPT_S", 0.0)
     world.activate()
     world.pass_days(40)
     world.is_open.clear()
@@ -465,12 +471,12 @@ def test_a_laptop_that_wakes_gets_time_to_find_its_network(world, monkeypatch):
     world.activate()
     world.start()
     world.settle()
-    clock, ahead = renewal.monotonic, [86_400]
-    monkeypatch.setattr(renewal, "monotonic", lambda: clock() + ahead[0])
+    clock, ahead = renewer.monotonic, [86_400]
+    monkeypatch.setattr(renewer, "monotonic", lambda: clock() + ahead[0])
     world.pass_days(1)
     for _ in range(2):
         assert world.calls == []
-        ahead[0] += renewal.WAKING_S * 0.6
+        ahead[0] += renewer.WAKING_S * 0.6
         world.pass_days(0)
     assert len(world.calls) == 1
 
@@ -500,13 +506,13 @@ def test_a_call_that_the_clock_has_put_into_the_future_does_not_count(world):
 def test_programs_that_start_together_make_one_call_and_all_follow(world, monkeypatch):
     world.activate()
     world.pass_days(1)
-    together, check = threading.Barrier(3), shop_module.Shop.read_last_day
+    together, check = threading.Barrier(3), keyring.Keyring.read_last_day
 
     def check_together(shop):
         together.wait(LIMIT_S)  # each has found the call due
         return check(shop)
 
-    monkeypatch.setattr(shop_module.Shop, "read_last_day", check_together)
+    monkeypatch.setattr(keyring.Keyring, "read_last_day", check_together)
     leases = [world.start()[1] for _ in range(3)]
     world.settle()
     world.pass_days(0.01)
@@ -539,8 +545,8 @@ def test_a_dropped_lease_is_not_kept_alive(world):
 
 
 def test_the_thread_of_a_running_lease_notices_the_next_day(world, monkeypatch):
-    monkeypatch.setattr(renewal, "repeat", repeat)
-    monkeypatch.setattr(renewal, "TICK_S", 0.01)
+    monkeypatch.setattr(renewer, "repeat", repeat)
+    monkeypatch.setattr(renewer, "TICK_S", 0.01)
     world.activate()
     _, lease = world.start()
     world.local.move_clock(days=2)
@@ -571,9 +577,8 @@ def test_a_program_exits_while_the_shop_is_slow_and_the_next_day_knows(world):
         assert child.process.wait(LIMIT_S) == 0
     world.pass_days(26)
     world.is_open.clear()
-    work, lease = world.start()
+    work, _ = world.start()
     wait_until(lambda: world.calls, "the call")
-    assert work.is_reminder_due(lease, world.product())
     assert work.kept_key.outcome is Outcome.UNREACHABLE
 
 
@@ -589,7 +594,7 @@ def test_a_slow_shop_neither_delays_a_start_nor_causes_a_reminder(world):
     assert not work.is_reminder_due(lease, world.product())
 
 
-def test_a_key_that_gives_no_more_days_is_reminded_of_although_the_shop_is_slow(world):
+def test_a_key_that_gives_no_more_days_is_reminded_of_when_the_answer_arrives(world):
     same = world.issue(expires=day(30))
     world.answer = lambda: same
     world.activate()
@@ -599,6 +604,8 @@ def test_a_key_that_gives_no_more_days_is_reminded_of_although_the_shop_is_slow(
     world.is_open.clear()
     work, lease = world.start()
     wait_until(lambda: len(world.calls) == 2, "the call")
+    assert not work.is_reminder_due(lease, world.product())
+    world.settle()
     assert work.is_reminder_due(lease, world.product())
 
 
@@ -666,7 +673,7 @@ def test_a_deactivation_that_fails_removes_nothing(world, error, told):
 def test_a_renewal_that_is_answered_after_the_deactivation_is_dropped(
     world, key_files, monkeypatch
 ):
-    monkeypatch.setattr(shop_module, "TURN_S", 0.0)
+    monkeypatch.setattr(keyring, "TURN_S", 0.0)
     world.activate()
     world.pass_days(1)
     world.is_open.clear()
@@ -686,12 +693,14 @@ def test_no_renewal_reaches_the_shop_after_the_deactivation(world, monkeypatch):
     wait_until(lambda: world.calls, "the call")
 
     def wait(has_ended, _limit_s):
+        monkeypatch.setattr(keyring, "wait_until", usual_wait)
         assert not has_ended()
         world.settle()
         assert has_ended()
         world.local.move_clock(days=1)
 
-    monkeypatch.setattr(shop_module, "wait_until", wait)
+    usual_wait = keyring.wait_until
+    monkeypatch.setattr(keyring, "wait_until", wait)
     world.on_deactivation = lambda: world.pass_days(0)
     work.deactivate(lease)
     assert (len(world.calls), lease.valid) == (1, False)

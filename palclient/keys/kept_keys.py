@@ -2,6 +2,10 @@
 
 There is one file for each ``license_file`` and computer. A home folder that roams to another
 computer therefore brings no key there, which would take a second place at the publisher's shop.
+
+Programs of release 0.5.0 share that file, and drop the members that they do not know. So the newer
+facts about each key are in a second file beside it, which ends in ``.notes`` and has no key in it.
+The notes may be missing or out of date, which only changes when the next call is due.
 """
 
 from __future__ import annotations
@@ -9,9 +13,9 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
-from enum import Enum
+from contextlib import contextmanager, suppress
 from hashlib import sha256
+from math import isfinite
 from pathlib import Path
 from typing import Any
 
@@ -19,52 +23,15 @@ from palclient.atomic_write import replace_file
 from palclient.errors import ConfigError, explain
 from palclient.file_in_use import open_when_free
 from palclient.folders import find_state_directory
+from palclient.keys.model import KeptKey, Line, Outcome
 from palclient.licenses import computer
 from palclient.platforms.files import make_private_directory, open_private, wait_for_lock
-from palclient.values import Value, field
+from palclient.values import replace
 
 FORMAT = 1
 _READ_BYTES = 1 << 20
 _LOCK_LIMIT_S = 15.0
-
-
-class Outcome(Enum):
-    """How a call of the publisher's ``activate`` has ended. The values are stored."""
-
-    ACCEPTED = "accepted"  # its license is installed, which need not last longer than the old one
-    REFUSED = "refused"
-    UNREACHABLE = "unreachable"
-    UNUSABLE = "unusable"  # it gave a license that could not be installed
-
-
-class KeptKey(Value):
-    """A key that the shop has accepted once. Times are seconds since 1970.
-
-    Attributes:
-        product: The name of the product in whose window it was typed.
-        features: Those of its latest license.
-        signatures: Those of the lines that it has brought into ``license_file``.
-        replaced: The signatures of the lines that its latest license has replaced.
-        version: The highest version of the program that has sent it to the shop.
-        asked_at: When the latest call began.
-        is_answered: Whether the latest call has ended. A program may exit before that.
-        answered_at: When ``outcome`` became known.
-        words: Why the key was refused or its license was unusable, for the user.
-        detail: The same for support, also if the shop was unreachable. Never has the key.
-    """
-
-    key: str = field(repr=False)
-    product: str
-    features: tuple[str, ...] = ()
-    signatures: tuple[str, ...] = field(default=(), repr=False)
-    replaced: tuple[str, ...] = field(default=(), repr=False)
-    version: str = "0"
-    asked_at: float = 0.0
-    is_answered: bool = True
-    answered_at: float = 0.0
-    outcome: Outcome = Outcome.ACCEPTED
-    words: str = field(default="", repr=False)
-    detail: str = ""
+_DAMAGE = (ValueError, TypeError, LookupError, OverflowError, RecursionError)
 
 
 def read_keys(license_file: str) -> dict[str, KeptKey]:
@@ -102,19 +69,33 @@ def _find_file(license_file: str) -> Path:
 
 
 def _read(path: Path) -> dict[str, KeptKey]:
-    """Read a file. A damaged one counts as none, since the user can type the key again."""
+    """Read the keys and their notes. A damaged file counts as none: a key can be typed again."""
     try:
-        with open_when_free(str(path)) as file:
-            content = file.read(_READ_BYTES)
-    except FileNotFoundError:
+        members = json.loads(_read_bytes(path))
+        is_newer = int(members["palclient_keys"]) > FORMAT
+        keys = {} if is_newer else {kept.key: kept for kept in map(_decode, members["keys"])}
+    except (FileNotFoundError, *_DAMAGE):
         return {}
-    try:
-        members = json.loads(content)
-        if int(members["palclient_keys"]) <= FORMAT:
-            return {kept.key: kept for kept in map(_decode, members["keys"])}
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
-        return {}
-    raise ConfigError(f"A newer version of palclient wrote {path}.")
+    if is_newer:
+        raise ConfigError(f"A newer version of palclient wrote {path}.")
+    with suppress(OSError, *_DAMAGE):
+        notes = json.loads(_read_bytes(path.with_suffix(".notes")))["keys"]
+        keys |= {
+            key: _add_notes(kept, notes[_name_key(key)])
+            for key, kept in keys.items()
+            if _name_key(key) in notes
+        }
+    return keys
+
+
+def _read_bytes(path: Path) -> bytes:
+    with open_when_free(str(path)) as file:
+        return file.read(_READ_BYTES)
+
+
+def _name_key(key: str) -> str:
+    """Return the digest under which the notes about a key are stored."""
+    return sha256(key.encode(errors="backslashreplace")).hexdigest()[:32]
 
 
 def _decode(members: Any) -> KeptKey:
@@ -151,11 +132,45 @@ def _encode(kept: KeptKey) -> dict[str, object]:
     }
 
 
+def _add_notes(kept: KeptKey, notes: Any) -> KeptKey:
+    lines = (
+        Line(feature=str(feature), version=str(version), ends_at=float(ends_at))
+        for feature, version, ends_at in notes["dated_lines"]
+    )
+    return replace(
+        kept,
+        failures=int(notes["failures"]),
+        refused_since=_decode_time(notes["refused_since"]),
+        purchase_at=_decode_time(notes["purchase_at"]),
+        dated_lines=tuple(lines),
+    )
+
+
+def _decode_time(stored: Any) -> float | None:
+    return float(stored) if stored is not None and isfinite(stored) else None
+
+
+def _encode_notes(kept: KeptKey) -> dict[str, object]:
+    return {
+        "failures": kept.failures,
+        "refused_since": kept.refused_since,
+        "purchase_at": kept.purchase_at,
+        "dated_lines": [(line.feature, line.version, line.ends_at) for line in kept.dated_lines],
+    }
+
+
 def _write(path: Path, keys: dict[str, KeptKey]) -> None:
+    notes_path = path.with_suffix(".notes")
     if not keys:
         path.unlink()
+        notes_path.unlink(missing_ok=True)
         return
+    _write_private(path, {"palclient_keys": FORMAT, "keys": [*map(_encode, keys.values())]})
+    notes = {_name_key(key): _encode_notes(kept) for key, kept in keys.items()}
+    _write_private(notes_path, {"palclient_key_notes": FORMAT, "keys": notes})
+
+
+def _write_private(path: Path, members: dict[str, object]) -> None:
     # A replacement has the permissions of the file that it replaces.
     os.close(open_private(path, os.O_WRONLY | os.O_CREAT))
-    members = {"palclient_keys": FORMAT, "keys": [_encode(kept) for kept in keys.values()]}
     replace_file(str(path), json.dumps(members).encode())

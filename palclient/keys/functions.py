@@ -1,0 +1,111 @@
+"""``activate_license`` and ``renew_license``: keys for a program without the license dialog."""
+
+from __future__ import annotations
+
+import os
+import warnings
+from collections.abc import Collection
+from functools import partial
+from pathlib import Path
+
+from palclient import logs
+from palclient.client.arguments import check_keys, check_license_file
+from palclient.client.local.license import explain_damage
+from palclient.errors import ActivationRefused, ConfigError, LocalLicenseRefused
+from palclient.keys import shop
+from palclient.keys.keyring import Keyring
+from palclient.product import Product
+from palclient.runtime.background import BackgroundCall
+from palclient.runtime.polling import wait_until
+from palclient.translation import translate
+
+
+def activate_license(
+    key: str,
+    *,
+    product: Product,
+    license_file: str | os.PathLike[str],
+    publisher_keys: Collection[str],
+) -> None:
+    """Get the license of a key from the publisher's shop, and add it to ``license_file``.
+
+    This is what the license dialog does with a typed key. If the product has ``renews=True`` or
+    ``deactivate``, the key is kept. Blocks for up to 60 s; a later answer is still installed.
+    Damaged lines give a ``RuntimeWarning``, as with ``install_license``.
+
+    Args:
+        key: As the user has typed or pasted it.
+        product: Its ``activate`` calls the shop, on a worker thread.
+        license_file: As for ``checkout``.
+        publisher_keys: As for ``checkout``.
+
+    Raises:
+        ActivationRefused: The shop has refused the key, or the key is empty.
+        LocalLicenseRefused: The shop's answer is no license for this computer.
+        ConfigError: An argument is invalid, or the file cannot be written.
+        PalError: The shop could not be reached. Each error's ``user_message`` is for the user.
+    """
+    keyring, _ = _open_keyring(product, license_file, publisher_keys)
+    if product.activate is None:
+        raise ConfigError("activate_license needs a Product with activate, which calls the shop.")
+    given: object = key
+    if not isinstance(given, str):
+        raise ConfigError(f"The key must be a str, not {type(given).__name__}.")
+    if not (key := shop.tidy(key)):
+        raise ActivationRefused(translate(shop.NO_KEY))
+    call = BackgroundCall(partial(keyring.activate, key))
+    if not wait_until(lambda: call.is_done, shop.ANSWER_S):
+        raise shop.ShopUnreachable(f"The shop has not answered in {shop.ANSWER_S:g} s.")
+    try:
+        _, new = call.take()
+    except LocalLicenseRefused as refusal:
+        refusal.feature = product.name
+        raise
+    if damage := explain_damage(new):
+        warnings.warn(damage, RuntimeWarning, stacklevel=2)
+
+
+def renew_license(
+    *, product: Product, license_file: str | os.PathLike[str], publisher_keys: Collection[str]
+) -> bool:
+    """Call the shop with each kept key of the product that is due; return whether the file changed.
+
+    Call it at the start, and then about once a minute. If no key is due, it only reads files.
+    Otherwise it blocks for up to 60 s for each key. A failure or a refusal of the shop is logged
+    and kept with the key, and is not raised. A running lease takes up the new license at
+    ``lease.refresh()``, or when its present license ends.
+
+    Args:
+        product: With the name that it had at the activation. Without ``renews=True`` no key is due.
+        license_file: As for ``checkout``.
+        publisher_keys: As for ``checkout``.
+
+    Raises:
+        ConfigError: An argument is invalid.
+    """
+    keyring, path = _open_keyring(product, license_file, publisher_keys)
+    if not product.renews:
+        logs.write("warning", "%s: renew_license needs a Product with renews=True", product.name)
+        return False
+    before = _read_content(path)
+    keyring.renew_due(limit_s=shop.ANSWER_S)
+    return _read_content(path) != before
+
+
+def _open_keyring(
+    product: object, license_file: str | os.PathLike[str], publisher_keys: Collection[str]
+) -> tuple[Keyring, Path]:
+    """Check the arguments, and return the product's keys and the absolute path of the file."""
+    if not isinstance(product, Product):
+        raise ConfigError(f"product must be a Product, not {type(product).__name__}.")
+    keys = check_keys(publisher_keys)
+    if (path := check_license_file(license_file, keys)) is None:
+        raise ConfigError("license_file must be a path, got None.")
+    return Keyring(product, path, keys), Path(path)
+
+
+def _read_content(path: Path) -> bytes | None:
+    try:
+        return path.read_bytes()
+    except OSError:
+        return None

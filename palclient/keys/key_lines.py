@@ -1,0 +1,136 @@
+"""The lines of ``license_file`` that a key has brought: read them, and remove those it replaces."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from datetime import date
+from functools import partial
+from math import inf
+
+from palclient.client import wall_clock
+from palclient.client.local.first_and_last_use import FirstAndLastUse
+from palclient.client.local.install import remove_lines
+from palclient.client.local.license import DAY_S, has_trial_ended, read_today
+from palclient.errors import ConfigError
+from palclient.keys.model import KeptKey, Line, Outcome
+from palclient.keys.schedule import list_dated
+from palclient.licenses import computer
+from palclient.licenses.file.feature_lines import FeatureLine
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.signing import read_sign
+from palclient.licenses.file.supersede import find_start
+from palclient.licenses.local import explain_not_local, find_trial_days, is_trial
+from palclient.licenses.local_merge import list_signed
+from palclient.licenses.versions import version_key
+from palclient.values import replace
+
+
+class KeyLines:
+    """One ``license_file``, seen as the lines that each key has brought. All methods block."""
+
+    def __init__(self, license_file: str, publisher_keys: tuple[bytes, ...]) -> None:
+        self._file = license_file
+        self._publisher_keys = publisher_keys
+
+    def read(self, keys: Collection[KeptKey]) -> dict[KeptKey, list[Line]]:
+        """Return for each key its lines in the file that are meant for this computer."""
+        present: Collection[FeatureLine] = ()
+        if keys:
+            with suppress(ConfigError):
+                present = read_license_file(self._file).features
+        return {
+            kept: [
+                self._describe(line)
+                for line in present
+                if line.sign in kept.signatures and self._is_for_this_computer(line)
+            ]
+            for kept in keys
+        }
+
+    def accept(self, kept: KeptKey, new: LicenseFile) -> KeptKey:
+        """Remove the key's lines that its newly installed license replaces, and return the key.
+
+        The returned key has the signatures of its remaining lines, and the outcome ACCEPTED.
+        """
+        added = list_signed(new)
+        signatures = {*kept.signatures, *added}
+        # If this fails, the lines are removed at the next renewal.
+        with suppress(ConfigError):
+            choose = partial(self._list_replaced, signatures - added, added)
+            signatures &= remove_lines(self._file, choose)
+        # Not yet the lines replaced now: a lease writes the record again when it leaves its line.
+        _forget_uses(set(kept.replaced) - signatures)
+        accepted = KeptKey(
+            key=kept.key,
+            product=kept.product,
+            features=tuple(sorted({line.name for line in new.features})),
+            signatures=tuple(sorted(signatures)),
+            replaced=tuple(sorted(set(kept.signatures) - signatures)),
+            version=kept.version,
+            asked_at=kept.asked_at,
+            answered_at=wall_clock.read_clock(),
+            outcome=Outcome.ACCEPTED,
+            purchase_at=kept.purchase_at,
+        )
+        lines = self.read([accepted])[accepted]
+        return replace(accepted, dated_lines=list_dated((*kept.dated_lines, *lines), lines))
+
+    def remove(self, signatures: Collection[str]) -> None:
+        """Remove the lines with these signatures from the file. Raises ConfigError."""
+        remove_lines(self._file, lambda read: [e for e in read.features if e.sign in signatures])
+
+    def _describe(self, line: FeatureLine) -> Line:
+        ends_at = inf if line.expiry is None else _start_of(line.expiry) + DAY_S
+        if days := find_trial_days(line):
+            # The days count from the first use, so this is the latest end of a trial that runs.
+            has_ended = has_trial_ended(line, self._publisher_keys)
+            ends_at = min(ends_at, 0.0 if has_ended else wall_clock.read_clock() + days * DAY_S)
+        starts_at = max(0.0, _start_of(find_start(line)))
+        return Line(feature=line.name, version=line.version, starts_at=starts_at, ends_at=ends_at)
+
+    def _list_replaced(
+        self, earlier: Collection[str], added: Collection[str], present: LicenseFile
+    ) -> list[FeatureLine]:
+        """Return the key's earlier lines that permit nothing beyond another line of the key.
+
+        ``earlier`` and ``added`` are the signatures of the key's old and new lines.
+        """
+        own = [line for line in present.features if line.sign in earlier or line.sign in added]
+        usable = [line for line in own if self._is_for_this_computer(line) and not is_trial(line)]
+        replaced: list[FeatureLine] = []
+        for line in own:
+            others = (each for each in usable if each is not line and each not in replaced)
+            if line.sign in earlier and any(_covers(each, line) for each in others):
+                replaced.append(line)
+        return replaced
+
+    def _is_for_this_computer(self, line: FeatureLine) -> bool:
+        """Return whether a line is a local license of this publisher for this computer."""
+        signer = (read_sign(line.sign or "") or [b""])[0]
+        is_own = signer in self._publisher_keys and computer.is_this_computer(line.hostid or "")
+        return is_own and not explain_not_local(line)
+
+
+def _covers(line: FeatureLine, earlier: FeatureLine) -> bool:
+    """Return whether ``line`` permits, from today on, all that the ``earlier`` line permits."""
+    return (
+        (line.vendor, line.name) == (earlier.vendor, earlier.name)
+        and version_key(line.version) >= version_key(earlier.version)
+        # Otherwise an upgrade for 30 days would delete the permanent line of the older version.
+        and (line.expiry or date.max) >= (earlier.expiry or date.max)
+        # Otherwise the user would have no license until the new line starts.
+        and find_start(line) <= max(read_today(), find_start(earlier))
+    )
+
+
+def _forget_uses(signatures: Collection[str]) -> None:
+    """Delete the records of when these lines were used, or each renewal would leave a file."""
+    with suppress(ConfigError, OSError):
+        for path in FirstAndLastUse(*signatures).read():
+            path.unlink(missing_ok=True)
+
+
+def _start_of(day: date) -> float:
+    return float((day - date(1970, 1, 1)).days * DAY_S)

@@ -1,0 +1,367 @@
+"""All kept keys of one product: activate a key, make the calls that are due, and deactivate."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from datetime import date
+from functools import partial
+from math import inf
+
+from palclient import logs
+from palclient.client import wall_clock
+from palclient.client.local.install import install_for
+from palclient.client.local.license import LocalLicense, check_installable, find_license
+from palclient.errors import ConfigError, LocalLicenseRefused, PalError
+from palclient.keys import shop
+from palclient.keys.kept_keys import changing_keys, read_keys
+from palclient.keys.key_lines import KeyLines
+from palclient.keys.model import KeptKey, Line, Outcome
+from palclient.keys.schedule import Need, is_abandoned, list_dated, schedule_calls
+from palclient.keys.shop import ANSWER_S, ShopUnreachable, hide_key
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.versions import version_key
+from palclient.platforms.clock import monotonic
+from palclient.product import Product
+from palclient.runtime.background import BackgroundCall
+from palclient.runtime.polling import wait_until
+from palclient.text.excerpt import printable
+from palclient.values import replace
+
+# How long a user waits for the renewal of a kept key. A later answer is still installed.
+ATTEMPT_S = 30.0
+# How long a deactivation waits for a renewal that is under way.
+TURN_S = 10.0
+_TEXT_LIMIT = 2000
+
+
+class Keyring:
+    """The kept keys of a product, as one program uses them. All methods block.
+
+    ``feature`` and ``version`` are what the program has asked ``acquire`` for; without ``acquire``
+    there is no feature. A key belongs to the product if it was typed for a product of this name, or
+    if it has brought the feature.
+
+    Attributes:
+        keys: The product's keys as this object has last read them. The key that matters most for
+            the feature comes first, and is the key of which the license dialog tells.
+        has_license: Whether that first key had a valid line for the feature and version then.
+        next_call_at: When the next call is due, as of the latest `renew_due`.
+    """
+
+    def __init__(
+        self,
+        product: Product,
+        license_file: str,
+        publisher_keys: tuple[bytes, ...],
+        feature: str = "",
+        version: str = "0",
+    ) -> None:
+        self.product = product
+        self.keys: tuple[KeptKey, ...] = ()
+        self.has_license = False
+        self.next_call_at = inf
+        self._file = license_file
+        self._publisher_keys = publisher_keys
+        self._feature = feature
+        self._version = version
+        self._lines = KeyLines(license_file, publisher_keys)
+        self._keeps_keys = product.renews or product.deactivate is not None
+
+    # -------------------------------------------------------------------------------------- reading
+
+    def read(self) -> dict[KeptKey, list[Line]]:
+        """Return the product's keys with their lines, and set `keys`. A bad file counts as none."""
+        stored: dict[str, KeptKey] = {}
+        if self._keeps_keys:
+            with suppress(ConfigError):
+                stored = read_keys(self._file)
+        return self._select(stored)
+
+    def _select(self, stored: dict[str, KeptKey]) -> dict[KeptKey, list[Line]]:
+        """Do what `read` does, with keys that have been read already."""
+        name, now = self.product.name, wall_clock.read_clock()
+        own = [e for e in stored.values() if e.product == name or e.has_brought(self._feature)]
+        lines = self._lines.read(own)
+
+        def find_end(kept: KeptKey) -> float:
+            fitting = (e for e in lines[kept] if e.permits(self._feature, self._version))
+            return max((line.ends_at for line in fitting if line.is_valid(now)), default=0.0)
+
+        def rank(kept: KeptKey) -> tuple[float, bool, bool]:
+            # The refusal of an old evaluation key must not hide what is wrong with the paid key.
+            is_refused = kept.outcome is Outcome.REFUSED
+            return -find_end(kept), not kept.has_brought(self._feature), is_refused
+
+        # Of keys with the same rank, the key that was typed last comes first.
+        own.reverse()
+        self.keys = keys = tuple(sorted(own, key=rank))
+        self.has_license = bool(keys) and find_end(keys[0]) > 0
+        return {kept: lines[kept] for kept in keys}
+
+    def find_license(self) -> LocalLicense | None:
+        """Return the best bought license for the feature that can be used now, if there is any."""
+        try:
+            return find_license(
+                self._file, self._feature, self._version, self._publisher_keys, only="bought"
+            )
+        except LocalLicenseRefused:
+            return None
+
+    def read_last_day(self) -> date | None:
+        """Return the last day of `find_license`: ``date.max`` if permanent, None if it has none."""
+        found = self.find_license()
+        return None if found is None else found.last_day or date.max
+
+    def has_lapsed(self) -> bool:
+        """Return whether a key that renews has brought a license that has ended or is gone."""
+        if not (self.product.renews and any(e.has_brought(self._feature) for e in self.read())):
+            return False
+        try:
+            find_license(
+                self._file, self._feature, self._version, self._publisher_keys, only="bought"
+            )
+        except LocalLicenseRefused as refusal:
+            return refusal.cause in ("ended", "missing")
+        return False
+
+    def is_call_under_way(self) -> bool:
+        """Return whether any program of the user is waiting for the shop's answer to a key."""
+        return any(map(_is_under_way, self.read()))
+
+    # ----------------------------------------------------------------------------------- activation
+
+    def activate(self, key: str) -> tuple[LicenseFile, LicenseFile]:
+        """Install the license of a typed key, and keep the key. Raises PalError.
+
+        Returns what ``license_file`` had before, and the new license.
+        """
+        answer = shop.fetch_license(self.product, key)
+        given = check_installable(answer, self._feature, self._version, self._publisher_keys)
+        if self._keeps_keys:
+            answer = shop.drop_comments(given, lambda text: hide_key(text, key) != text, answer)
+        old, new = install_for(
+            answer, self._file, self._publisher_keys, self._feature, self._version
+        )
+        if self._keeps_keys:
+            try:
+                self._keep(key, new)
+            except ConfigError as error:
+                logs.write("warning", "the license key is not kept: %s", error)
+        return old, new
+
+    def _keep(self, key: str, new: LicenseFile) -> None:
+        with changing_keys(self._file) as stored:
+            # The same key in another spelling must not leave its lines behind at a deactivation.
+            same = [stored.pop(text) for text in tuple(stored) if shop.is_same_key(text, key)]
+            kept = KeptKey(
+                key=key,
+                product=self.product.name,
+                signatures=tuple(sign for each in same for sign in each.signatures),
+                version=self._version,
+                asked_at=wall_clock.read_clock(),
+                dated_lines=tuple(line for each in same for line in each.dated_lines),
+            )
+            stored[key] = self._lines.accept(kept, new)
+            self._select(stored)
+
+    # -------------------------------------------------------------------------------------- renewal
+
+    def renew_due(self, *, is_met: bool = True, is_on_trial: bool = False, limit_s: float) -> None:
+        """Call the shop with each key that is due, and wait up to ``limit_s`` for each answer.
+
+        The flags say what the program runs on; see `Need`. A failure is stored with its key.
+        """
+        keys, need = self.read(), None
+        if keys and self._feature:
+            need = Need(
+                feature=self._feature,
+                version=self._version,
+                is_met=is_met,
+                is_on_trial=is_on_trial,
+                is_permanent=self.read_last_day() == date.max,
+            )
+        for key in self._list_due(keys, need):
+            if (kept := self._claim(key, need)) is not None:
+                self._renew_within(kept, limit_s)
+            self._list_due(self.read(), need)
+
+    def _list_due(self, keys: dict[KeptKey, list[Line]], need: Need | None) -> list[str]:
+        """Return the keys that are due now, and set `next_call_at`."""
+        now = wall_clock.read_clock()
+        due = schedule_calls(keys, now, self.product.remind_days, need)
+        self.next_call_at = min((at for at in due.values() if at > now), default=inf)
+        return [key for key, at in due.items() if at <= now]
+
+    def _claim(self, key: str, need: Need | None) -> KeptKey | None:
+        """Count a call of a key if it is still due, so that no other program makes that call."""
+        # A call that cannot be counted is left out: it would be made at every start.
+        with suppress(ConfigError):
+            with changing_keys(self._file) as stored:
+                if key not in self._list_due(self._select(stored), need):
+                    return None
+                self._count_call(stored, key)
+            return stored[key]
+        return None
+
+    def renew_now(self) -> None:
+        """Try the keys, due or not, until one improves the license: for a user who is waiting."""
+        keys = self.read()
+        if not keys or (before := self.read_last_day()) == date.max:
+            return
+        deadline = monotonic() + ATTEMPT_S
+        for kept in keys:
+            if self.has_license and not kept.has_brought(self._feature):
+                continue
+            counted = kept
+            with suppress(ConfigError), changing_keys(self._file) as stored:
+                if kept.key in stored:
+                    counted = self._count_call(stored, kept.key)
+            self._renew_within(counted, deadline - monotonic())
+            if self.read_last_day() != before or monotonic() >= deadline:
+                return
+
+    def note_purchase(self) -> None:
+        """Store that the user has pressed Buy or Renew, which makes the keys due each minute."""
+        if self.product.renews and self.read():
+            with suppress(ConfigError), changing_keys(self._file) as stored:
+                for kept in self._select(stored):
+                    stored[kept.key] = replace(kept, purchase_at=wall_clock.read_clock())
+
+    def _count_call(self, stored: dict[str, KeptKey], key: str) -> KeptKey:
+        """Note in ``stored`` that a call with this key begins, and return the changed key."""
+        kept, now = stored[key], wall_clock.read_clock()
+        # Release 0.5.0 writes no notes, so they are completed or corrected from what it does write.
+        failures = max(1, kept.failures) if kept.has_failed else 0
+        refused_since = None if kept.outcome is Outcome.ACCEPTED else kept.refused_since
+        if kept.outcome is Outcome.REFUSED and refused_since is None:
+            refused_since = kept.answered_at
+        lines = self._lines.read([kept])[kept]
+        if not kept.is_answered and not _is_under_way(kept) and kept.outcome is Outcome.ACCEPTED:
+            detail = "activate had not returned when the program ended."
+            kept = replace(kept, outcome=Outcome.UNREACHABLE, answered_at=now, detail=detail)
+        stored[key] = replace(
+            kept,
+            asked_at=now,
+            is_answered=False,
+            version=max(kept.version, self._version, key=version_key),
+            failures=failures + 1,
+            refused_since=refused_since,
+            dated_lines=list_dated((*kept.dated_lines, *lines), lines),
+        )
+        self._select(stored)
+        return stored[key]
+
+    def _renew_within(self, kept: KeptKey, limit_s: float) -> None:
+        """Make a counted call on another thread, which goes on if it takes over ``limit_s``."""
+        call = BackgroundCall(partial(self._renew, kept))
+        if wait_until(lambda: call.is_done, limit_s):
+            call.take()
+        else:
+            self._note_failure(kept, ShopUnreachable("activate has not returned in time."))
+
+    def _renew(self, kept: KeptKey) -> None:
+        try:
+            answer = shop.fetch_license(self.product, kept.key)
+            given = check_installable(answer, "", "0", self._publisher_keys)
+            # The file keeps all comments, so the shop's comments would pile up.
+            self._install_renewal(kept.key, shop.drop_comments(given, lambda _: True, answer))
+        except PalError as error:
+            self._note_failure(kept, error)
+
+    def _install_renewal(self, key: str, answer: bytes) -> None:
+        install = partial(install_for, answer, self._file, self._publisher_keys)
+        has_tried = False
+        try:
+            with changing_keys(self._file) as stored:
+                has_tried = True
+                if key in stored:
+                    stored[key] = self._lines.accept(stored[key], install()[1])
+                self._select(stored)
+        except ConfigError:
+            if has_tried:
+                raise
+            # A state folder that is full or read-only must not keep a paid license from the user.
+            install()
+
+    def _note_failure(self, called: KeptKey, error: PalError) -> None:
+        """Log why a renewal has failed, and store that for the windows of later starts."""
+        detail = hide_key(f"{type(error).__name__}: {error}", called.key)
+        detail = printable(detail, limit=_TEXT_LIMIT)
+        name = self._feature or self.product.name
+        logs.write("warning", "%s: the license is not renewed: %s", name, detail)
+        if isinstance(error, LocalLicenseRefused):
+            error.feature = self.product.name
+        try:
+            with changing_keys(self._file) as stored:
+                kept = stored.get(called.key)
+                # A call that has hung must not undo a license that has arrived since it began.
+                if kept is not None and (kept.has_failed or kept.outcome is Outcome.REFUSED):
+                    stored[kept.key] = kept = _add_failure(kept, error, detail)
+                    if is_abandoned(kept, self._lines.read([kept])[kept], kept.answered_at):
+                        del stored[kept.key]
+                self._select(stored)
+        except ConfigError:
+            failed = _add_failure(called, error, detail)
+            self.keys = tuple(failed if each.key == failed.key else each for each in self.keys)
+
+    # --------------------------------------------------------------------------------- deactivation
+
+    def deactivate(self) -> None:
+        """Give up this computer's place for each key, and remove the keys with their lines.
+
+        A key whose deactivation fails stays, and its error is raised after all keys were tried. But
+        if the shop has also refused the key's last renewal, as after a refund, the key is removed.
+        """
+        # A renewal that reached the shop after the deactivation would take the place again.
+        wait_until(lambda: not self.is_call_under_way(), TURN_S)
+        errors = []
+        for kept in self.read():
+            try:
+                self._deactivate(kept)
+            except PalError as error:
+                errors.append(error)
+        self.read()
+        if errors:
+            raise errors[0]
+
+    def _deactivate(self, kept: KeptKey) -> None:
+        with changing_keys(self._file) as stored:
+            if kept.key not in stored:
+                return
+            # This counts as a call, so that no renewal begins meanwhile.
+            now = wall_clock.read_clock()
+            stored[kept.key] = replace(stored[kept.key], asked_at=now, purchase_at=None)
+        try:
+            shop.free_place(self.product, kept.key)
+        except PalError:
+            if kept.outcome is not Outcome.REFUSED:
+                raise
+        with changing_keys(self._file) as stored:
+            brought = set(stored.pop(kept.key, kept).signatures)
+            self._lines.remove(brought - _list_signatures(stored.values()))
+
+
+def _list_signatures(keys: Collection[KeptKey]) -> set[str]:
+    """Return the signatures of these keys. Two keys of a user may have brought the same line."""
+    return {sign for kept in keys for sign in kept.signatures}
+
+
+def _add_failure(kept: KeptKey, error: PalError, detail: str) -> KeptKey:
+    """Return the key as it is after a call that has ended with ``error``."""
+    outcome, now = shop.classify(error), wall_clock.read_clock()
+    if outcome is Outcome.REFUSED:
+        kept = replace(kept, failures=0, refused_since=kept.refused_since or now)
+    return replace(
+        kept,
+        is_answered=True,
+        answered_at=now,
+        outcome=outcome,
+        words="" if outcome is Outcome.UNREACHABLE else error.user_message[:_TEXT_LIMIT],
+        detail=detail,
+    )
+
+
+def _is_under_way(kept: KeptKey) -> bool:
+    """Return whether a call has begun, and is neither answered nor old enough to have hung."""
+    return not kept.is_answered and abs(wall_clock.read_clock() - kept.asked_at) < ANSWER_S

@@ -1,0 +1,168 @@
+"""Decide when the shop is called with each kept key. Pure: times are arguments."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from hashlib import sha256
+from math import inf
+
+from palclient.keys.model import KeptKey, Line, Outcome
+from palclient.licenses.versions import version_key
+from palclient.values import Value
+
+MINUTE_S, HOUR_S, DAY_S = 60.0, 3600.0, 86_400.0
+
+AFTER_LICENSE_S = DAY_S
+AFTER_REFUSAL_S = DAY_S
+AFTER_REFUSAL_IN_LAST_DAYS_S = HOUR_S
+# After calls that bring no answer or an unusable license, the pause doubles up to a limit.
+AFTER_FIRST_FAILURE_S = MINUTE_S
+AFTER_FAILURES_S = 4 * HOUR_S
+AFTER_FAILURES_IN_LAST_DAYS_S = HOUR_S
+# The share by which such a pause may be shorter, so that a shop's users do not all come at once.
+JITTER = 0.1
+# The longest pause while a program runs without the key's license.
+WITHOUT_LICENSE_S = HOUR_S
+# After the user has pressed Buy or Renew: the pause, and for how long it applies.
+WHILE_PAYING_S = MINUTE_S
+PAYING_LASTS_S = 15 * MINUTE_S
+# How many days before its end a license is in its "last days" if ``remind_days`` is 0.
+USUAL_LAST_DAYS = 7
+# For how long after the end of its last line a key must be refused before it is dropped.
+DROP_AFTER_S = 90 * DAY_S
+
+
+class Need(Value):
+    """The feature and version that a program has asked ``acquire`` for, and what it has got.
+
+    Attributes:
+        is_met: The program has a bought license, a seat or a loan.
+        is_on_trial: The program runs on its trial.
+        is_permanent: ``license_file`` has a permanent license for this feature and version.
+    """
+
+    feature: str
+    version: str
+    is_met: bool
+    is_on_trial: bool = False
+    is_permanent: bool = False
+
+
+def schedule_calls(
+    keys: Mapping[KeptKey, Collection[Line]], now: float, remind_days: int, need: Need | None = None
+) -> dict[str, float]:
+    """Return for the text of each key when its next call is due; ``inf`` stands for never.
+
+    ``keys`` has the keys of a product, each with its lines in ``license_file``. A time that is not
+    after ``now`` means that the key is due. The result holds for this moment only: the pauses get
+    shorter as a license nears its end, so a running program asks again every minute.
+
+    For example, a shop gave a license on Monday at 9:00 and then goes down. The calls are due on
+    Tuesday at 9:00, 9:01, 9:03, 9:07 and so on, until they are four hours apart. In the last
+    ``remind_days`` of the license, and after its end, they are one hour apart.
+    """
+    last_days_s = (remind_days or USUAL_LAST_DAYS) * DAY_S
+    is_covered = need is not None and any(
+        line.permits(need.feature, need.version) and line.is_valid(now)
+        for lines in keys.values()
+        for line in lines
+    )
+    due = {}
+    for kept, lines in keys.items():
+        wanted = need if need and _may_bring(kept, lines, need, is_covered=is_covered) else None
+        # A key without lines is called too: the user has deleted the license file.
+        if wanted or not lines or list_dated((*kept.dated_lines, *lines), lines):
+            due[kept.key] = _find_due_time(kept, lines, now, last_days_s, wanted)
+        else:
+            due[kept.key] = inf
+    return due
+
+
+def _may_bring(kept: KeptKey, lines: Collection[Line], need: Need, *, is_covered: bool) -> bool:
+    """Return whether to ask this key for a feature and version that it gives no license for now.
+
+    The user may have bought an upgrade or a module on any key. But if another key has a valid
+    license (``is_covered``), only the keys that have once brought the feature are asked.
+    """
+    if need.is_permanent:
+        return False
+    if is_covered:
+        is_own = any(line.permits(need.feature, need.version) for line in lines)
+        return kept.has_brought(need.feature) and not is_own
+    return True
+
+
+def _find_due_time(
+    kept: KeptKey, lines: Collection[Line], now: float, last_days_s: float, need: Need | None
+) -> float:
+    """Return when a key is due. ``need`` is given if the key may bring what a program lacks."""
+    # A user who has just bought this version would otherwise be left on its trial for an hour.
+    if need and need.is_on_trial and version_key(need.version) > version_key(kept.version):
+        return now
+    valid = {line.feature for line in lines if line.is_valid(now)}
+    is_without = not valid.issuperset(kept.features) or (need is not None and not need.is_met)
+    is_urgent = is_without or _is_ending(lines, now, last_days_s)
+    if kept.has_failed:
+        since = max(kept.asked_at, kept.answered_at) if kept.is_answered else kept.asked_at
+        limit_s = AFTER_FAILURES_IN_LAST_DAYS_S if is_urgent else AFTER_FAILURES_S
+        due_at = _add(since, _back_off(kept, limit_s), now)
+    elif kept.outcome is Outcome.REFUSED:
+        pause_s = AFTER_REFUSAL_IN_LAST_DAYS_S if is_urgent else AFTER_REFUSAL_S
+        due_at = _add(kept.asked_at, pause_s, now)
+    else:
+        due_at = _add(kept.asked_at, AFTER_LICENSE_S, now)
+    if is_without:
+        due_at = min(due_at, _add(kept.asked_at, WITHOUT_LICENSE_S, now))
+    if kept.purchase_at is not None and kept.purchase_at <= now:
+        next_at = max(kept.asked_at, kept.purchase_at) + WHILE_PAYING_S
+        if next_at <= kept.purchase_at + PAYING_LASTS_S:
+            due_at = min(due_at, next_at)
+    return due_at
+
+
+def _add(since: float, pause_s: float, now: float) -> float:
+    """Return the end of a pause, or ``now`` if its start is more than that pause in the future.
+
+    A call that was made while the clock was a year ahead must not stop renewals for that year.
+    """
+    return since + pause_s if since - now < pause_s else now
+
+
+def _back_off(kept: KeptKey, limit_s: float) -> float:
+    """Return the pause after a key's failed calls: 1, 2, 4, ... minutes, at most ``limit_s``.
+
+    The jitter is computed from the call, so that all programs of the user get the same pause.
+    """
+    if kept.failures <= 1:
+        return AFTER_FIRST_FAILURE_S
+    share = sha256(f"{kept.asked_at} {kept.key!a}".encode()).digest()[0] / 255
+    pause_s = AFTER_FIRST_FAILURE_S * 2.0 ** min(kept.failures - 1, 20)
+    return min(pause_s, limit_s) * (1 - JITTER * share)
+
+
+def _is_ending(lines: Collection[Line], now: float, last_days_s: float) -> bool:
+    """Return whether a line ends within ``last_days_s``, and no other line follows it."""
+    return any(now < line.ends_at <= now + last_days_s for line in list_dated(lines, lines))
+
+
+def list_dated(lines: Collection[Line], later: Collection[Line]) -> tuple[Line, ...]:
+    """Return those of ``lines`` that have an end, and that no line of ``later`` continues."""
+    return tuple(
+        line
+        for line in dict.fromkeys(lines)
+        if line.ends_at < inf and not any(_continues(each, line) for each in later)
+    )
+
+
+def _continues(later: Line, line: Line) -> bool:
+    """Return whether ``later`` permits all that ``line`` does, from its end on without a gap."""
+    is_longer = later.starts_at <= line.ends_at < later.ends_at
+    return is_longer and later.permits(line.feature, line.version)
+
+
+def is_abandoned(kept: KeptKey, lines: Collection[Line], now: float) -> bool:
+    """Return whether the shop has refused a key for 90 days after the key's last line ended."""
+    if kept.outcome is not Outcome.REFUSED or kept.refused_since is None:
+        return False
+    ends = (line.ends_at for line in (*kept.dated_lines, *lines))
+    return now >= max([kept.refused_since, *ends]) + DROP_AFTER_S

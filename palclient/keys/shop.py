@@ -1,0 +1,102 @@
+"""Call the publisher's ``activate`` and ``deactivate``, and keep the key out of what is shown."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from unicodedata import category
+
+from palclient.errors import ActivationRefused, LocalLicenseRefused, PalError
+from palclient.keys.model import Outcome
+from palclient.licenses import computer
+from palclient.licenses.file.lexer import split_lines
+from palclient.licenses.file.model import LicenseFile
+from palclient.product import Product
+from palclient.translation import mark
+
+# How long a caller waits for the shop: the publisher's function may have no limit of its own.
+ANSWER_S = 60.0
+NO_KEY = mark("Enter the key that you got from your supplier.")
+# To hide a shorter key would also hide parts of ordinary words.
+_SECRET_CHARACTERS = 5
+
+
+class ShopUnreachable(PalError):
+    """The publisher's ``activate`` or ``deactivate`` has failed, or has not returned in time."""
+
+    # Whether the shop or the user's network is at fault cannot be told from here.
+    _for_user = mark("Your supplier could not be reached. Try again later.")
+
+
+def fetch_license(product: Product, key: str) -> bytes:
+    """Return the shop's answer to a key, unchecked. Raises ActivationRefused or ShopUnreachable."""
+    assert product.activate is not None
+    text = _call("activate", product.activate, key)
+    if not isinstance(text, str | bytes):
+        raise ShopUnreachable(f"activate returned {type(text).__name__}, not a license.")
+    return text.encode(errors="replace") if isinstance(text, str) else text
+
+
+def free_place(product: Product, key: str) -> None:
+    """Tell the shop that this computer no longer uses a key. Raises as `fetch_license` does."""
+    assert product.deactivate is not None
+    try:
+        _call("deactivate", product.deactivate, key)
+    except ActivationRefused as refusal:
+        if (hidden := hide_key(refusal.user_message, key)) == refusal.user_message:
+            raise
+        raise ActivationRefused(hidden) from None
+
+
+def _call(name: str, function: Callable[[str, str], object], key: str) -> object:
+    try:
+        return function(key, computer.computer_id())
+    except ActivationRefused:
+        raise
+    except Exception as error:
+        what = hide_key(f"{type(error).__name__}: {error}", key)
+        raise ShopUnreachable(f"{name} raised {what}") from error
+
+
+def classify(error: PalError) -> Outcome:
+    """Return the outcome of a renewal that has ended with this error."""
+    if isinstance(error, ActivationRefused):
+        return Outcome.REFUSED
+    # The login page of a hotel's Wi-Fi is no license, and so no answer of the shop.
+    is_no_license = isinstance(error, LocalLicenseRefused) and error.cause in {
+        "unreadable",
+        "no-line",
+    }
+    is_unreachable = is_no_license or isinstance(error, ShopUnreachable)
+    return Outcome.UNREACHABLE if is_unreachable else Outcome.UNUSABLE
+
+
+def drop_comments(given: LicenseFile, is_unwanted: Callable[[str], bool], answer: bytes) -> bytes:
+    """Return the shop's ``answer`` without the unwanted comments; ``given`` is it, once parsed."""
+    lines = split_lines(given.text)
+    kept = [line for line in lines if not (line.lstrip().startswith("#") and is_unwanted(line))]
+    return answer if kept == lines else "\n".join(kept).encode() + b"\n"
+
+
+def tidy(text: str) -> str:
+    """Remove the outer blanks and the invisible characters that come with a copy from a mail."""
+    return "".join(char for char in text if category(char) != "Cf").strip()
+
+
+def hide_key(text: str, key: str) -> str:
+    """Remove a key from a text, also with other capitals or separators, or as part of a URL."""
+    if len(key) < _SECRET_CHARACTERS:
+        return text
+    text, letters = text.replace(key, "***"), _list_letters(key)
+    if len(letters) < _SECRET_CHARACTERS:
+        return text
+    return re.sub(r"(?:%[0-9a-f]{2}|[\W_]){0,9}".join(letters), "***", text, flags=re.IGNORECASE)
+
+
+def is_same_key(first: str, second: str) -> bool:
+    """Return whether two keys differ at most in capitals and separators: ``AB-12``, ``ab 12``."""
+    return _list_letters(first) == _list_letters(second)
+
+
+def _list_letters(key: str) -> list[str]:
+    return re.findall(r"[^\W_]", key.upper()) or [key]
