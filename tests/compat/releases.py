@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(__file__).with_name("programs")
 STORED = Path(__file__).with_name("stored")
 
-RELEASES = ("87c3004", "e0d88e9", "4e4238f4", "3c9e8fe3", "a2207699")
+RELEASES = ("87c3004", "e0d88e9", "4e4238f4", "3c9e8fe3", "a2207699", "4c794396")
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
 SERVER_RELEASES = RELEASES[2:]
@@ -30,6 +30,9 @@ DESKTOP_RELEASES = RELEASES[3:]
 
 SITE_RELEASES = RELEASES[4:]
 """Those with ``palserver.ini``, the use by group, shared loans and ``computer_id()``."""
+
+KEY_RELEASES = RELEASES[5:]
+"""Those that keep the keys of a shop, and whose triad opens etcd with the keys in its license."""
 
 
 @dataclass(frozen=True)

@@ -2,13 +2,14 @@
 
 import json
 import runpy
-from datetime import timedelta
+import shutil
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from examples import shop as example
 from palclient.licenses.file.reader import read_license_file
-from tests.compat.releases import examples
+from tests.compat.releases import KEY_RELEASES, STORED, examples
 
 A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 
@@ -62,3 +63,38 @@ def test_the_subscriptions_of_0_5_0_go_on_and_cover_all_versions(local_license, 
     [line] = read_license_file(shop.activate_online(key, A).encode()).features
     assert line.version == example.ALL_VERSIONS
     assert A in released["Shop"](database, local_license.key).activate_online(key, A)
+
+
+@pytest.mark.parametrize("commit", KEY_RELEASES)
+def test_the_stored_subscriptions_go_on(commit, local_license, tmp_path, monkeypatch):
+    """``store_subscriber.py`` has left a row in each table. The release's shop then continues."""
+    stored = STORED / commit / "subscriber"
+    facts = json.loads((stored / "facts.json").read_text())
+    today = datetime.fromtimestamp(facts["wall_s"], UTC).date() + timedelta(1)
+    monkeypatch.setattr(example, "_today", lambda: today)
+    database = str(shutil.copy(stored / "shop.db", tmp_path))
+    shop = example.Shop(database, local_license.key)
+    for sale in facts["sales"].values():
+        assert sale.items() <= json.loads(shop.show(sale["key"])).items()
+
+    def activate(shop, name, computer):
+        text = shop.activate_online(facts["sales"][name]["key"], computer)
+        [line] = read_license_file(text.encode()).features
+        return line.version, str(line.expiry)
+
+    bought = ("2.0", facts["sales"]["sale"]["last_day"])
+    assert activate(shop, "sale", A) == bought
+    assert activate(shop, "subscription", A)[1] == str(today + timedelta(30))
+    for name, computer, words in (
+        ("subscription", B, "as many computers"),
+        ("subscription", C, "moved to another computer"),
+        ("blocked", A, "no longer valid"),
+    ):
+        with pytest.raises(example.Refused, match=words):
+            activate(shop, name, computer)
+    shop.deactivate(facts["sales"]["subscription"]["key"], A)
+
+    old = runpy.run_path(str(examples(commit) / "shop.py"))["Shop"]
+    monkeypatch.setitem(old.show.__globals__, "_today", lambda: today)
+    assert activate(old(database, local_license.key), "sale", A) == bought
+    assert activate(old(database, local_license.key), "subscription", B)[0] == "1.0"

@@ -75,11 +75,11 @@ def signed_license():
 
 def borrowed_seat():
     """A signed seat of a fixed owner."""
-    from palclient.client import borrowed_files, borrowing
-    from palclient.core.borrowing import Owner
+    from palclient.client.loans import files
 
-    borrowing.get_owner = lambda *_: Owner(machine="machine", user="user")
-    borrowed_files.get_directory = Path.cwd
+    files.read_machine_id = lambda: "machine"
+    files.read_user_id = lambda: "user"
+    files.get_directory = Path.cwd
     with FakeTriad({"F": 4}, signed=True) as triad:
         facts["publisher_key"] = key = triad.publisher_keys[0]
         with Client(triad.servername, holder=HOLDER, publisher_keys=[key]) as client:

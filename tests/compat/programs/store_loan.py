@@ -4,11 +4,11 @@ import os
 import sys
 
 import palclient
-from palclient.client import borrowed_files
+from palclient.client.loans import files
 from palclient.core.borrowing import SeatFile
 
-borrowed_files.read_machine_id = lambda: "machine"
-borrowed_files.read_user_id = lambda: "user"
+files.read_machine_id = lambda: "machine"
+files.read_user_id = lambda: "user"
 client = palclient.Client(sys.argv[1], holder=palclient.Holder(user="usér", host="pc1"))
 lease = client.checkout("F")
 lease.borrow(for_s=86_400)

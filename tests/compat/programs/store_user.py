@@ -13,7 +13,7 @@ from datetime import date
 from pathlib import Path
 
 import palclient
-from palclient.client import borrowing
+from palclient.client import wall_clock
 from palclient.config import INI_NAMES, TypedServers
 from palclient.dialog.local_terms import claim_reminder
 from palclient.formats.access_key import AccessKey
@@ -75,7 +75,7 @@ save_typed(
 )
 
 assert claim_reminder("Sketch")
-borrowing.read_clock = lambda: facts["wall_s"] + 10 * 86_400
+wall_clock.read_clock = lambda: facts["wall_s"] + 10 * 86_400
 name = "second-trial.lic"
 with palclient.checkout("T", license_file=target / name, publisher_keys=[key.public]) as use:
     facts[name] = str(use.license_expires)

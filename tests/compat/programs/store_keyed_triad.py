@@ -1,0 +1,43 @@
+"""Let a release store a triad that has no setting and no certificate file for etcd.
+
+Run it once, after ``store.py``: ``python -m tests.compat.programs.store_keyed_triad COMMIT``.
+The private keys that it stores are made for this triad alone.
+"""
+
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.compat.releases import STORED, released
+from tests.compat.servers import attempt, install
+from tests.triad.keyed import KeyTriad
+from tests.triad.members import ETCD
+from tests.triad.test_with_etcd import wait_until_whole
+
+source, target = released(sys.argv[1]), STORED / sys.argv[1] / "keyed"
+
+target.mkdir()
+with tempfile.TemporaryDirectory() as scratch, KeyTriad(Path(scratch)) as triad:
+    for number, node in enumerate(triad.nodes, 1):
+        install(source, node)
+        made, name = node.folder / "new", f"lic{number}"
+        assert attempt(node, "init", made, f"--name={name}", "--port=27001").returncode == 0
+        (folder := target / name).mkdir()
+        shutil.copy(made / "server.pem", folder)
+        shutil.copy(made / "server.pem", node.folder)
+        triad.init(node)
+        request = (made / f"request-{name}.json").read_text()
+        (folder / f"request-{name}.json").write_text(request.replace(node.request.hostid, "0a" * 6))
+    triad.write_license()
+    triad.start()
+    wait_until_whole(triad)
+    for name in ("etcd.json", "etcd/anchors.pem", "etcd/member.pem"):
+        shutil.copy(node.state / name, folder)
+    flags = "--config", node.ini
+    for name, text in (
+        ("palserver.service", attempt(node, "service", "--user=palserver", *flags).stdout),
+        ("windows-service.txt", source.run("windows_service", *flags)),
+    ):
+        neutral = text.replace(sys.executable, "PYTHON").replace(str(node.folder), "/FOLDER")
+        (folder / name).write_text(neutral.replace(ETCD, "ETCD"))

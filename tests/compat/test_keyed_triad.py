@@ -1,0 +1,122 @@
+"""A release's triad whose license keys open etcd. ``programs/store_keyed_triad.py`` stored it."""
+
+import json
+import shutil
+import ssl
+
+import httpx
+import pytest
+
+from palclient.cli import main
+from tests.compat.releases import KEY_RELEASES, STORED, TODAY, released
+from tests.compat.servers import attempt, install
+from tests.compat.test_server_state import command_of
+from tests.systems import needs_linux
+from tests.triad.keyed import PUBLISHER, KeyTriad
+from tests.triad.members import ETCD, PATH
+from tests.triad.servers import LIMIT_S, assert_kept
+from tests.triad.test_with_etcd import wait_until_whole
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
+
+NAMES = ("lic1", "lic2", "lic3")
+needs_addresses = needs_linux("several loopback addresses")
+
+
+@pytest.fixture(params=KEY_RELEASES)
+def stored(request):
+    """The folder with a folder for each machine."""
+    return STORED / request.param / "keyed"
+
+
+@pytest.fixture
+def triad(stored, tmp_path):
+    """Three machines with the stored keys, not started yet. The third has the stored choice."""
+    with KeyTriad(tmp_path) as made:
+        for node, name in zip(made.nodes, NAMES, strict=True):
+            shutil.copy(stored / name / "server.pem", node.folder)
+            made.init(node)
+        made.write_license()
+        node.state.mkdir()
+        shutil.copy(stored / "lic3/etcd.json", node.state)
+        yield made
+
+
+def opens(triad, node, folder):
+    """Whether a member and the holder of the certificates in a folder accept each other."""
+    tls = ssl.create_default_context(cafile=folder / "anchors.pem")
+    tls.load_cert_chain(folder / "member.pem")
+    url = f"https://{node.host}:{triad.etcd_port}/v3/kv/range"
+    answer = httpx.post(url, json={"key": "AA=="}, verify=tls, trust_env=False, timeout=LIMIT_S)
+    return answer.is_success
+
+
+@needs_addresses
+def test_members_of_both_versions_accept_each_others_certificates(stored, triad):
+    """Only one server of each version runs, so no seat is stored unless their members talk.
+
+    The new server is started by the release's unit, which has no ``--with-etcd``.
+    """
+    old, _, new = triad.nodes
+    old.environment["PYTHONPATH"] = str(released(stored.parent.name).folder)
+    old.environment["PYTHONSAFEPATH"] = "1"
+    unit = (stored / "lic3/palserver.service").read_text().replace("/FOLDER", str(new.folder))
+    new.command = command_of(unit.replace(" ETCD", f" {ETCD}"), "ExecStart")
+    triad.start(old, new)
+    assert old.status()["software"] != new.status()["software"]
+    grant = triad.take().body
+    assert opens(triad, old, new.state / "etcd")
+    assert opens(triad, new, old.state / "etcd")
+    assert opens(triad, new, stored / "lic3")
+
+    # The old machine is upgraded, and the third joins. Only etcd has the seat.
+    for node in (old, new):
+        node.stop()
+        for copy in node.state.glob("triad.db*"):
+            copy.unlink()
+    del old.environment["PYTHONPATH"]
+    triad.start()
+    wait_until_whole(triad)
+    assert_kept(triad, grant)
+
+
+@needs_addresses
+def test_the_stored_choice_of_etcd_is_obeyed(stored, triad):
+    """The seats and no member suggest another etcd. Only ``etcd.json`` says that there was none."""
+    node = triad.nodes[2]
+    install(TODAY, node)
+    node.environment["PATH"] = PATH
+    shutil.copy(stored.parent / "server/triad/triad.db", node.state)
+    done = attempt(node, "check", "--config", node.ini)
+    assert done.returncode == 0, done.stderr
+
+    (node.state / "triad.db").unlink()
+    shutil.copy(stored.parent / "server/triad/etcd.json", node.state)
+    done = attempt(node, "check", "--config", node.ini)
+    assert (done.returncode, "with another etcd" in done.stderr) == (2, True), done.stderr
+
+
+@needs_addresses
+def test_the_command_of_a_windows_service_without_a_flag_for_etcd_is_understood(stored, triad):
+    """It names only the settings file."""
+    node = triad.nodes[2]
+    install(TODAY, node)
+    node.environment["PATH"] = PATH
+    line = (stored / "lic3/windows-service.txt").read_text().replace("/FOLDER", str(node.folder))
+    done = attempt(node, *line.split()[3:], "--user=palserver")
+    assert done.returncode == 0, done.stderr
+    run = ["run", "--config", str(node.ini), "--etcd-program", ETCD]
+    assert command_of(done.stdout, "ExecStart")[3:] == run
+
+
+def test_the_requests_of_three_hosts_get_one_license(stored, tmp_path):
+    """Each SERVER line has the key of its request."""
+    paths = [stored / name / f"request-{name}.json" for name in NAMES]
+    PUBLISHER.save(key := tmp_path / "publisher.pem")
+    flags = [f"--request={path}" for path in paths]
+    options = [*flags, "--sign", str(key), "--vendor=v", "--feature=F=1"]
+    assert main(["license", "new", str(tmp_path / "a.lic"), *options]) == 0
+    for name, path in zip(NAMES, paths, strict=True):
+        asked = json.loads(path.read_text())
+        line = f"SERVER {name} {asked['hostid']} 27001 KEY={asked['key']}"
+        assert line in (tmp_path / "a.lic").read_text()

@@ -1,0 +1,148 @@
+"""The kept keys, trials and copied licenses of a release. ``store_subscriber.py`` wrote them."""
+
+import json
+import os
+import shutil
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+import palclient
+from palclient.dialog.states import Acquisition
+from palclient.issuing import Feature, PublisherKey, issue_license
+from palclient.licensefile import read_license_file
+from tests.children import wait_until
+from tests.compat.insides import set_clock
+from tests.compat.releases import KEY_RELEASES, STORED, home, released
+from tests.compat.test_user_files import be_computer
+from tests.servers import DAY_S
+from tests.systems import needs_linux
+
+pytestmark = pytest.mark.real
+
+OUTCOMES = ("accepted", "refused", "unreachable", "unusable")
+"""The stored user has a key for each. Its feature and its product are the outcome in capitals."""
+
+
+class Subscriber:
+    """The user of the stored files, whose publisher has got a second key since then."""
+
+    def __init__(self, commit, monkeypatch):
+        self.facts = json.loads(Path("facts.json").read_text())
+        self.calls, self._commit, self._monkeypatch = [], commit, monkeypatch
+        self._signer = PublisherKey.generate()
+        self.keys = [self.facts["publisher_key"], self._signer.public]
+        be_computer(monkeypatch, self.facts["computer"])
+        self.go_to(day=0)
+
+    def go_to(self, day):
+        """Set the clock to some days after the files were stored."""
+        set_clock(self._monkeypatch, wall_s := self.facts["wall_s"] + day * DAY_S)
+        self.today = datetime.fromtimestamp(wall_s, UTC).date()
+
+    def run_release(self, *deactivated):
+        """Return the path and the outcomes of the kept keys, as the release finds them."""
+        arguments = "license.lic", self.facts["computer"]["uuid"], *deactivated
+        found = json.loads(released(self._commit).run("kept_keys", *arguments))
+        return Path(found["path"]), found["outcomes"]
+
+    def place_keys(self):
+        """Give the stored file the name that the release gives it in this folder."""
+        return Path("keys.json").rename(self.run_release()[0])
+
+    def issue(self, feature):
+        """Return a license for 30 days."""
+        sold = [Feature(feature, expires=self.today + timedelta(30))]
+        hostid = palclient.computer_id()
+        return issue_license(self._signer, vendor="stored", features=sold, hostid=hostid)
+
+    def acquire(self, feature):
+        """Start a program whose user presses nothing. Return the last day of its license."""
+
+        def activate(key, computer_id):
+            self.calls.append((key, computer_id))
+            return self.issue(key.removeprefix("KEY-OF-"))
+
+        product = palclient.Product(feature, activate=activate, renews=True)
+        given = {"license_file": "license.lic", "publisher_keys": self.keys}
+        with Acquisition(feature, None, given | {"ini_names": ["none.ini"]}, product) as dialog:
+            wait_until(lambda: dialog.advance() is None and dialog.is_done, "the lease")
+            with dialog.take_lease() as lease:
+                return lease.license_expires
+
+
+@pytest.fixture(params=KEY_RELEASES)
+def user(request, tmp_path, monkeypatch):
+    """Become the user of the stored files, in a copy of them."""
+    monkeypatch.chdir(shutil.copytree(STORED / request.param / "subscriber", tmp_path / "user"))
+    for name, value in home(Path("home").resolve()).items():
+        monkeypatch.setenv(name, value)
+    return Subscriber(request.param, monkeypatch)
+
+
+def test_each_kept_key_renews_its_license_and_stays_usable_for_the_release(user):
+    """Programs of both versions share the file. The release knows which lines a key has brought."""
+    user.place_keys()
+    user.go_to(day=40)
+    for feature in map(str.upper, OUTCOMES):
+        assert user.acquire(feature) == user.today + timedelta(30)
+        assert (f"KEY-OF-{feature}", palclient.computer_id()) in user.calls
+    _, outcomes = user.run_release("REFUSED")
+    left = ["ACCEPTED", "UNREACHABLE", "UNUSABLE"]
+    assert outcomes == {f"KEY-OF-{feature}": "accepted" for feature in left}
+    assert sorted(line.name for line in read_license_file("license.lic").features) == left
+
+
+def test_the_renewal_of_one_key_keeps_the_outcomes_of_the_others(user):
+    """A release reads a file with an outcome that it does not know as empty."""
+    user.place_keys()
+    user.go_to(day=40)
+    user.acquire("ACCEPTED")
+    assert user.run_release()[1] == {f"KEY-OF-{each.upper()}": each for each in OUTCOMES}
+
+
+@needs_linux("flock")
+def test_the_kept_keys_change_only_under_the_lock_of_the_release(user, monkeypatch):
+    """With a lock of another name, an old and a new program could overwrite each other's keys."""
+    import fcntl
+
+    path, was_locked, true_replace = user.place_keys(), [], os.replace
+    (lock_path,) = path.parent.glob("*.lock")
+
+    def replace(source, target, **more):
+        if Path(target) == path:
+            with lock_path.open("rb") as lock:
+                try:
+                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    was_locked.append(False)
+                except BlockingIOError:
+                    was_locked.append(True)
+        true_replace(source, target, **more)
+
+    monkeypatch.setattr(os, "replace", replace)
+    user.go_to(day=40)
+    user.acquire("ACCEPTED")
+    assert set(was_locked) == {True}
+
+
+def test_a_trial_from_the_command_line_keeps_its_first_day(user):
+    """It was made with ``--trial-days 14``, and used at once."""
+    given = {"trial_file": "trial.lic", "publisher_keys": user.keys, "ini_names": ["none.ini"]}
+    user.go_to(day=10)
+    with palclient.Client(**given) as client, client.checkout("T") as lease:
+        assert (lease.is_trial, str(lease.license_expires)) == (True, user.facts["trial_ends"])
+    user.go_to(day=15)
+    with pytest.raises(palclient.PalError, match="trial has ended"):
+        palclient.Client(**given).checkout("T")
+
+
+@pytest.mark.parametrize("has_copy", [True, False])
+def test_the_copy_of_a_servers_license_has_the_name_that_the_release_gave_it(user, has_copy):
+    """The user has put the license back. A copy that exists is neither changed nor made twice."""
+    (copy,) = Path().glob("mixed.lic.*.old")
+    content = copy.read_bytes()
+    assert [line.name for line in read_license_file(copy).features] == ["F"]
+    (shutil.copy if has_copy else shutil.move)(copy, "mixed.lic")
+    palclient.install_license(user.issue("L"), license_file="mixed.lic", publisher_keys=user.keys)
+    assert {each: each.read_bytes() for each in Path().glob("*.old")} == {copy: content}
