@@ -176,7 +176,7 @@ fmt: $(READY)
 	$(BIN)/ruff check --fix-only
 	$(BIN)/ruff format
 
-# Options: PARTS='cold scale' ROUNDS=20. BASELINE=87c3004 also measures against that commit.
+# Options: PARTS='cold warm' ROUNDS=20. The part baseline-warm compares with BASELINE=4c794396.
 # The client is measured in $(VENV)-plain, which has none of the optional packages.
 bench: $(READY) $(BASELINE:%=build/baseline-%/.venv/.ready)
 	@$(MAKE) -s --no-print-directory VENV=$(VENV)-plain REQUIREMENTS=requirements/demo.txt venv

@@ -5,7 +5,7 @@ from __future__ import annotations
 from palclient.platforms.machine import read_memory_bytes
 
 SEAT_BYTES = 3 * 1024
-"""The memory that one held seat uses on all three nodes (``make bench``)."""
+"""The memory that one held seat uses on all three nodes: up to 1 KiB on each."""
 
 
 def describe_shortage(seats: int) -> str:

@@ -11,7 +11,7 @@ from palclient.transport.sockets import NodeKey
 if TYPE_CHECKING:  # it loads httpx, which waits for the first call
     from palclient.transport.connection import Connection
 
-# The highest number of threads on one client in the benchmarks.
+# Up to this many threads can share a client, and each finds an open connection.
 IDLE_PER_NODE = 32
 # Some cloud networks silently drop connections that were idle for 240 s.
 IDLE_LIMIT_S = 200.0

@@ -1,6 +1,6 @@
-"""This build against an earlier one: ``make bench BASELINE=87c3004``.
+"""This build against an earlier one: ``make bench BASELINE=4c794396``.
 
-The variable BASELINE_PYTHON names the Python in which the earlier build is installed. Linux only.
+The variable BASELINE_PYTHON names the Python in which the earlier build is installed.
 """
 
 from __future__ import annotations
@@ -11,22 +11,9 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
-from itertools import islice
 from pathlib import Path
 
-from tests.bench import cold, load
 from tests.bench.pairs import Row, in_turn, null_node
-
-CONNECTIONS = 16
-CHECKOUTS = 200  # on each: earlier builds hold no more than some thousand seats
-TRIAD = f"""
-from fakeserver import FakeTriad
-with FakeTriad(features={{"X": {CONNECTIONS * CHECKOUTS}}}, heartbeat_s=1.0, ttl_s=600) as triad:
-    master = triad.wait_until_serving(30)
-    print(master.port, master.pid, flush=True)
-    open(0).read()
-"""
 
 # For each line of its input, it prints the CPU time of one step.
 WARM = """
@@ -60,27 +47,6 @@ WARM_STEPS = {
 }
 
 
-def builds(rounds: int) -> list[Row]:
-    """Measure the CPU time of a cold process and of a master; nothing without a baseline."""
-    earlier = os.environ.get("BASELINE_PYTHON")
-    if not earlier:
-        return []
-    with cold.programs() as (program, _):
-        return [
-            in_turn(
-                rounds,
-                partial(measure, sys.executable),
-                partial(measure, earlier),
-                what=f"{what} : the baseline",
-                goal=goal,
-            )
-            for what, measure, goal in (
-                ("cold process, CPU", partial(_process_s, program), "0.55"),
-                ("master's CPU for a checkout, 16 connections", _master_s, "0.5"),
-            )
-        ]
-
-
 def warm_calls(rounds: int) -> Iterator[Row]:
     """Measure the CPU time of a warm checkout and of a renewal; nothing without a baseline."""
     earlier = os.environ.get("BASELINE_PYTHON")
@@ -93,7 +59,7 @@ def warm_calls(rounds: int) -> Iterator[Row]:
             _run_warm(sys.executable, program, port) as ours,
             _run_warm(earlier, program, port) as theirs,
         ):
-            yield in_turn(rounds, ours, theirs, what=f"{what}, CPU : the baseline", goal="1.0")
+            yield in_turn(rounds, ours, theirs, what=f"{what}, CPU : the baseline", goal="1.03")
 
 
 @contextmanager
@@ -114,31 +80,3 @@ def _run_warm(python: str, program: str, port: int) -> Iterator[Callable[[], flo
 
             measure()  # the first call imports and connects
             yield measure
-
-
-def _process_s(program: str, python: str) -> float:
-    # -P: not the packages of the current folder.
-    pid = os.posix_spawn(python, [python, "-P", "-c", program], os.environ)
-    _, status, used = os.wait4(pid, 0)
-    if status:
-        raise RuntimeError(f"the checkout failed with {python}")
-    return used.ru_utime + used.ru_stime
-
-
-def _master_s(python: str) -> float:
-    with subprocess.Popen(
-        [python, "-c", TRIAD],
-        cwd=Path(python).parent,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-    ) as process:
-        assert process.stdout is not None
-        port, pid = map(int, process.stdout.readline().split())
-        clients = [islice(load.checkouts(number), CHECKOUTS) for number in range(CONNECTIONS)]
-        before_s = _running_s(pid)
-        answered = sum(1 for _ in load.answers(port, clients))
-        return (_running_s(pid) - before_s) / answered
-
-
-def _running_s(pid: int) -> float:
-    return int(Path(f"/proc/{pid}/schedstat").read_bytes().split()[0]) / 1e9

@@ -1,9 +1,4 @@
-"""Generate load over raw sockets, with little CPU time of its own.
-
-``python -m tests.bench.load PORT CONNECTIONS SECONDS [returns]`` is a process of its own; it prints
-how many checkouts were granted in a second. With ``renewing`` each connection keeps ten leases, and
-``ready`` is printed when it has them.
-"""
+"""Generate load over raw sockets, with little CPU time of its own."""
 
 from __future__ import annotations
 
@@ -11,7 +6,6 @@ import json
 import selectors
 import socket
 import ssl
-import sys
 import time
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack, closing
@@ -29,8 +23,6 @@ BODY = json.dumps(
 WARM_S = 0.5
 TIMEOUT_S = 30.0
 USAGE = b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\n\r\n"
-LEASES = 10
-RENEWAL_S = 10.0
 
 
 def connect(port: int, tls: ssl.SSLContext | None = None, source: str = "") -> socket.socket:
@@ -88,12 +80,6 @@ def answers_a_second(port: int, clients: Sequence[Iterator[bytes]], seconds: flo
     return answered / seconds
 
 
-def granted_a_second(port: int, connections: int, seconds: float, *, returns: bool) -> float:
-    """Return the granted checkouts per second; with ``returns``, each seat is returned at once."""
-    clients = [checkouts(number, returns=returns) for number in range(connections)]
-    return answers_a_second(port, clients, seconds) / (2 if returns else 1)
-
-
 def _reply(sock: socket.socket) -> bytes:
     """Read a whole reply; a server may send head and body separately."""
     reply = b""
@@ -134,47 +120,4 @@ def renewal_request(lease_ids: Sequence[str], fields: bytes = b"") -> bytes:
         fields,
         len(body),
         body,
-    )
-
-
-def renew(port: int, connections: int, seconds: float) -> int:
-    """Keep ``LEASES`` leases on each connection for ``seconds``.
-
-    Each connection renews its leases together every ``RENEWAL_S`` seconds. Return the number of
-    requests.
-    """
-    socks, renewals = [], []
-    for number in range(connections):
-        sock = socket.create_connection(("127.0.0.1", port))
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        ids = [lease_id_of(number, serial) for serial in range(LEASES)]
-        for lease_id in ids:
-            sock.sendall(checkout_request(lease_id))
-            _need(_reply(sock), 201)
-        socks.append(sock)
-        renewals.append(renewal_request(ids))
-    print("ready", flush=True)
-    began = time.perf_counter()
-    for turn in count():
-        due = began + turn * RENEWAL_S / connections
-        if due > began + seconds:
-            return turn
-        time.sleep(max(0.0, due - time.perf_counter()))
-        sock = socks[turn % connections]
-        sock.sendall(renewals[turn % connections])
-        _need(_reply(sock), 200)
-    raise AssertionError("the loop ends at the time limit")
-
-
-def _need(reply: bytes, status: int) -> None:
-    if not reply.startswith(b"HTTP/1.1 %d " % status):
-        raise RuntimeError(f"not {status}: {reply[:300]!r}")
-
-
-if __name__ == "__main__":
-    port, connections, seconds = int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3])
-    print(
-        renew(port, connections, seconds)
-        if "renewing" in sys.argv
-        else granted_a_second(port, connections, seconds, returns="returns" in sys.argv)
     )

@@ -1,9 +1,8 @@
 """A node that answers at once, to measure the cost of a client alone.
 
-``python -m tests.bench.null_node [CERTIFICATE]`` prints its port and serves until its standard
-input ends; with a certificate by TLS. It understands just enough of HTTP/1.1 (one request after
-another, a Content-Length) and of the protocol (docs/reference/protocol.md) that a client takes its
-answers for a master's.
+``python -m tests.bench.null_node`` prints its port and serves until its standard input ends. It
+understands just enough of HTTP/1.1 (one request after another, a Content-Length) and of the
+protocol (docs/reference/protocol.md) that a client takes its answers for a master's.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ import json
 import os
 import selectors
 import socket
-import ssl
 import sys
 import threading
 from typing import Any
@@ -26,11 +24,7 @@ REQUEST_LIMIT_BYTES = 65536 + 16384  # the protocol's limit of a body, plus h11'
 class NullNode:
     """One listening socket and all its connections, on one thread."""
 
-    def __init__(self, host: str = "127.0.0.1", certificate: str | None = None) -> None:
-        self._tls: ssl.SSLContext | None = None
-        if certificate is not None:
-            self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            self._tls.load_cert_chain(certificate)
+    def __init__(self, host: str = "127.0.0.1") -> None:
         self._selector = selectors.DefaultSelector()
         self._listener = socket.create_server((host, 0), backlog=512)
         self._selector.register(self._listener, selectors.EVENT_READ)
@@ -62,8 +56,6 @@ class NullNode:
     def _accept(self, buffers: dict[socket.socket, bytes]) -> None:
         connection, _ = self._listener.accept()
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if self._tls is not None:
-            connection = self._tls.wrap_socket(connection, server_side=True)
         buffers[connection] = b""
         self._selector.register(connection, selectors.EVENT_READ)
 
@@ -142,7 +134,7 @@ def reply(status: bytes, body: str) -> bytes:
 
 
 if __name__ == "__main__":
-    node = NullNode(certificate=sys.argv[1] if sys.argv[1:] else None)
+    node = NullNode()
     print(node.port, flush=True)
     # Windows selects only sockets.
     ended, ending = socket.socketpair()

@@ -87,10 +87,10 @@ def process_s(*arguments: str) -> float:
 
 
 @contextmanager
-def null_node(*certificate: str, ttl_s: int = 180) -> Iterator[int]:
-    """Run a canned server in a process of its own, with a certificate by TLS; yield its port."""
+def null_node(*, ttl_s: int = 180) -> Iterator[int]:
+    """Run a canned server in a process of its own; yield its port."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "tests.bench.null_node", *certificate],
+        [sys.executable, "-m", "tests.bench.null_node"],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,

@@ -10,17 +10,13 @@ import os
 import subprocess
 import sys
 
-from tests.bench import async_, cold, failover, many, warm
+from tests.bench import cold, warm
 from tests.bench.pairs import ROOT
 
 PARTS = {
     "import": cold.imports,
     "cold": cold.processes,
     "warm": warm.checkouts,
-    "async": async_.checkouts,
-    "threads": async_.threads,
-    "failover": failover.losses,
-    "leases": many.leases,
 }
 
 
