@@ -34,6 +34,12 @@ SITE_RELEASES = RELEASES[4:]
 KEY_RELEASES = RELEASES[5:]
 """Those that keep the keys of a shop, and whose triad opens etcd with the keys in its license."""
 
+COMPARED_RELEASES = tuple(each for each in RELEASES if each != "a2207699")
+"""Those whose outputs are compared with today's, which takes long.
+
+0.5.0 gives all outputs of 0.4.0, so a version that keeps those of 0.5.0 keeps both.
+"""
+
 
 @dataclass(frozen=True)
 class Source:

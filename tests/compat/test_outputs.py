@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.compat.releases import RELEASES, TODAY, home, released
+from tests.compat.releases import COMPARED_RELEASES, TODAY, home, released
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -20,7 +20,7 @@ def today(tmp_path_factory):
     return observe(TODAY, tmp_path_factory.mktemp("today"))
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", COMPARED_RELEASES)
 def test_the_outputs_of_a_release_are_kept(commit, today, tmp_path):
     """Members may be added. None may go, or change its type."""
     old = observe(released(commit), tmp_path)

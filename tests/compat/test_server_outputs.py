@@ -12,7 +12,14 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from palserver.history.denials import UNLICENSED
 from tests.children import wait_until
-from tests.compat.releases import DESKTOP_RELEASES, SERVER_RELEASES, SITE_RELEASES, TODAY, released
+from tests.compat.releases import (
+    COMPARED_RELEASES,
+    DESKTOP_RELEASES,
+    SERVER_RELEASES,
+    SITE_RELEASES,
+    TODAY,
+    released,
+)
 from tests.compat.servers import (
     FEATURES,
     Single,
@@ -237,7 +244,7 @@ def today(tmp_path_factory):
     return observe_single(TODAY, tmp_path_factory.mktemp("today"), pages)
 
 
-@pytest.mark.parametrize("commit", SERVER_RELEASES)
+@pytest.mark.parametrize("commit", [each for each in SERVER_RELEASES if each in COMPARED_RELEASES])
 def test_the_outputs_of_a_single_server_are_kept(commit, today, tmp_path):
     """Members, series and last columns may be added."""
     pages = pages_of(released(commit))
@@ -256,7 +263,7 @@ def test_the_outputs_of_a_single_server_are_kept(commit, today, tmp_path):
     assert_none_is_gone(old, today)
 
 
-@pytest.mark.parametrize("commit", SERVER_RELEASES)
+@pytest.mark.parametrize("commit", [each for each in SERVER_RELEASES if each in COMPARED_RELEASES])
 def test_the_outputs_and_keys_of_a_triad_are_kept(commit, tmp_path):
     """Keys may be added. Each version continues what the other has left, as in an upgrade."""
     old = observe_triad(released(commit), TODAY, tmp_path / "old", {})

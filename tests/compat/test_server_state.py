@@ -13,7 +13,14 @@ import time
 import pytest
 
 from tests.children import wait_until
-from tests.compat.releases import DESKTOP_RELEASES, SERVER_RELEASES, STORED, TODAY, released
+from tests.compat.releases import (
+    DESKTOP_RELEASES,
+    KEY_RELEASES,
+    SERVER_RELEASES,
+    STORED,
+    TODAY,
+    released,
+)
 from tests.compat.servers import (
     Single,
     administer,
@@ -173,9 +180,12 @@ def test_a_triad_continues_with_its_seats_and_queue(stored, kept, tmp_path):
 
 
 @needs_linux("several loopback addresses")
-@pytest.mark.parametrize("commit", DESKTOP_RELEASES)
+@pytest.mark.parametrize("commit", [each for each in DESKTOP_RELEASES if each not in KEY_RELEASES])
 def test_the_folder_of_a_member_of_etcd_is_used_again(commit, tmp_path):
-    """The release writes it now, since it has this test's addresses and this etcd's format."""
+    """The release writes it now, since it has this test's addresses and this etcd's format.
+
+    ``test_keyed_triad.py`` does the same for the later releases.
+    """
     with OwnTriad(tmp_path) as triad:
         for node in triad.nodes:
             node.environment |= {"PYTHONPATH": str(released(commit).folder)}

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.compat.releases import RELEASES, TODAY, home, released
+from tests.compat.releases import COMPARED_RELEASES, TODAY, home, released
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -29,7 +29,7 @@ def variables(source):
     return {name for file in files for name in re.findall(pattern, file.read_text("utf-8"))}
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", COMPARED_RELEASES)
 def test_the_settings_of_a_release_have_their_effect(commit, today, tmp_path):
     """Also the folder of borrowed seats stays, in which the release has left a user's loans."""
     old = observe(released(commit), tmp_path.resolve())

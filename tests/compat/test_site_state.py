@@ -29,9 +29,11 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 BORROWER = palclient.Holder(user="usér", host="pc1")
 
 
-@pytest.fixture(scope="module", params=SITE_RELEASES)
+@pytest.fixture(
+    scope="module", params=[each for each in SITE_RELEASES if (STORED / each / "site").exists()]
+)
 def stored(request):
-    """The folder with the files of a release."""
+    """The folder with the files of a release. One that changed none of their formats has none."""
     return STORED / request.param / "site"
 
 
