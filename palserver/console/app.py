@@ -112,7 +112,11 @@ class Console:
         guard.check([f for f in http.headers.raw if f[0] != CLIENT_HEADER])
         site = http.headers.get("sec-fetch-site", "none")
         if http.method == "POST" and site not in {"none", "same-origin"}:
-            raise Refused("The form belongs to another site.", status=403)
+            raise Refused(
+                "Nothing was changed, because this form was sent from a page of another web site."
+                " Open the console by its own address, and repeat the action there.",
+                status=403,
+            )
 
     def _advise_alias(self, address: str) -> str:
         host, _ = split_address(address)

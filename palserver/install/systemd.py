@@ -82,7 +82,11 @@ def _line(command: Sequence[str]) -> str:
 def _word(text: str) -> str:
     """Quote as systemd.syntax(7) says."""
     if not text.isprintable():
-        raise ConfigError(f"A unit cannot contain {text!r}.", advice="Use another name.")
+        raise ConfigError(
+            f"{text!r} has a line break or another character that cannot be printed, so it cannot"
+            " be written into the service's file for systemd.",
+            advice="Rename that file or folder, or correct the value of the flag.",
+        )
     if re.fullmatch(r"[\w/.:,@=+-]+", text):
         return text
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'
