@@ -3,6 +3,7 @@
 Run once for each release, after ``store.py`` and in the same way, with the release's ``examples``
 on PYTHONPATH too.
 """
+# ruff: noqa: I001 - it imports modules of the release, which may have moved since
 
 import json
 import os
