@@ -1,4 +1,19 @@
 """License and options files, and the rules that say what they license on a given day.
 
 Clients and servers share these modules. Who is granted a seat is decided in `palserver.licensing`.
+
+A server finds its files (`site_files`), reads each (`file`, `options`), and joins the licenses into
+one text. It then chooses the lines that count today (`lines_of_day`), and reports what is wrong
+(`judgment`). A program with a local license needs only `file`, `local` and `computer`.
+
+Where to change what:
+
+    reading files     file/ (license files), options/ (options files),
+                      site_files (where a server's files are), request (request.json)
+    what is licensed  lines_of_day (which lines count on a day), versions (their order),
+                      rivals (several orders of one feature)
+    what is wrong     judgment (all errors and warnings of a server's files),
+                      enforcement (keywords and rules that the servers do not enforce)
+    local licenses    local (which lines need no server), local_merge (add a license to a file)
+    which machine     machine (host IDs of the network adapters), computer (the computer ID)
 """

@@ -31,17 +31,22 @@ def explain_weak_id() -> str:
 
 
 def is_this_computer(hostids: str) -> bool:
-    """Return whether one of the host IDs of a local license, separated by blanks, fits here."""
+    """Return whether one of a local license's host IDs, separated by blanks, names this computer."""
     wanted = set(hostids.upper().split())
     names = {each.removeprefix("HOSTNAME=") for each in wanted if each.startswith("HOSTNAME=")}
     if wanted & {"ANY", "DEMO"} or _read_name() in map(_without_domain, names):
         return True
-    # A license that was sold for the digest of a placeholder stays valid.
+    # Earlier releases made the ID also from some placeholder UUIDs that many PCs share. Licenses
+    # were sold for such IDs, so `was_unique` still accepts them.
     return any(own in wanted for own in _list_ids(was_unique))
 
 
 def _list_ids(is_usable: Callable[[str], bool]) -> Iterator[str]:
-    """Yield the best ID first. The others count, too: a license may be older than the best ID."""
+    """Yield all IDs by which a license may name this computer, the ID for new licenses first.
+
+    The later IDs count too, since a license may have been issued before the first was available.
+    ``is_usable`` says whether a firmware UUID or a machine id is unique enough to make an ID.
+    """
     yield from _list_system_ids(is_usable)
     yield from (own.hostid for own in machine_ids())
     yield _digest(_read_name())
@@ -54,7 +59,11 @@ def _list_system_ids(is_usable: Callable[[str], bool]) -> Iterator[str]:
 
 
 def _digest(text: str) -> str:
-    """Hide a value that other software relies on, too. Issued licenses depend on this formula."""
+    """Return a computer ID of twelve hexadecimal digits, made from a hash of ``text``.
+
+    The hash keeps the machine's UUID or id private, which other software also relies on. Do not
+    change the formula: licenses that have been issued would no longer fit their computers.
+    """
     digits = bytearray(hmac.digest(text.encode(errors="replace"), b"palclient computer", "sha256"))
     # No adapter can have a multicast address, so none can be set up to pass for this computer.
     digits[0] |= 1
@@ -66,6 +75,9 @@ def _read_name() -> str:
 
 
 def _without_domain(name: str) -> str:
-    """Drop what the network sets. Of an IP address, the first part would name many computers."""
+    """Return ``PC1`` for ``PC1.EXAMPLE.COM``, since a laptop's domain changes with its network.
+
+    An IP address is returned whole, since its first number alone would match many computers.
+    """
     host = name.partition(".")[0]
     return name if host.isdecimal() else host

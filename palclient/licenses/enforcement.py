@@ -1,6 +1,6 @@
-"""Name what a license or options file says and our servers do not enforce.
+"""Find the keywords and rules in a license or options file that our servers do not enforce.
 
-``palclient license lint`` and the start of both servers report these.
+``palclient license lint`` reports them, and so do palserver and the fake triad when they start.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from palclient.licenses.versions import version_key
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
 from palclient.text.excerpt import clip
 
-# Keywords that describe a license or permit something. An unknown one may restrict it.
+# Keywords that only describe a license or permit something, so a server may ignore them. Any
+# keyword that is not known may be a restriction.
 _HARMLESS = frozenset(
     "ASSET_INFO AUTH CK DIST_INFO ISSUER KEY NOTICE SIGN SIGN2 SN SORT TS_OK USER_INFO"
     " VENDOR_INFO".split()
@@ -31,7 +32,7 @@ _RESTRICTIONS = frozenset(
 
 
 def unenforced_restrictions(line: FeatureLine | PackageLine) -> tuple[str, ...]:
-    """Return the keywords of a line that may limit its use, and that no server here enforces."""
+    """Return the keywords of a line that may limit its use, and that our servers do not enforce."""
     enforced = _FEATURE_TERMS if isinstance(line, FeatureLine) else _PACKAGE_TERMS
     found: dict[str, None] = {}
     for written, value in line.attributes:
@@ -45,10 +46,10 @@ def unenforced_restrictions(line: FeatureLine | PackageLine) -> tuple[str, ...]:
 
 
 def not_served(license_file: LicenseFile, *, strict: bool = True) -> Iterator[tuple[int, str]]:
-    """Yield the FEATURE, INCREMENT and UPGRADE lines that add no seats: line number and reason.
+    """Yield number and reason for each FEATURE, INCREMENT or UPGRADE line that gives no seats.
 
-    palserver serves no line with a restriction that it does not enforce. Without ``strict``, such
-    a line counts as served.
+    palserver takes no seats from a line with a restriction that it cannot enforce, such as
+    PLATFORMS. With ``strict=False`` such a line counts as giving seats, and is not yielded.
     """
     vendors = {vendor.name for vendor in license_file.vendors}
     of_package = {p.line: unenforced_restrictions(p) for p in license_file.packages}
@@ -132,12 +133,15 @@ def _check_spelling(line: FeatureLine | PackageLine) -> Iterator[tuple[str, str]
 
 
 def is_suite(package: PackageLine) -> bool:
-    """SUITE_RESERVED is a suite, too; only its reservation is not enforced."""
+    """Return whether a package is a suite: using a component also takes a seat of the package.
+
+    ``OPTIONS=SUITE_RESERVED`` counts too, although its reservation of seats is not enforced.
+    """
     return "SUITE" in (package.attribute("OPTIONS") or "").upper()
 
 
 def unused_packages(license_file: LicenseFile) -> Iterator[tuple[int, str]]:
-    """Yield line number and reason where a licensed package gives its components no seats."""
+    """Yield line number and reason for each bought package whose components get no seats."""
     enabled: set[int] = set()
     for line, package, fits in enabled_packages(license_file):
         enabled.add(package.line)
@@ -153,7 +157,7 @@ def unused_packages(license_file: LicenseFile) -> Iterator[tuple[int, str]]:
 def check_options_enforced(
     options: OptionsFile, license_file: LicenseFile | None
 ) -> tuple[Diagnostic, ...]:
-    """Warn of rules that are not enforced as they are written."""
+    """Warn of each rule of an options file that has no effect, or another than it seems to have."""
     log = DiagnosticLog()
     versions: defaultdict[str | None, set[object]] = defaultdict(set)
     of_rivals: defaultdict[str | None, set[object]] = defaultdict(set)
@@ -187,7 +191,11 @@ def check_options_enforced(
 
 
 def _find_idle_rules(options: OptionsFile) -> Iterator[tuple[int, str, str]]:
-    """Yield the lines that name everybody in a form that has no effect, or that others replace."""
+    """Yield line number, message and advice for rules of an options file that have no effect.
+
+    Examples are ``EXCLUDE SKETCH USER ALL_USERS``, which means one user of that name, and a second
+    LINGER line for the same feature.
+    """
     has_groups = any(group.kind == "GROUP" for group in options.groups)
     seen: dict[object, int] = {}
     for rule in options.rules:

@@ -1,8 +1,8 @@
-"""Judge the license files and the options file of a server. No I/O.
+"""Find the errors and warnings in a server's license files and options file. No I/O.
 
 ``palserver run``, ``reread`` and ``check``, and ``palclient license lint`` all use `judge_files`.
-An error keeps a server from starting; a warning does not. What depends on the machine or on a
-running server is added in ``palserver.site``.
+An error keeps a server from starting; a warning does not. Checks that need the machine or a running
+server are added in ``palserver.site``.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ _SIGNATURE_ERRORS = {
     Signature.MISSING: "{} has no signature.",
 }
 
-# Another algorithm or form, or more fields. A damaged signature of today's form has neither.
+# Matches a SIGN= value that a later release may have written: it names another algorithm, or has
+# more fields. A signature of today's form that was merely damaged does not match.
 _match_newer_sign = re.compile(
     r"(?!ed25519:)[a-z][a-z0-9_.-]*:.+|ed25519(?::[^:]+){3,}", re.ASCII
 ).fullmatch
@@ -51,7 +52,7 @@ _match_newer_sign = re.compile(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """A problem, and the file that it is in."""
+    """An error or a warning, with the path of the license or options file that it is about."""
 
     path: str | None
     problem: Diagnostic
@@ -62,13 +63,13 @@ class Finding:
 
     @property
     def text(self) -> str:
-        """The cause and the remedy."""
+        """The problem's message followed by its advice, without the file and the line."""
         return f"{self.problem.message} {self.problem.advice}".strip()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Judgment:
-    """What a server would serve of its files, and what is wrong with them.
+    """The license lines that a server would serve, and the errors and warnings of its files.
 
     Attributes:
         license: The joined files, with the lines that are served.
@@ -81,7 +82,7 @@ class Judgment:
 
     @property
     def errors(self) -> tuple[Finding, ...]:
-        """Why a server refuses these files; none if it serves them."""
+        """The findings that make a server refuse these files; empty if it accepts them."""
         return tuple(each for each in self.findings if each.problem.severity == "error")
 
 
@@ -93,19 +94,21 @@ def judge_files(
     publisher: bytes | None = None,
     main: LicenseFile | None = None,
 ) -> Judgment:
-    """Say what a server would serve of these files, and what is wrong with them.
+    """Return which lines a server would serve from these files, and what is wrong with them.
 
     Args:
         licenses: At least one file, as `read_license_file` returns it.
         options: The options file, if there is one.
         today: Decides between the FEATURE lines of several files.
         publisher: The public key that must have signed all lines; None for any.
-        main: The file whose SERVER lines and valid FEATURE lines outrank those of the others.
+        main: The file whose SERVER lines are used, and whose valid FEATURE lines win against
+            lines of the same name in the other files.
     """
     joined = join_licenses(licenses, main)
     served = choose_lines(joined, today, has_main=main is not None)
     log, unchecked = DiagnosticLog(), ""
-    # The signatures of a file for other servers cannot fit, which needs no further words.
+    # If one of several files is for other servers, that is already an error. Its signatures cannot
+    # fit the joined SERVER lines, and to report each of them would hide the cause.
     if not (joined.parts and joined.errors):
         try:
             _check_signatures(joined, publisher, log)
@@ -114,7 +117,8 @@ def judge_files(
     adding = tuple(line for line in served.features if line.line not in served.rivals)
     _check_pools(replace(served, features=adding), log)
     chosen = {line.line for line in adding}
-    # Rivals add nothing up. The others may take over later, when nobody is there to be told.
+    # Check the size of each other line by itself, since its seats add to no other line's. A line
+    # that is not served today may be served later, when no administrator reads the errors.
     for line in joined.features:
         if line.line not in chosen and not line.is_expired(today):
             _check_pools(replace(joined, features=(line,)), log)
@@ -130,14 +134,18 @@ def judge_files(
 def judge_options(
     options: OptionsFile, license_file: LicenseFile | None, today: date
 ) -> list[Finding]:
-    """Return what is wrong with an options file, also in view of a license."""
+    """Return the problems of an options file, including rules that do not fit the license."""
     problems = [*options.problems, *check_options_enforced(options, license_file)]
     problems += check_options(options, license_file, today) if license_file else ()
     return [Finding(path=options.path, problem=each) for each in sorted(problems, key=_position)]
 
 
 def place_problems(joined: LicenseFile, problems: Iterable[Diagnostic]) -> list[Finding]:
-    """Give problems of the joined text, and the lines that they cite, their place in a file."""
+    """Return the problems of joined license files, each with its own file and line number.
+
+    Several files are checked as one text, in which line 12 may be line 2 of the second file. Line
+    numbers that a message mentions are translated too.
+    """
 
     def place(problem: Diagnostic) -> Finding:
         path, line = joined.locate(problem.line)
@@ -157,7 +165,11 @@ def _position(problem: Diagnostic) -> tuple[int, int]:
 
 
 def _check_signatures(joined: LicenseFile, publisher: bytes | None, log: DiagnosticLog) -> None:
-    """If one line has a signature of this project's form, each needs one that fits."""
+    """Log an error for each FEATURE or PACKAGE line whose signature is missing or does not fit.
+
+    Nothing is checked if ``publisher`` is None and no line has a signature in palclient's form:
+    other vendors' signatures cannot be checked.
+    """
     lines: list[FeatureLine | PackageLine] = [*joined.features, *joined.packages]
     signed = next((line for line in lines if read_sign(line.sign or "")), None)
     for line in lines if signed or publisher else ():
@@ -204,10 +216,11 @@ def _check_pools(served: LicenseFile, log: DiagnosticLog) -> None:
 
 
 def _blame_mail(file: LicenseFile, findings: list[Finding]) -> list[Finding]:
-    """If a file is the source of a mail, say that in the place of the errors that it has led to.
+    """Return the findings, changed to name the cause if ``file`` is the raw source of a mail.
 
-    The reader does so only for errors that it finds itself. But such a file may fail only beside
-    other files, or not at all, and then has ``3D`` before its values.
+    Such a file has ``=3D`` in place of ``=``. Its errors are replaced by one error that says so;
+    without errors it gets a warning. `read_license_file` does this only for errors within one file,
+    but the file may fail only beside other files, or be read with wrong values.
     """
     line = find_quoted_printable(file.text)
     if not line:

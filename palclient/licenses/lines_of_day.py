@@ -1,7 +1,8 @@
-"""Which lines of joined license files are served on a day, and what to report of the others.
+"""Choose which lines of a server's joined license files are served on a day.
 
-START, the last days and SUPERSEDE decide. If several FEATURE lines of one name remain, `rivals`
-says which of them are served together, and how many seats they give.
+Each line's START, last day and SUPERSEDE decide. If FEATURE lines of one name remain in several
+files, the best of them is the *winner*; `choose_lines` has the ranking. The module `rivals` says
+which other lines are served beside the winner, and how many seats they give together.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token
 from palclient.text.excerpt import clip
 
 Outranked = dict[FeatureLine, FeatureLine]
-"""FEATURE lines, each with the line of another file that ranks first: the winner."""
+"""Maps each FEATURE line that has lost the ranking to the winning line of another file."""
 
 _SHARED = "Keep both files."
 _NOT_ADDED = "If their seats were meant to add up, ask the publisher for INCREMENT lines."
@@ -40,12 +41,16 @@ _OTHER_VERSION = (
 
 
 def choose_lines(joined: LicenseFile, today: date, *, has_main: bool = False) -> LicenseFile:
-    """Return the lines that are served on a day, and report the others.
+    """Return the license with only the lines that are served on a day, and warnings of the rest.
 
-    Of the FEATURE lines of one name, the line that can be served ``today`` wins; then that of the
-    main file; then the one that ends last, the higher version, and the first. Valid lines of other
-    files are served with it as its rivals, unless it is of the main file. A line supersedes
-    others only when it has started. So a renewal can lie beside the license before it.
+    If several files have a FEATURE line of one name, the best line wins. The criteria are, in
+    order: a server can serve it; it is valid ``today``; it is in the main file, which ``has_main``
+    says is the first; it ends last; it has the higher version; it comes first. Valid lines of other
+    files may be served beside the winner as rival orders, unless the winner is in the main file.
+
+    For example, one file has 5 seats until 2030 and its renewal 5 seats until 2031: the renewal
+    wins, and the pool has 5 seats. A line with SUPERSEDE replaces others only from its START on, so
+    a renewal can be installed early.
     """
     waiting = set(_find_waiting(joined, today))
     if not (joined.parts or waiting):
@@ -60,7 +65,8 @@ def choose_lines(joined: LicenseFile, today: date, *, has_main: bool = False) ->
     for line in lapsed:
         what = f"This line of {clip(line.name)} has ended, and supersedes no order without a date."
         log.warning(Token(line=line.line), what, "Delete the line, or its file.")
-    # Superseded lines go too: they would count again without the line that replaces them.
+    # Superseded lines are removed from the text too. If the line that supersedes them were dropped
+    # and they stayed, the next reading of the text would count them again.
     replaced = {line.line for line in lines if line.superseded_by}
     outranked = _find_outranked(joined, lines, today, has_main=has_main)
     dropped = replaced | {line.line for line in (*waiting, *lapsed, *outranked)}
@@ -84,11 +90,15 @@ def choose_lines(joined: LicenseFile, today: date, *, has_main: bool = False) ->
 
 
 def choose_as_0_3(joined: LicenseFile, today: date, *, has_main: bool = False) -> LicenseFile:
-    """Return the lines that release 0.3.0 serves of the same files.
+    """Return the lines that release 0.3.0 would serve from the same files.
 
-    The servers of a triad compare these, so that old and new servers agree during an upgrade.
-    That release knows no rivals, lets an ended line supersede, and enables the first package. In
-    a line's own file, SUPERSEDE does not wait for the line's START there.
+    The servers of a triad compare their licenses by these lines, so that old and new servers agree
+    during an upgrade. Release 0.3.0 differs from `choose_lines` in four ways:
+
+    - It serves no rival orders.
+    - A SUPERSEDE line goes on replacing other lines after its own last day.
+    - A SUPERSEDE line replaces lines of its own file even before its START.
+    - A FEATURE line uses the first fitting PACKAGE line of any file, and not of its own file.
     """
     if not joined.parts:
         return joined
@@ -105,7 +115,10 @@ def depends_on_day(joined: LicenseFile) -> bool:
 
 
 def list_turns(joined: LicenseFile) -> list[date]:
-    """Return the days on which other lines or packages may count than on the day before."""
+    """Return the days on which `choose_lines` may choose other lines than on the day before.
+
+    These are the START days, and the days after the last days, of lines that compete with others.
+    """
     packages = Counter(package.name for package in joined.packages)
     lines = [line for line in joined.features if line.attribute("SUPERSEDE") is not None]
     replaced = {line.name for line in joined.features if line.superseded_by}
@@ -119,7 +132,11 @@ def list_turns(joined: LicenseFile) -> list[date]:
 def check_ends(
     joined: LicenseFile, served: LicenseFile, today: date, *, has_main: bool = False
 ) -> list[Diagnostic]:
-    """Return `check_expiry` of the chosen lines, except where others take over in full."""
+    """Return a warning for each served line that has ended, or ends within 30 days.
+
+    A line gets no warning if, on the day after its end, other lines of ``joined`` give as many
+    seats of its version: the customer has then already renewed it.
+    """
     lines = {line.line: line for line in served.features}
     may_change = depends_on_day(joined)
 
@@ -159,9 +176,9 @@ def _explain_start(line: FeatureLine) -> str:
 def _find_waiting(
     joined: LicenseFile, today: date, *, in_own_file: bool = True
 ) -> Iterator[FeatureLine]:
-    """Yield the lines that have not started, and would supersede a line.
+    """Yield the SUPERSEDE lines whose START is still to come, and that would replace a line.
 
-    Without ``in_own_file``, only the superseded lines of other files count.
+    With ``in_own_file=False``, a line is yielded only if it would replace a line of another file.
     """
     files = defaultdict[str, set[int]](set)
     for line in joined.features:
@@ -177,14 +194,16 @@ def _find_waiting(
 def _apply_supersede(
     joined: LicenseFile, started: list[FeatureLine], today: date
 ) -> tuple[list[FeatureLine], list[FeatureLine]]:
-    """Return the lines with ``superseded_by`` set, and apart from them the lines that have lapsed.
+    """Return the lines with ``superseded_by`` set, and separately the SUPERSEDE lines to drop.
 
-    A line without a date counts as older than all others, but it may be the newest order: releases
-    up to 0.3.0 wrote no date. So a SUPERSEDE line that has ended no longer replaces such a line of
-    another file. It has lapsed, and must leave the text: clients would still apply it.
+    A line without a date of issue counts as older than all others, so SUPERSEDE replaces it. Yet it
+    may be the newest order, since releases up to 0.3.0 wrote no date. So once a SUPERSEDE line has
+    ended, it no longer replaces an undated line of another file. The ended line must then be
+    dropped from the text, because clients that read the text would still apply it.
 
-    A permanent line may as well be the one that was traded in for the SUPERSEDE line. It stays
-    replaced while there is a renewal, to which it would otherwise add seats that nobody bought.
+    There is one exception. A permanent undated line stays replaced while a valid renewal exists.
+    The customer may have traded it in for the SUPERSEDE line, and would get seats that nobody
+    bought.
     """
     lines = list(mark_superseded(replace(line, superseded_by=None) for line in started))
     superseding = [line for line in lines if list_superseded(line)]
@@ -231,6 +250,10 @@ def _find_outranked(
     has_main: bool,
     own_package_first: bool = True,
 ) -> Outranked:
+    """Map each FEATURE line that loses against a line of another file to that winning line.
+
+    `choose_lines` describes the ranking. Each file competes with its first line of the name.
+    """
     with_packages = joined if own_package_first else replace(joined, parts=())
 
     def rank(line: FeatureLine) -> tuple[bool, bool, bool, date, object]:
@@ -250,7 +273,11 @@ def _find_outranked(
 def _list_candidates(
     joined: LicenseFile, outranked: Outranked, today: date, *, has_main: bool
 ) -> dict[FeatureLine, list[FeatureLine]]:
-    """Return the valid lines that each winner outranks; of each file only the first."""
+    """Map each winning FEATURE line to the losing lines that might be served beside it.
+
+    A losing line qualifies if it is valid today and the first of its name in its file. A winner
+    from the main file is always served alone.
+    """
     candidates = defaultdict[FeatureLine, list[FeatureLine]](list)
     for files in _group_by_name_and_file(joined, outranked):
         for line, *_ in files.values():
@@ -262,7 +289,12 @@ def _list_candidates(
 
 
 def _keeps_upgrade_taken(line: FeatureLine, winner: FeatureLine) -> bool:
-    """Return whether users of a rival's version get the winner's seats, and cannot make way."""
+    """Return whether users of the old version in ``line`` can block the seats of ``winner``.
+
+    ``winner`` is an upgrade to a higher version, and without ``sort=`` its seats are used first,
+    also for the old version. The server normally moves such a user to the old line when the upgrade
+    is needed. It cannot if the lines differ in VENDOR_STRING or DUP_GROUP.
+    """
     is_older = version_key(line.version) < version_key(winner.version)
     is_used_later = line.attribute("sort") == winner.attribute("sort")
     has_same_text = line.attribute("VENDOR_STRING") == winner.attribute("VENDOR_STRING")

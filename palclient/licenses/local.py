@@ -10,7 +10,8 @@ from palclient.text.excerpt import clip
 
 TRIAL_DAYS_LIMIT = 3650
 
-# A client enforces these, or they limit nothing on one computer. Any other may be a restriction.
+# The keywords that a local license may have: the client enforces them, or they limit nothing on one
+# computer. A line with any other keyword is refused, since that may be a restriction.
 _UNDERSTOOD = frozenset(
     "ASSET_INFO BORROW CK DIST_INFO DUP_GROUP HOSTID ISSUED ISSUER NOTICE SIGN SN SORT START"
     " SUPERSEDE TRIAL_DAYS TRIAL_ID TS_OK USER_INFO VENDOR_INFO VENDOR_STRING".split()
@@ -36,7 +37,10 @@ def is_trial(line: FeatureLine) -> bool:
 
 
 def explain_not_local(line: FeatureLine) -> str:
-    """Return why a line is no local license, whoever has signed it; empty if it is one."""
+    """Return why a line cannot serve as a local license; empty if it can.
+
+    The signature is not checked here.
+    """
     hostids, days = (line.hostid or "").split(), line.attribute("TRIAL_DAYS")
     signed = (key.upper() for key, _ in line.attributes if not key.islower())
     if line.count is not None:

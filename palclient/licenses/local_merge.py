@@ -1,4 +1,4 @@
-"""Join the text of a new local license with that of the licenses that a computer has."""
+"""Add a new local license to the text of the license file that a computer already has."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ _find_signature_part = re.compile("ed25519:|[0-9a-f]{100}").search
 
 
 def list_signed(read: LicenseFile) -> set[str]:
-    """Return the signatures that fit their lines, whichever publisher has made them."""
+    """Return the ``SIGN=`` values of the feature lines whose signature is valid, by any key."""
     fitting = (line for line in read.features if check_signature(read, line) is Signature.FITS)
     return {line.sign or "" for line in fitting}
 
 
 def list_damaged(read: LicenseFile) -> list[int]:
-    """Return where the lines begin that were meant as licenses, but fit no signature.
+    """Return the numbers of the lines that look like license lines, but have no valid signature.
 
-    A mail's greeting, a line that was pasted twice and another vendor's line are not damaged.
+    A mail's greeting, a line that was pasted twice and another vendor's line are not listed.
     """
     signed = list_signed(read)
     lines: list[FeatureLine | PackageLine] = [*read.features, *read.packages]
@@ -49,10 +49,11 @@ def list_damaged(read: LicenseFile) -> list[int]:
 
 
 def loses_lines(old: LicenseFile, merged: str) -> bool:
-    """Return whether ``merged`` lacks a line of ``old`` that may be somebody's only copy.
+    """Return whether the text ``merged`` lacks a line of ``old`` that is worth a backup.
 
-    That is every line but a local license that fits its signature: a license for a server, another
-    vendor's line, or a line that cannot be read.
+    A validly signed local license is not: merging drops it only when it is of no more use. Any
+    other line may be the user's only copy: a license for a server, another vendor's line, or a line
+    that cannot be read.
     """
     signed = list_signed(old)
     local = {line.line for line in old.features if line.sign in signed and line.count is None}
@@ -74,9 +75,11 @@ def _list_words(record: Record) -> tuple[str, ...]:
 def merge_licenses(
     old: LicenseFile, new: LicenseFile, is_spent: Callable[[FeatureLine], bool]
 ) -> str | None:
-    """Return a text with the lines of ``new``, and those of ``old`` that could still serve.
+    """Return a text with the signed lines of ``new``, and the local licenses of ``old``.
 
-    The result is None if one file cannot hold both: a signature covers the SERVER lines, too.
+    An old line is left out if ``is_spent`` says that it can never be used again. The result is None
+    if the lines cannot share a file: each signature also covers the file's SERVER lines, so other
+    SERVER lines would make it invalid.
     """
     present, added = list_signed(old), list_signed(new)
     if added <= present:
@@ -89,7 +92,7 @@ def merge_licenses(
     fitting = [line.line for line in new.features if line.sign in added]
     text = _extract(new, [*fitting, *(each.line for each in new.packages)])
     if kept:
-        # Each renewal brings its PACKAGE lines again.
+        # Each renewal repeats its PACKAGE lines. Leave out the old copies, or they would pile up.
         again = {each.sign for each in new.packages if each.sign}
         packages = [each.line for each in old.packages if each.sign not in again]
         text = _extract(old, [*kept, *packages], has_head=not new.servers) + "\n" + text
@@ -117,7 +120,11 @@ def _select(text: str, is_wanted: Callable[[int], bool]) -> list[str]:
 
 
 def _extract(read: LicenseFile, numbers: Collection[int], *, has_head: bool = True) -> str:
-    """Return the comments and these lines, without a mail's greeting or a damaged line."""
+    """Return a license's text with only its comments and the records that begin at ``numbers``.
+
+    With ``has_head``, its SERVER and VENDOR lines stay too. So a mail's greeting or a damaged line
+    is left out.
+    """
     wanted = set(numbers)
     if has_head:
         wanted |= {each.line for each in read.servers} | {each.line for each in read.vendors}

@@ -27,11 +27,15 @@ _match_address = re.compile(r"(?:[0-9a-f]{2}:){5}[0-9a-f]{2}").fullmatch
 
 
 class MachineId(Value):
-    """An Ethernet address of this machine, as 12 hexadecimal digits.
+    """An Ethernet address of this machine, which a license can name as its host ID.
 
-    ``interface`` has it; empty where the system reports none. An address that is not ``lasting``
-    belongs to a container or virtual interface, or it ``is_made_up`` by software for a real
-    adapter, as for Wi-Fi with privacy. It can change, or be that of other machines, too.
+    Attributes:
+        hostid: The address, as 12 hexadecimal digits.
+        interface: The name of its network interface; empty if the system reports none.
+        lasting: Whether the address will stay, and belongs to this machine alone. The address of
+            a container or of a virtual interface does not.
+        is_made_up: Whether software has set the address of a real adapter, as Wi-Fi does for
+            privacy. Such an address is not lasting.
     """
 
     hostid: str
@@ -60,7 +64,7 @@ class MachineId(Value):
 
 
 def is_shared(hostid: str) -> bool:
-    """Return whether a host ID that looks like that of one machine names many."""
+    """Return whether many machines have this host ID, as with the adapter of a VPN client."""
     return hostid.upper() in SHARED_ADDRESSES or _match_shared(hostid.upper()) is not None
 
 
@@ -75,12 +79,12 @@ def warn_if_shared(hostid: str, *, stacklevel: int) -> None:
 
 
 def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:
-    """Return the host IDs of this machine, the one to prefer first.
+    """Return the host IDs of this machine, the best for a license first.
 
-    On Linux they are those of all network adapters, whether in use or not: built-in ones before
-    those on USB, as these are unplugged. Bridges, tunnels and other interfaces without an adapter
-    do not count. A container has only interfaces of that kind; there, those count that lead out of
-    it. Windows and macOS report all adapters, physical ones first.
+    On Linux these are the addresses of all network adapters, whether in use or not. Built-in
+    adapters come before USB adapters, which get unplugged. Bridges, tunnels and other virtual
+    interfaces are left out, except in a container, which has no others: there the interfaces to the
+    outside count. Windows and macOS report all adapters, physical adapters first.
     """
     if sys.platform != "linux" and network is NETWORK:
         listed = tuple(
@@ -112,9 +116,9 @@ def _describe(hostid: str, interface: str, *, is_physical: bool, is_set: bool) -
 
 
 def read_uuid_ids() -> tuple[MachineId, ...]:
-    """Return the one address that the module ``uuid`` finds, if any."""
+    """Return the Ethernet address that ``uuid.getnode`` finds; an empty tuple if it finds none."""
     address = uuid.getnode()
-    # A random number has the bit of multicast addresses (RFC 9562): no address was found.
+    # If it finds no address, getnode returns a random number with the multicast bit set (RFC 9562).
     if address >> 40 & 1:
         return ()
     return (MachineId(hostid=f"{address:012X}", interface="", lasting=True),)
@@ -127,9 +131,10 @@ def _is_ethernet(path: Path) -> bool:
 
 
 def _leads_out(path: Path) -> bool:
-    """Return whether the other end of a virtual interface is another one, as in containers.
+    """Return whether a virtual interface is linked to another, as a container's is to its host.
 
-    By chance both ends can have the same number, each in a network of its own.
+    Linux gives the index of the other end in ``iflink``. The result is wrongly False if both ends
+    happen to have the same index, each in its own network namespace.
     """
     return _read(path, "iflink") != _read(path, "ifindex")
 

@@ -109,7 +109,10 @@ def _read_members(source: Source, path: str | None) -> dict[str, object]:
 
 
 def _find_request(raw: bytes, name: str) -> object:
-    """Return the JSON of a request, also from the text of a mail; None if there is none."""
+    """Return the parsed JSON of a license request; None if ``raw`` contains none.
+
+    The request may have been pasted into a mail, with wrapped lines and typographic quotes.
+    """
     key = find_binary_format(raw)
     text, encoding = ("", "") if key else decode_whole(raw, name)
     with suppress(ValueError, RecursionError):

@@ -1,8 +1,11 @@
 """Rival orders: valid FEATURE lines of one name in different files.
 
-They give the best of each, and never their sum. No line carries more than its own count, and all
-together no more than the largest count. The *winner* is the line that ranks first, and its *rivals*
-are the others that are served with it.
+Their seats do not add up. With 5 seats of version 1 in one file and 2 seats of version 2 in
+another, 5 users can work at a time, and 2 of them may run version 2. So no line gives more seats
+than its own count, and all together give no more than the largest count.
+
+The *winner* is the line that `lines_of_day.choose_lines` ranks first. Its *rivals* are the other
+lines that are served with it.
 """
 
 from __future__ import annotations
@@ -21,10 +24,14 @@ from palclient.licenses.versions import version_key
 def admit_rivals(
     served: LicenseFile, candidates: Mapping[FeatureLine, Sequence[FeatureLine]]
 ) -> Iterator[FeatureLine]:
-    """Yield the lines that are served with their winner, of the ``candidates`` of each winner.
+    """Yield the losing FEATURE lines that are served beside the winning line of their name.
 
-    An application refuses a whole feature if one of its lines has a key that the application does
-    not know. So a rival must not bring a further key to any feature, not even through its package.
+    ``candidates`` maps each winning line to its losing lines. They are left out if the winner
+    already allows all that they allow.
+
+    A line is also left out if another key has signed it or its package. An application refuses a
+    whole feature if one of its lines has a key that the application does not know, so that line
+    could lock out the winner's users.
     """
     keys = defaultdict[str, set[str]](set)
     for feature, key in find_signers(served):
@@ -41,7 +48,8 @@ def admit_rivals(
         ]
         given = list(entitlements(replace(served, features=(winner,))))
         offered = list(entitlements(replace(served, features=tuple(fitting))))
-        # A plain renewal makes the older order pointless, so its end must not raise a warning.
+        # After a plain renewal the older order offers nothing more. If it were served, the
+        # administrator would be warned of its end for no reason.
         if not all(any(_includes(own, each) for own in given) for each in offered):
             yield from fitting
             for each in offered:
@@ -65,9 +73,10 @@ def _package_options(each: Entitlement) -> str | None:
 
 
 def find_signers(license_file: LicenseFile) -> Iterator[tuple[str, str]]:
-    """Yield each feature with the public key of a line behind it; empty for an unsigned line.
+    """Yield a feature's name and a signer's public key, for each line that licenses the feature.
 
-    An application with ``publisher_keys`` takes seats only if it has all keys of the feature.
+    The key is empty for an unsigned line. An application with ``publisher_keys`` takes seats of a
+    feature only if it knows all of these keys.
     """
     for each in entitlements(license_file):
         yield each.name, _signer(each.line)
@@ -81,7 +90,10 @@ def _signer(line: FeatureLine | PackageLine) -> str:
 
 
 def find_rivalries(served: LicenseFile) -> dict[int, str]:
-    """Return the name of each rival and of each winner that has rivals, by line number."""
+    """Map the line number of each FEATURE line that competes as a rival order to its feature.
+
+    That includes the winning line of each such feature.
+    """
     rivals = {line.line: line.name for line in served.features if line.line in served.rivals}
     names = set(rivals.values())
     winners: dict[str, int] = {}
@@ -92,7 +104,11 @@ def find_rivalries(served: LicenseFile) -> dict[int, str]:
 
 
 def count_licensed(served: LicenseFile, counts: Callable[[Entitlement], bool]) -> Counter[str]:
-    """Return how many of the seats that ``counts`` selects each feature can use at a time."""
+    """Return for each feature how many seats can be in use at a time.
+
+    Only the entitlements for which ``counts`` returns True give seats. Seats normally add up, but
+    rival orders together give at most the count of the largest of them.
+    """
     rivalries = find_rivalries(served)
     seats = Counter[str]()
     selected = Counter[tuple[str, str]]()

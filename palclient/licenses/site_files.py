@@ -53,7 +53,11 @@ def read_licenses(paths: Iterable[str | os.PathLike[str]]) -> list[LicenseFile]:
 
 
 def _check_total_size(named: Mapping[str, list[str] | None]) -> None:
-    """Refuse files that would fill the memory. One that is too large by itself says so later."""
+    """Raise LicenseFileError if the license files together would take too much memory.
+
+    ``named`` maps each path to the files in that folder, or to None if it is a file. A single file
+    that is too large is not counted, since reading it gives a more precise error.
+    """
     sizes = {}
     for path, inside in named.items():
         for file in [path] if inside is None else inside:
@@ -89,14 +93,17 @@ def _list_hidden_txt(path: str) -> list[str]:
 def find_main(
     paths: Sequence[str | os.PathLike[str]], licenses: Sequence[LicenseFile]
 ) -> LicenseFile | None:
-    """Return the file that is named last, if it is a whole license; see `judge_files`."""
+    """Return the main license: the last of ``paths``, if that file has SERVER and FEATURE lines.
+
+    Its lines take precedence over the lines of the other files. The result is None for a folder.
+    """
     last = Path(paths[-1]).absolute()
     whole = (each for each in licenses if each.servers and each.features)
     return next((each for each in whole if Path(each.path or "").absolute() == last), None)
 
 
 def list_licenses(folder: str) -> list[str]:
-    """Return the files that a folder stands for. Raises LicenseFileError."""
+    """Return the paths of a folder's ``*.dat`` and ``*.lic`` files. Raises LicenseFileError."""
     try:
         paths = sorted(Path(folder).iterdir(), key=str)
     except OSError as error:
@@ -114,7 +121,10 @@ def _is_folder(path: Path) -> bool:
 
 
 def find_options(licenses: Sequence[LicenseFile]) -> str | None:
-    """Return the file that a VENDOR line names, or else VENDOR.opt beside a license, if any.
+    """Return the path of the server's options file; None if it has none.
+
+    That is the file that a VENDOR line names. For a line ``VENDOR acme`` that names none, it is
+    ``acme.opt`` beside the license file, if that exists.
 
     Raises:
         LicenseFileError: There are several.
@@ -130,7 +140,11 @@ def find_options(licenses: Sequence[LicenseFile]) -> str | None:
 
 
 def list_options(licenses: Sequence[LicenseFile]) -> tuple[list[str], list[str]]:
-    """Return the options files that VENDOR lines name, and where those of other vendors may be."""
+    """Return two lists of paths: the options files that VENDOR lines name, and the defaults.
+
+    A vendor whose line names no file has the default VENDOR.opt beside the license, which need not
+    exist.
+    """
     lines = [(Path(file.path or "").parent, each) for file in licenses for each in file.vendors]
     named = [str(folder / each.options) for folder, each in lines if each.options]
     has_own = {each.name for _, each in lines if each.options}
@@ -139,7 +153,11 @@ def list_options(licenses: Sequence[LicenseFile]) -> tuple[list[str], list[str]]
 
 
 def explain_no_options(licenses: Sequence[LicenseFile]) -> Iterator[str]:
-    """Name the files that look like the options file and are not read. The texts have no path."""
+    """Yield a warning for each file that seems meant as the options file, but is not read.
+
+    Examples are ``acme.opt.txt`` and a broken link. The warnings give a file's name without its
+    folder.
+    """
     for path in map(Path, list_options(licenses)[1]):
         name = path.name
         similar = re.compile(rf"{re.escape(name[:-4])}(?![\w-]).*opt", re.IGNORECASE)

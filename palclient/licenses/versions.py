@@ -1,4 +1,4 @@
-"""The one order of feature versions, for servers, clients and reports."""
+"""Compare the versions of features. Servers, clients and reports all use this order."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ _DIGITS = 10
 
 @lru_cache(maxsize=10_000)  # a checkout asks several times for each line of its feature
 def version_key(version: str) -> tuple[int, ...]:
-    """Return what to compare a version by; empty if the text is not a version.
+    """Return the sort key of a version; an empty tuple if the text is not a version.
 
-    The first two parts are a decimal number, as in FLEXnet. Further parts are whole numbers.
+    The first two parts form a decimal number, as in FLEXnet, so 8.10 is lower than 8.5. Further
+    parts are whole numbers.
 
     >>> sorted(["8.5.10", "10", "8.5", "8.10", "8.5.9"], key=version_key)
     ['8.10', '8.5', '8.5.9', '8.5.10', '10']

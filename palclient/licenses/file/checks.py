@@ -29,7 +29,10 @@ _UNSIGNED = (
 
 
 class Draft:
-    """The lines read so far, each with its tokens; None stands for an invalid line."""
+    """The lines of a license file that have been parsed so far, by kind.
+
+    Each entry pairs a line's tokens with its parsed value, which is None if the line is invalid.
+    """
 
     def __init__(self) -> None:
         self.servers: list[tuple[Record, ServerLine | None]] = []
@@ -39,7 +42,11 @@ class Draft:
         self.use_server: Token | None = None
 
     def served(self) -> Iterator[tuple[Record, FeatureLine | PackageLine]]:
-        """Yield the lines that need a vendor daemon: uncounted licenses work without a server."""
+        """Yield the feature and package lines that need a server, and so a VENDOR line.
+
+        Uncounted lines need no server, and neither do the packages of a vendor with uncounted
+        lines.
+        """
         local = {line.vendor for _, line in self.features if line and line.count is None}
         for record, feature in self.features:
             if feature is not None and feature.count is not None:
@@ -50,7 +57,7 @@ class Draft:
 
 
 def check_servers(draft: Draft, log: DiagnosticLog) -> None:
-    """Check the SERVER lines as a triad: their number, options, hosts and ports."""
+    """Log what is wrong with the SERVER lines: their number, options, hosts and ports."""
     count = len(draft.servers)
     if count not in {0, 1, 3}:
         at = draft.servers[min(count - 1, 3)][0].tokens[0]
@@ -66,7 +73,10 @@ def check_servers(draft: Draft, log: DiagnosticLog) -> None:
 
 
 def _check_option(token: Token, index: int, count: int, log: DiagnosticLog) -> None:
-    """Check that the options of the triad are on its first SERVER line."""
+    """Log a triad's option, such as PRIMARY_IS_MASTER, that stands on the wrong SERVER line.
+
+    It belongs on the first of three. ``token`` is on line ``index``, from 0, of ``count`` lines.
+    """
     is_master = token.upper == "PRIMARY_IS_MASTER"
     if not is_master and token.key.upper() not in INTERVAL_KEYS:
         return
@@ -100,7 +110,7 @@ def _check_duplicates(servers: list[tuple[Record, ServerLine]], log: DiagnosticL
 
 
 def _check_ports(servers: list[tuple[Record, ServerLine]], log: DiagnosticLog) -> None:
-    """Warn of missing and of different ports, which are both valid (T13)."""
+    """Warn if a server of a triad has no port, or if the ports differ. Both are valid (T13)."""
     for record, server in servers:
         if server.port is None and not any(token.text.isdecimal() for token in record.rest[2:]):
             advice = "It takes the first free port of 27000 to 27009. Set one for firewalls."
@@ -136,7 +146,11 @@ def check_vendors(draft: Draft, log: DiagnosticLog) -> None:
 
 
 def drop_copies(draft: Draft, log: DiagnosticLog) -> None:
-    """Leave out lines that repeat a signature of our own form: a copy must not add seats."""
+    """Mark a line as invalid, and log an error, if it repeats an earlier line's signature.
+
+    Otherwise a customer could add seats by pasting a signed line twice. Only signatures in
+    palclient's own form are compared.
+    """
     first: dict[str, int] = {}
     for index, (record, line) in enumerate(draft.features):
         if line is None or not line.sign or not line.sign.startswith("ed25519:"):
@@ -148,7 +162,7 @@ def drop_copies(draft: Draft, log: DiagnosticLog) -> None:
 
 
 def check_features(draft: Draft, log: DiagnosticLog) -> None:
-    """Check the FEATURE, INCREMENT and PACKAGE lines against each other."""
+    """Log feature lines that are superseded, repeated or unsigned, or lack a SERVER line."""
     seen: set[tuple[str, str]] = set()
     for record, line in draft.features:
         if line is None:
@@ -214,7 +228,11 @@ def check_expiry(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ..
 
 
 def _is_followed(line: FeatureLine, local: list[FeatureLine], today: date) -> bool:
-    """Return whether another uncounted line takes over when this one ends, or has done so."""
+    """Return whether ``line`` is a local license that a line in ``local`` continues.
+
+    The other line must be for the same computer, cover the version, end later and start in time.
+    The end of ``line`` then needs no warning.
+    """
     last = line.expiry or date.max
     needed_from = max(last.toordinal() + 1, today.toordinal())
     return line.count is None and any(
@@ -228,7 +246,10 @@ def _is_followed(line: FeatureLine, local: list[FeatureLine], today: date) -> bo
 
 
 def _is_renewed(line: FeatureLine, increments: list[FeatureLine]) -> bool:
-    """Return whether as many seats start on the next day as end with this line."""
+    """Return whether INCREMENT lines replace all seats that end on the last day of ``line``.
+
+    They must start on the very next day, and have at least its version.
+    """
     ending = [each for each in {line, *increments} if each.expiry == line.expiry]
     last = line.expiry or date.max
     starting = [

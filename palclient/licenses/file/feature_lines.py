@@ -1,6 +1,7 @@
-"""FEATURE, INCREMENT, UPGRADE and PACKAGE lines of a license file: tokens to values.
+"""Parse the FEATURE, INCREMENT, UPGRADE and PACKAGE lines of a license file from their tokens.
 
-A line with an invalid required field gives no value. `reader` also drops those with other errors.
+A line with an invalid required field is parsed as None. Errors in optional fields are only logged
+here; the module `reader` drops those lines too.
 """
 
 from __future__ import annotations
@@ -31,8 +32,8 @@ _FLAGS = frozenset(
     "BORROW CAPACITY FLOAT_OK HOST_BASED LINGER METERED MINIMUM NAMED ONE_TS_OK OVERDRAFT PREPAID"
     " SITE SUPERSEDE SUPERSEDE_SIGN TS_OK USER_BASED".split()
 )
-# The form of attributes with a documented value, and an example. Others are free text, or the
-# vendor's own.
+# For each attribute whose value has a documented form: a check, the form in words, and an example.
+# Other attributes are free text, or the vendor's own.
 _ATTRIBUTES: dict[str, tuple[Callable[[str], object], str, str]] = {
     "BORROW": (_match_hours, "a number of hours", "72"),
     "DUP_GROUP": (_match_duplicates, "NONE, SITE or some of the letters U, H, D and V", "UH"),
@@ -41,7 +42,7 @@ _ATTRIBUTES: dict[str, tuple[Callable[[str], object], str, str]] = {
     "SUITE_DUP_GROUP": (_match_duplicates, "NONE, SITE or some of the letters U, H, D and V", "UH"),
     "USER_BASED": (is_number, "a number of users", "5"),
 }
-# Without a value these say nothing; an empty text is valid.
+# ``KEYWORD=`` without a value is an error for these. For any other it is only a warning.
 _NEED_VALUE = frozenset({*_ATTRIBUTES, "AUTH", "HOSTID", "ISSUED", "SIGN", "SIGN2", "START"})
 # The keywords that change what a line licenses.
 TERMS = frozenset(
@@ -103,7 +104,10 @@ class FeatureLine:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Component:
-    """A feature of a package; the package's FEATURE line gives a missing version or count."""
+    """One feature in a PACKAGE line's COMPONENTS.
+
+    If it has no version or count, it gets those of the FEATURE line that licenses the package.
+    """
 
     name: str
     version: str | None = None
@@ -142,9 +146,10 @@ class PackageLine:
 
 
 def is_served(line: FeatureLine | PackageLine, vendors: Collection[str]) -> bool:
-    """Return whether a daemon of these VENDOR lines serves a line.
+    """Return whether a line's vendor is among ``vendors``, the names on the file's VENDOR lines.
 
-    Lines with AUTH= are served by a common daemon, whose name is not their vendor's.
+    A line with AUTH= fits any VENDOR line: in FLEXnet, a daemon that several vendors share serves
+    it, under a name of its own.
     """
     return line.vendor in vendors or (
         bool(vendors) and _look_up(line.attributes, "AUTH") is not None
@@ -258,9 +263,10 @@ def _read_count(token: Token, log: DiagnosticLog) -> int | None:
 
 
 def _read_attributes(tokens: tuple[Token, ...], log: DiagnosticLog) -> tuple[tuple[str, str], ...]:
-    """Read what follows the count: ``KEY=value`` and flags.
+    """Return the keyword and value of each ``KEY=value`` or flag after a line's seat count.
 
-    Older lines have the key, the vendor string and the host ID without keywords.
+    The older format gives the license key, the vendor string and the host ID without keywords. They
+    are returned as KEY, VENDOR_STRING and HOSTID.
     """
     found: list[tuple[str, str]] = []
     keys: set[str] = set()

@@ -1,4 +1,8 @@
-"""Guess what a signed line was before it was mailed, within one limit of work for the file."""
+"""Guess what a signed license line was before a mail program wrapped or re-encoded it.
+
+A guess is right if the line's signature fits it. The work for one file is limited, so that a
+hostile file cannot keep the reader busy.
+"""
 
 from __future__ import annotations
 
@@ -28,38 +32,47 @@ _CONTINUATION = re.compile(r"\\[ \t]*+\n\s*+")
 
 
 def has_fitting_line(head: LicenseFile, read: LicenseFile) -> bool:
-    """Return whether a signature in ``read`` fits under the SERVER lines of ``head``."""
+    """Return whether a line of ``read`` has a valid signature, given the servers of ``head``.
+
+    A signature also covers the SERVER lines, which a single line that is parsed alone lacks.
+    """
     lines: list[FeatureLine | PackageLine] = [*read.features, *read.packages]
     return any(check_signature(head, line) is Signature.FITS for line in lines)
 
 
 class Guesser:
-    """Finds the texts that were signed. All steps of one repair share it, and so its limit.
+    """Restores license lines that mail has damaged, by trying variants until the signature fits.
+
+    One instance serves all steps for one file, so that together they keep to `GUESSING_LIMIT`.
 
     Attributes:
-        gave_up_at: The first line that is not restored because of the limit; 0 if there is none.
+        gave_up_at: The number of the first line that stays damaged because the limit was reached;
+            0 if there is none.
     """
 
     def __init__(self, parse: Parse) -> None:
         self.gave_up_at = 0
         self._parse = parse
         self._left = GUESSING_LIMIT
-        # A step tries the later steps before it decides. That must not use up the limit twice.
+        # Earlier results. A step in `repair` runs the later steps on trial, and these then run
+        # again. Without this cache the same wrong guesses would count twice against the limit.
         self._found: dict[object, str | None] = {}
 
     @property
     def is_spent(self) -> bool:
-        """Whether the limit is reached."""
+        """Whether the wrong guesses for this file have used up `GUESSING_LIMIT`."""
         return self._left < 0
 
     def parse(self, text: str) -> LicenseFile:
-        """Read a text without repairing it."""
+        """Parse a license text as it is, without undoing damage by mail."""
         return self._parse(text, DiagnosticLog)
 
     def restore(self, head: LicenseFile, terms: str, sign: str) -> str | None:
-        """Return a line whose ``terms`` fit ``sign`` under the SERVER lines of ``head``, or None.
+        """Return a license line as it was signed; None if no guess fits its signature.
 
-        A line that shows no trace of mail is returned unchecked.
+        ``terms`` is the line up to ``SIGN=``, and ``sign`` is the rest. ``head`` has the SERVER
+        lines, which the signature also covers. A line that is plain ASCII and not wrapped is
+        returned as it is, without a check.
         """
         whole_sign = "".join(sign.split())
         tidy = _CONTINUATION.sub("\\\\\n    ", terms)
@@ -86,7 +99,11 @@ class Guesser:
 
 
 def _list_guesses(terms: str) -> Iterator[str]:
-    """Yield what the text before a signature may have been, the likely ones first."""
+    """Yield what a license line may have been before it was mailed, the likeliest text first.
+
+    ``terms`` is the line without its signature. The guesses vary the encoding, typographic blanks
+    and quotes, and how wrapped lines are joined.
+    """
     readings = [
         _CONTINUATION.sub("\\\\\n    ", reading.translate(table))
         for reading in list_readings(terms)
@@ -98,7 +115,11 @@ def _list_guesses(terms: str) -> Iterator[str]:
 
 
 def _list_joins(text: str) -> Iterator[str]:
-    """Yield the text without its wraps: each was made at a blank, or inside a word."""
+    """Yield the ways to undo the line breaks that a mail program has put into a license line.
+
+    Each break has either replaced a blank or split a word, so ``A``, break, ``B`` gives both ``AB``
+    and ``A B``.
+    """
     parts = WRAP.split(text)
     pieces = parts[::2]
     blanks = [re.sub(r"\n", "", wrap) or " " for wrap in parts[1::2]]

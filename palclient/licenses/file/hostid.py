@@ -80,9 +80,10 @@ def _matches(wanted: str, owned: set[str]) -> bool:
 
 
 def normalize_hostid(text: str) -> str:
-    """Return what all spellings of a host ID have in common.
+    """Return a host ID in a standard form, so that two spellings of it compare equal.
 
-    Case, the dashes of ``ID=``, and decimal or hexadecimal notation do not matter.
+    Case, the dashes of ``ID=``, and decimal or hexadecimal notation do not matter: ``#255`` and
+    ``000000FF`` both become ``000000ff``.
     """
     if text.startswith("#") and text[1:].isdecimal() and len(text) < 40:
         return f"{int(text[1:]):x}".rjust(8, "0")

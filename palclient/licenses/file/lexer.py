@@ -1,6 +1,7 @@
-"""License and options files as text: decoding, joined lines, and tokens.
+"""Decode a license or options file, join its continued lines, and split them into tokens.
 
-Any text gives records; what is wrong with it is logged. Only files with NUL bytes are refused.
+Faults in the text are logged, not raised. Only a file that is unreadable, too large or not text at
+all raises an error.
 """
 
 from __future__ import annotations
@@ -42,13 +43,17 @@ _match_rest = re.compile(rf'[{_BLANKS}]|"|(?!(?i:SERVERNAME)=)[A-Za-z_]++=').mat
 _BREAK = re.compile(rf"\n[{_BLANKS}]*+")
 # Typographic blanks, quotes and dashes; the last seven are those of Windows' code page.
 _TYPOGRAPHIC = re.compile("[\u00a0\u2010-\u201f\u2007\u200b\u202f\ufeff\uff1d\x91-\x97]")
-# A comment at the end of these lines is an error: no server starts, or finds the daemon.
+# A comment at the end of these lines is an error, and not only a warning: other license servers
+# read it as a port or a path, and then do not start.
 _HEAD = frozenset("SERVER VENDOR DAEMON USE_SERVER".split())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Record:
-    """One logical line, whose parts may be on several lines of the file: at least one token."""
+    """The tokens of one logical line, which backslashes may continue over several lines.
+
+    There is at least one token.
+    """
 
     tokens: tuple[Token, ...]
 
@@ -95,7 +100,10 @@ def read_decoded(source: Source, log: DiagnosticLog) -> tuple[str, str | None, b
 
 
 def _remove_private_keys(text: str, log: DiagnosticLog) -> str:
-    """Empty the lines of a private key: this text is signed, stored, and sent to clients."""
+    """Return the text with the lines of any private key emptied, and log a warning.
+
+    A key that was pasted into a license by mistake would otherwise be stored and sent to clients.
+    """
     if not ("PRIVATE KEY" in text or "MC4CAQ" in text):
         return text
     pattern = re.compile(rf"(?<![^\r\n])[ \t#>]*+(?:{PRIVATE_KEY})")
@@ -133,8 +141,9 @@ def read_records(
 ) -> Iterator[Record]:
     """Yield the logical lines of a file, without comments and empty lines.
 
-    A line that starts with one of ``keywords`` starts a record even after a backslash, unless
-    ``is_rest`` says of the open record's keyword and the line that it belongs there.
+    A backslash at the end of a line continues it. But a line that begins with one of ``keywords``
+    starts a new record anyway, since the backslash is probably a slip. ``is_rest`` can overrule
+    that: it gets the unfinished record's keyword and the line, and returns True to join them.
     """
     parts: list[_Line] = []
     in_comment = in_quotes = False
@@ -178,10 +187,14 @@ def _read_lines(text: str, log: DiagnosticLog) -> Iterator[_Line]:
 def _joins(
     line: _Line, *, is_open: bool, starts: bool, in_quotes: bool, log: DiagnosticLog
 ) -> bool:
-    """Return whether ``line`` continues the record before it.
+    """Return whether ``line`` continues the logical line before it; warn of a wrong backslash.
 
-    ``is_open`` says that the record ends with a backslash, ``in_quotes`` that it ends inside
-    quotes; the line ``starts`` with a keyword.
+    Args:
+        line: The line of the file to decide on.
+        is_open: The line before it ends with a backslash.
+        starts: ``line`` begins with a keyword, such as FEATURE.
+        in_quotes: The line before it ends inside quotes.
+        log: Gets a warning if a backslash is missing or too many.
     """
     at = Token(line=line.number, column=len(line.text) - len(line.text.lstrip(_BLANKS)) + 1)
     if is_open and starts:
@@ -199,7 +212,7 @@ def _get_keyword(text: str) -> str:
 
 
 def _read_record(parts: list[_Line], log: DiagnosticLog) -> Iterator[Record]:
-    """Yield the record that the lines form, if they have a token."""
+    """Yield one `Record` with the tokens of these lines; nothing if they have no token."""
     offsets = list(accumulate((len(part.text) + 1 for part in parts), initial=0))
     tokens = []
     for match in _TOKEN.finditer("\n".join(part.text for part in parts)):
@@ -211,7 +224,10 @@ def _read_record(parts: list[_Line], log: DiagnosticLog) -> Iterator[Record]:
 
 
 def _without_comments(tokens: list[Token], log: DiagnosticLog) -> tuple[Token, ...]:
-    """Drop the tokens after a ``#`` on their line, which would become members of a group."""
+    """Return the tokens without any ``# comment`` at the end of a line, and log each comment.
+
+    In a GROUP line of an options file, the comment's words would otherwise become members.
+    """
     comments: dict[int, int] = {}
     for index, token in enumerate(tokens):
         if index and _match_inline_comment(token.text) and not token.is_quoted:

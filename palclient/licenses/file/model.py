@@ -1,4 +1,4 @@
-"""The content of a license file as a value."""
+"""`LicenseFile`, the parsed content of a license file."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ DEFAULT_INTERVAL_S = 20  # T10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LicenseFile:
-    """A license file; all its lines are in the order of the file.
+    """A parsed license file, or several that were joined. Lines are in the order of the file.
 
-    ``features`` has the FEATURE, INCREMENT and UPGRADE lines. Invalid lines appear only in
-    ``problems``. With ``server_errors``, the errors of SERVER lines, no server can start.
-
-    If several files were joined, ``parts`` has the first line and the path of each, and
-    ``rivals`` the numbers of the FEATURE lines that are served beside the first of their name.
-    ``wrong_format`` says why a file that is not plain text fails, such as ``rtf`` or ``html``.
+    Attributes:
+        features: The valid FEATURE, INCREMENT and UPGRADE lines.
+        problems: All errors and warnings. An invalid line appears only here.
+        server_errors: The errors of SERVER lines, with which no server can start.
+        parts: For joined files: the number of each file's first line in ``text``, and its path.
+        rivals: For joined files: the numbers of the FEATURE lines that are served as rival orders,
+            beside the first FEATURE line of their name.
+        wrong_format: What the file is if it fails for not being plain text, such as ``rtf``.
     """
 
     servers: tuple[ServerLine, ...] = ()
@@ -59,16 +61,19 @@ class LicenseFile:
         return DEFAULT_INTERVAL_S if interval_s is None else interval_s
 
     def locate(self, line: int) -> tuple[str | None, int]:
-        """Return the path of the file that a line comes from, and its number there."""
+        """Translate a line number of joined files into the path of its file and its number there."""
         begun = [part for part in self.parts if part[0] <= line]
         first, path = begun[-1] if begun else (1, self.path)
         return path, line - first + 1
 
     def file_of(self, line: int) -> int:
-        """Return how many lines come before the file that a line comes from: 0 for the first."""
+        """Return a number that identifies which of the joined files a line comes from.
+
+        It is the count of lines before that file in the joined text, so 0 for the first file.
+        """
         return line - self.locate(line)[1]
 
     def explain(self, problem: Diagnostic) -> str:
-        """Return a problem with its position, its line and a caret, and the advice."""
+        """Format a problem for people: its position, the quoted line with a caret, and the advice."""
         name = self.path or "license file"
         return format_diagnostic(problem, name=name, lines=split_lines(self.text))

@@ -1,4 +1,8 @@
-"""PACKAGE lines: which FEATURE line enables which package, and what that licenses."""
+"""Work out which features and seats a license gives, including the components of packages.
+
+A PACKAGE line only lists features, its *components*. They get seats from a FEATURE or INCREMENT
+line with the package's name, which is said to *enable* the package.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +20,10 @@ COMPONENTS_LIMIT = 100_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entitlement:
-    """The seats that ``line`` gives to one feature: its own, or a component of ``package``.
+    """The seats that one license line gives to one feature.
 
-    ``count`` is 0 if they are uncounted; ``overdraft`` more may be used.
+    The feature is the one that ``line`` names, or else a component of ``package``. ``count`` is 0
+    for an uncounted line. ``overdraft`` is how many seats may be used beyond ``count``.
     """
 
     name: str
@@ -31,7 +36,11 @@ class Entitlement:
 
 
 def entitlements(license_file: LicenseFile) -> Iterator[Entitlement]:
-    """Yield what the lines that are not superseded license: their features, then components."""
+    """Yield the seats that each line gives: first to its own feature, then to package components.
+
+    Superseded lines give none. A line with 5 seats of a package with ``COMPONENTS="A B:1.0:2"``
+    gives 5 seats to the package itself, 5 to A and 10 to B.
+    """
     yield from (_own(line) for line in license_file.features if not line.superseded_by)
     for line, package, fits in enabled_packages(license_file):
         own = _own(line)
@@ -60,11 +69,13 @@ def _own(line: FeatureLine) -> Entitlement:
 
 
 def enabled_packages(license_file: LicenseFile) -> Iterator[tuple[FeatureLine, PackageLine, bool]]:
-    """Yield each enabling line, its package, and whether that is within `COMPONENTS_LIMIT`.
+    """Yield each feature line that licenses a package, with the PACKAGE line and a flag.
 
-    A line enables the first package with its name, vendor and version, or else without a version.
-    So a copy of a PACKAGE line adds no seats. Among joined files it looks in its own file first:
-    a renewal may have other components than the order before it.
+    The flag is False once the components of the file exceed `COMPONENTS_LIMIT`.
+
+    A line gets the first package with its name, vendor and version, or else the first without a
+    version. So a copy of a PACKAGE line adds no seats. Among joined files a line looks in its own
+    file first, since a renewal may have other components than the order before it.
     """
     packages: dict[object, PackageLine] = {}
     for each in _not_superseded(license_file.packages):

@@ -36,8 +36,9 @@ KEYWORDS = frozenset(
 )
 _HEAD = frozenset("SERVER VENDOR DAEMON".split())
 _ANY_KEYWORD = "|".join(sorted(KEYWORDS))
-# A keyword, also right after the port, or the signature, that ended the line before. In lower case
-# it may also be the end of a value: /srv/lic1server.
+# Matches a token that is a keyword or ends with one, as when a lost line end has glued VENDOR to
+# the port or signature before it. After other text only capitals count, since a keyword in lower
+# case may be the end of a path such as /srv/lic1server.
 _match_joined = re.compile(
     rf"(?i:(?:[0-9]+|SIGN=[0-9A-F]*)?({_ANY_KEYWORD}))|.*[0-9]({_ANY_KEYWORD})", re.DOTALL
 ).fullmatch
@@ -64,7 +65,11 @@ def read_license_file(source: Source) -> LicenseFile:
 
 
 def read_license_text(text: str, path: str | None, log: DiagnosticLog) -> LicenseFile:
-    """Read a decoded file. ``log`` has the problems of its encoding, and gets the repairs."""
+    """Parse the decoded text of a license file, after undoing any damage by mail.
+
+    ``log`` has the problems that decoding has found. It also gets a warning for each change to the
+    text, and all of its entries become ``problems`` of the result.
+    """
     read = _parse(text)
     if read.problems or not text.isascii():
         repaired = repair(read, _parse, log)
@@ -74,7 +79,10 @@ def read_license_text(text: str, path: str | None, log: DiagnosticLog) -> Licens
 
 
 def _name_format(read: LicenseFile) -> LicenseFile:
-    """If a file fails because it is not plain text, put that in the place of its problems."""
+    """If a file has errors because it is RTF, HTML or the like, replace them by one that says so.
+
+    Lines whose signatures no longer fit are dropped. Any other file is returned unchanged.
+    """
     key, line = find_text_format(read.text, has_features=bool(read.features))
     key = find_binary_format(read.text[:8].encode("ascii", "replace")) or key
     altered = {each.line for each in list_altered(read)} if key else set()
@@ -107,7 +115,7 @@ def _parse(text: str, new_log: type[DiagnosticLog] = DiagnosticLog) -> LicenseFi
         else:
             _add(record, draft, log)
     drop_copies(draft, log)
-    # Otherwise lines are missing only because others were joined.
+    # If lines have run together, these checks would report lines as missing that are there.
     if is_whole:
         marked = mark_superseded(line for _, line in draft.features if line)
         draft.features = [(record, line and next(marked)) for record, line in draft.features]
@@ -131,9 +139,9 @@ def _parse(text: str, new_log: type[DiagnosticLog] = DiagnosticLog) -> LicenseFi
 
 
 def _report_joined_lines(record: Record, log: DiagnosticLog, server_log: DiagnosticLog) -> bool:
-    """Report a line into which others were copied without their line ends; return whether it is.
+    """Return whether several lines have run together in this record, and log an error if so.
 
-    Such a line has a keyword in the middle, as in ``SERVER lic1 ANY 27000 VENDOR palisade``.
+    Such a record has a keyword in the middle, as in ``SERVER lic1 ANY 27000 VENDOR palisade``.
     """
     if record.keyword not in KEYWORDS:
         return False
@@ -182,9 +190,10 @@ def _add(record: Record, draft: Draft, log: DiagnosticLog) -> None:
 def _read_if_valid(
     read: Callable[[Record, DiagnosticLog], Line | None], record: Record, log: DiagnosticLog
 ) -> Line | None:
-    """Return the value of a line, or None if it has any error: then it licenses nothing.
+    """Parse a record with ``read``; return None if that logs any error for it.
 
-    An error in an optional field counts, too. The signature covers all fields.
+    An error in an optional field also makes the line license nothing, since the signature covers
+    all fields.
     """
     line = read(record, log)
     return None if log.has_error(record.tokens) else line

@@ -1,8 +1,9 @@
 """Undo what mail programs and editors do to the text of a license.
 
-Where a wrapped line had a blank, and which code page a file has, can only be guessed. A guess is
+Where a wrapped line had a blank, and which encoding a file has, can only be guessed. A guess is
 kept only if a signature then fits, which proves that it is the publisher's text. Each line keeps
-its number, so that messages point into the file as the user has it, unless line ends were lost.
+its number, so that messages point to the right line of the user's file. Only lines that had run
+together get new numbers.
 """
 
 from __future__ import annotations
@@ -46,14 +47,16 @@ _SERVER_OPTION = re.compile(
 )
 _SERVER = re.compile(rf"(?m)^[ \t]*+(?i:SERVER)[ \t].{{1,400}}?(?:{_SERVER_OPTION.pattern})+")
 _SIGNED_START = re.compile(r"(?im)^[^\S\n]*+(?:FEATURE|INCREMENT|UPGRADE|PACKAGE)\s")
-# The text before the keyword in "Your license: FEATURE ...". It is no part of a license, and no
-# mark with which somebody has quoted the line or switched it off.
+# Matches the text before the keyword in "Your license: FEATURE ...". It does not match a line that
+# begins with a keyword, or with a mark such as # or > by which somebody has switched it off or
+# quoted it.
 _match_lead_in = re.compile(
     rf"\s*+(?![#;/>]|(?:(?i:REM)|{'|'.join(_KEYWORDS)})\s)[^=]+"
     r"\b(?=(SERVER|FEATURE|INCREMENT|UPGRADE|PACKAGE)\s)"
 ).match
-# What stood at the start or the end of a line, in a text whose line ends have become blanks. The
-# first two forms are passed over: a quoted value, and a line that somebody has switched off.
+# Finds where lines began and ended, in a text whose line ends have become blanks. The groups
+# "value" and "off" match only so that no line is split inside a quoted value, or after the mark by
+# which somebody has switched a line off.
 _LINE_EDGE = re.compile(
     r'(?P<value>="[^"]*+")|(?P<off>(?:[#;>]|//|\b(?i:REM))\s*+(?:FEATURE|INCREMENT)\s)'
     rf"|(?P<end>{_SIGN.pattern})|(?P<continuation>\\(?=\s|SIGN=))"
@@ -64,14 +67,14 @@ _CONTINUATION_IN_VALUE = re.compile(r"(?<!\s)\s++\\\s++")
 
 
 def repair(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str:
-    """Return the text as it was before it was mailed, as far as that is certain.
+    """Return a license's text as it was before mail or an editor damaged it, where that is sure.
 
-    A file without errors, whose signatures fit, is returned unchanged. Each repair is logged.
+    A file without errors, whose signatures fit, is returned unchanged. Each change is logged.
     """
     guesser = Guesser(parse)
     text = _apply((_drop_lead_ins, _restore_line_ends, *_OTHER_STEPS), read, guesser, log).text
     if guesser.gave_up_at:
-        # Not by ``log.warning``: the repairs of a long license may have filled the log.
+        # ``log.warning`` drops entries when the log is full, as it may be for a long license.
         last = DiagnosticLog()
         last.warning(Token(line=guesser.gave_up_at), _LIMIT_MET, "Ask for it as an attachment.")
         log.warnings += last.warnings
@@ -79,7 +82,10 @@ def repair(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str:
 
 
 def find_limit(read: LicenseFile) -> Diagnostic | None:
-    """Return the warning that the repair of this file has reached its limit, if it has."""
+    """Return the warning that damaged lines were left as they are, for too many wrong guesses.
+
+    The result is None if reading the file has not reached `GUESSING_LIMIT`.
+    """
     return next((each for each in read.problems if each.message == _LIMIT_MET), None)
 
 
@@ -95,7 +101,7 @@ def _apply(
 
 
 def list_altered(read: LicenseFile) -> list[FeatureLine | PackageLine]:
-    """Return the lines that are known not to fit their signatures."""
+    """Return the lines whose signatures do not fit; none if ``cryptography`` is not installed."""
     with suppress(ConfigError):
         return [e for e in _list_lines(read) if check_signature(read, e) is Signature.ALTERED]
     return []
@@ -110,8 +116,12 @@ def _find_fitting(read: LicenseFile) -> list[FeatureLine | PackageLine]:
 
 
 def _drop_lead_ins(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> str | None:
-    """Remove the text behind which a line was pasted, where a signature confirms that line."""
-    # Releases pass over such a line with a warning, and a file that they accept must not change.
+    """Return the text without words that precede a license line; None if there are none.
+
+    "Your license: FEATURE ..." becomes "FEATURE ...", but only if a signature then fits.
+    """
+    # Earlier releases ignore such a line with a warning. A file that they accept must go on
+    # licensing the same, so only a file with errors is changed.
     if not read.errors:
         return None
     lines, rests = split_lines(read.text), {}
@@ -137,7 +147,10 @@ def _drop_lead_ins(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> s
 
 
 def _restore_line_ends(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> str | None:
-    """Separate lines that a chat or a form has run together, where signatures confirm it."""
+    """Return the text with lines separated that a chat or a web form has run together.
+
+    The result is None unless more signatures fit afterwards than before.
+    """
     if not read.errors:
         return None
     lines: list[str] = []
@@ -155,7 +168,8 @@ def _restore_line_ends(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) 
     text = "\n".join(lines)
     tried = _find_fitting(_apply(_OTHER_STEPS, guesser.parse(text), guesser, DiagnosticLog()))
     before = {e.sign for e in _find_fitting(_apply(_OTHER_STEPS, read, guesser, DiagnosticLog()))}
-    # A SERVER line that comes to light would void the signatures of the lines that were whole.
+    # All signatures that fitted before must still fit. They cover the SERVER lines, so a newly
+    # separated SERVER line could make them invalid.
     if not before < {each.sign for each in tried}:
         return None
     what = "Lines ran together and were separated; from here on, line numbers count the parts."
@@ -181,7 +195,10 @@ def _has_hostid(server_line: str) -> bool:
 
 
 def _replace_blanks(read: LicenseFile, _guesser: Guesser, log: DiagnosticLog) -> str | None:
-    """Replace no-break spaces and their like on the lines with errors. Quoted text stays."""
+    """Return the text with plain blanks for no-break spaces and the like; None if it has none.
+
+    Only lines with errors are changed, and in them only what is outside quotes.
+    """
     lines, changed = split_lines(read.text), []
     for number in sorted({error.line for error in read.errors}):
         parts = lines[number - 1].split('"')
@@ -197,7 +214,10 @@ def _replace_blanks(read: LicenseFile, _guesser: Guesser, log: DiagnosticLog) ->
 
 
 def _mask_letter(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> str | None:
-    """Make comments of the lines of a covering letter that look like errors in the license."""
+    """Return the text with the mail around a license turned into comments; None for no change.
+
+    Only lines that cause errors are changed, such as "Server details follow" above the license.
+    """
     lines, wrong = split_lines(read.text), {error.line for error in read.errors}
     words = ["".join(line.split()[:1]) for line in ["", *lines]]
     known = {each.line for each in _list_lines(read)}
@@ -233,7 +253,10 @@ def _is_keyword(word: str) -> bool:
 
 
 def _restore_signed(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> str | None:
-    """Join wrapped lines, and correct the code page, where a signature confirms it."""
+    """Return the text with wrapped lines joined and a wrong encoding undone; None for no change.
+
+    A line is changed only if its signature then fits.
+    """
     given = "\n".join(split_lines(read.text))
     text = _SERVER.sub(_join_server, given)
     head = read if text == given else guesser.parse(text)
@@ -243,7 +266,8 @@ def _restore_signed(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> 
         before = text[position : sign.start()]
         old = before + sign[0]
         new = old
-        # A wrapped quotation may begin a line with "Feature", so the last start can be wrong.
+        # The license line normally begins at the last keyword before its signature. But a wrapped
+        # VENDOR_STRING may put "Feature" at the start of a line, so the last three are tried.
         starts = [match.start() for match in _SIGNED_START.finditer(before)][:-4:-1]
         for start in starts:
             if (record := guesser.restore(head, before[start:], sign[0])) is not None:
@@ -271,7 +295,10 @@ _OTHER_STEPS = (_replace_blanks, _mask_letter, _restore_signed)
 
 
 def _needs_servers(read: LicenseFile, joined: LicenseFile) -> bool:
-    """Return whether the signatures fit only once the SERVER lines are joined."""
+    """Return whether no signature fits in ``read``, but one does in ``joined``.
+
+    ``joined`` is the same file with its wrapped SERVER lines put together again.
+    """
     return not has_fitting_line(read, read) and has_fitting_line(joined, joined)
 
 

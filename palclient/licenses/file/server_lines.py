@@ -1,4 +1,4 @@
-"""SERVER and VENDOR lines of a license file: tokens to values (T10, T13)."""
+"""Parse the SERVER and VENDOR lines of a license file from their tokens (rules T10 and T13)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from palclient.text.diagnostics import DiagnosticLog, Token
 from palclient.text.excerpt import clip
 from palclient.text.lexical import PORT_LIMIT, PORT_RULE, is_number
 
-# T10: more than the limit is an error, more than usual a warning.
+# A HEARTBEAT_INTERVAL above the first value is an error, and above the second a warning (T10).
 HEARTBEAT_LIMIT_S, HEARTBEAT_USUAL_S = 120, 30
 # Without HEARTBEAT_INTERVAL, palserver counts a silent server as lost after this time.
 DEFAULT_SILENCE_S = 3
@@ -58,7 +58,10 @@ class VendorLine:
 
 
 def read_server(record: Record, log: DiagnosticLog) -> ServerLine | None:
-    """Read a SERVER line; return None if it names no host. It still counts as one (T12)."""
+    """Parse a SERVER line; log an error and return None if it names no host.
+
+    Such a line still counts when the number of SERVER lines is checked (T12).
+    """
     tokens = _join_placeholder(record.rest)
     if not tokens:
         log.error(record.tokens[0], "SERVER line without a host.", "Write: SERVER HOST HOSTID PORT")
@@ -198,7 +201,11 @@ def read_vendor(record: Record, log: DiagnosticLog) -> VendorLine | None:
 
 
 def _read_vendor_field(token: Token, taken: Collection[str]) -> tuple[str, str]:
-    """Return the name of a field, which may follow from its place, and its value."""
+    """Return whether a token of a VENDOR line is its PATH, OPTIONS or PORT, and the value.
+
+    Without a keyword, a number is the port, the first other word the path, and the next the options
+    file. ``taken`` has the fields that the line has given so far.
+    """
     # Not token.key: the field may be quoted as a whole.
     name, _, value = token.text.partition("=")
     if value and name.upper() in {"OPTIONS", "PORT"}:

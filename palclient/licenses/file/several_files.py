@@ -1,7 +1,9 @@
 """Join the license files of one server into one text.
 
-Clients check one text, and a signature covers the SERVER lines of that text. So the files follow
-each other, and what must not count twice is replaced by empty lines: each line keeps its number.
+A server sends its clients a single license text, whose signatures they check. A signature covers
+all SERVER lines of the text, so these may stand in it only once. The files are therefore put one
+after the other, and repeated SERVER, VENDOR and feature lines are replaced by empty lines. That
+keeps the line numbers, by which messages point into each file.
 """
 
 from __future__ import annotations
@@ -43,7 +45,8 @@ def join_licenses(files: Sequence[LicenseFile], main: LicenseFile | None = None)
     """
     if len(files) == 1:
         return files[0]
-    # An administrator writes host and port into the license, and rarely into its add-ons.
+    # Without a main file, take the SERVER lines of a file with FEATURE lines. An administrator
+    # corrects host and port there, and rarely in the add-ons, which have only INCREMENT lines.
     head = main or min(files, key=lambda f: (not f.servers, not any(map(_is_base, f.features))))
     lines: list[str] = []
     parts = []
@@ -86,12 +89,16 @@ def explain_too_large(sizes: Mapping[str, int], limit_bytes: int) -> LicenseFile
 
 
 def drop_lines(joined: LicenseFile, numbers: Collection[int]) -> LicenseFile:
-    """Read the text again without the lines that begin at these numbers."""
+    """Return the license parsed anew, without the records that begin at these line numbers."""
     return _read(_without(joined.text, numbers))
 
 
 def _check_part(file: LicenseFile, head: LicenseFile, offset: int, log: DiagnosticLog) -> None:
-    """Report what the joined text no longer shows."""
+    """Log the problems of one file that cannot be seen once it is joined with the others.
+
+    These are a wrong encoding, an empty file, and SERVER lines that are invalid or differ from the
+    SERVER lines of ``head``. ``offset`` is the number of lines before the file in the joined text.
+    """
 
     def repeat(problem: Diagnostic) -> None:
         report = log.error if problem.severity == "error" else log.warning
@@ -119,7 +126,10 @@ def _check_part(file: LicenseFile, head: LicenseFile, offset: int, log: Diagnost
 
 
 def _machine(server: ServerLine) -> tuple[list[str], str]:
-    """Return what a signature covers; the host, if that fits every machine."""
+    """Return what identifies the machine of a SERVER line: its host IDs and its key.
+
+    A line with the host ID ANY and no key is identified by its host name.
+    """
     hostids = sorted(map(normalize_hostid, server.hostid.split()))
     return hostids, server.key or (comparable_host(server.host) if "any" in hostids else "")
 
@@ -129,7 +139,11 @@ def _is_base(line: FeatureLine) -> bool:
 
 
 def _content(line: FeatureLine) -> object:
-    """Return a line without what an administrator may change. It includes the signature."""
+    """Return a value that is equal for two copies of one feature line.
+
+    It includes the signature. It leaves out the line number, and the keywords in lower case, which
+    are not signed and which an administrator may change.
+    """
     attributes = [(key.upper(), value) for key, value in line.attributes if not key.islower()]
     return replace(line, attributes=tuple(attributes), line=0, superseded_by=None), line.sign
 

@@ -167,7 +167,10 @@ def check_signature(
 
 @lru_cache(maxsize=64)
 def _read_public(public_key: bytes) -> Ed25519PublicKey:
-    """Return the key as an object. Kept, since that takes a third of the time of a check."""
+    """Return the object for 32 bytes of a public key.
+
+    It is cached, since making it takes a third of the time of a signature check.
+    """
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
     return Ed25519PublicKey.from_public_bytes(public_key)
@@ -230,9 +233,10 @@ def signed_text(license_file: LicenseFile, line: FeatureLine | PackageLine) -> b
 
 
 def read_sign(sign: str) -> tuple[bytes, bytes] | None:
-    """Return the public key and signature of a ``SIGN=`` value of this project's own form.
+    """Split a ``SIGN=ed25519:KEY:SIGNATURE`` value into the public key and the signature.
 
-    Both are empty if it is damaged. The result is None for a vendor's form, which has no colon.
+    Both are empty if the value is damaged. The result is None for another vendor's form of
+    signature, which has no colon.
     """
     if ":" not in sign:
         return None

@@ -29,7 +29,8 @@ _MARKUP = {
     "html": r'^[^#"\n]*?(?:<(?:!doctype html|html|body|div|pre|span|br|/?p)\b|&nbsp;|&quot;)'
     r"|^[^#\n]*(?:<br ?/?>|</(?:p|div|pre)>)\r?$",
 }
-# A good license may have these beside it, in a mail that quotes an earlier one.
+# These count only in a text without valid feature lines. A good license may stand in a mail that
+# also quotes an earlier license.
 _IN_PLACE_OF_LINES = {
     "quoted": r"^[ \t]*+>[> \t\xa0]*+(?:FEATURE|INCREMENT|SERVER)\s",
     "mail": r"^Content-Transfer-Encoding: *(?:base64|quoted-printable)",
@@ -37,12 +38,17 @@ _IN_PLACE_OF_LINES = {
 
 
 def find_binary_format(raw: bytes) -> str:
-    """Return the key in `WORDS` of a document or an archive, or an empty text."""
+    """Return ``pdf``, ``office`` or ``zip`` if the bytes begin like such a file; else ``""``."""
     return next((key for key, start in _BINARY.items() if re.match(start, raw, re.DOTALL)), "")
 
 
 def find_text_format(text: str, *, has_features: bool) -> tuple[str, int]:
-    """Return the key in `WORDS` of a text, or an empty one, and the line that shows it."""
+    """Return what a text is in place of a plain license, and the number of a line that shows it.
+
+    The name is a key of `WORDS`, such as ``rtf`` or ``html``. Plain text gives ``("", 0)``.
+    ``has_features`` says that valid feature lines were read; marks of a mail around them are then
+    ignored.
+    """
     for key, trace in (*_MARKUP.items(), *({} if has_features else _IN_PLACE_OF_LINES).items()):
         if found := re.search(trace, text, re.IGNORECASE | re.MULTILINE):
             return key, text.count("\n", 0, found.start()) + 1
@@ -50,7 +56,10 @@ def find_text_format(text: str, *, has_features: bool) -> tuple[str, int]:
 
 
 def find_quoted_printable(text: str) -> int:
-    """Return the first line that shows a mail's encoding: ``=3D``, or a break at ``=``; else 0."""
+    """Return the number of the first line in a mail's quoted-printable encoding; 0 for none.
+
+    That encoding writes ``=`` as ``=3D``, and ends a wrapped line with ``=``.
+    """
     # A vendor's signature may begin with 3D, so that alone proves nothing.
     trace = _MARKUP["mail"] + r"|^(?!#).{60,}[^=\s]=\r?$"
     found = re.search(trace, text, re.MULTILINE) if "=3D" in text else None
