@@ -19,7 +19,7 @@ from palclient.text.excerpt import clip
 
 # Keywords that only describe a license or permit something, so a server may ignore them. Any
 # keyword that is not known may be a restriction.
-_HARMLESS = frozenset(
+_NOT_RESTRICTING = frozenset(
     "ASSET_INFO AUTH CK DIST_INFO ISSUER KEY NOTICE SIGN SIGN2 SN SORT TS_OK USER_INFO"
     " VENDOR_INFO".split()
 )
@@ -40,7 +40,7 @@ def unenforced_restrictions(line: FeatureLine | PackageLine) -> tuple[str, ...]:
         is_note = written.islower() and key not in _RESTRICTIONS
         is_anywhere = key == "HOSTID" and not {"ANY", "DEMO"}.isdisjoint(words)
         is_known = key == "OPTIONS" and words == ["SUITE"] and isinstance(line, PackageLine)
-        if not (key in enforced or key in _HARMLESS or is_note or is_anywhere or is_known):
+        if not (key in enforced or key in _NOT_RESTRICTING or is_note or is_anywhere or is_known):
             found[clip(f"{key}={value}" if key == "OPTIONS" else key)] = None
     return tuple(found)
 
@@ -185,12 +185,12 @@ def check_options_enforced(
             if before and (rule.count or 0) > (before.count or 0):
                 what = f"This MAX cannot raise the limit for {before.name}."
                 log.warning(at, what, f"Move it above line {before.line}.")
-    for number, what, advice in _find_idle_rules(options):
+    for number, what, advice in _find_useless_rules(options):
         log.warning(Token(line=number), what, advice)
     return sorted_diagnostics(log)
 
 
-def _find_idle_rules(options: OptionsFile) -> Iterator[tuple[int, str, str]]:
+def _find_useless_rules(options: OptionsFile) -> Iterator[tuple[int, str, str]]:
     """Yield line number, message and advice for rules of an options file that have no effect.
 
     Examples are ``EXCLUDE SKETCH USER ALL_USERS``, which means one user of that name, and a second
@@ -209,7 +209,7 @@ def _find_idle_rules(options: OptionsFile) -> Iterator[tuple[int, str, str]]:
             key = rule.keyword, rule.feature, rule.qualifier
             before = seen.setdefault(key, rule.line)
             if before != rule.line:
-                idle, used = rule.line, before
+                useless, used = rule.line, before
                 if rule.keyword == "MAX_BORROW_HOURS":
-                    idle, used, seen[key] = before, rule.line, rule.line
-                yield idle, f"This {rule.keyword} has no effect.", f"Line {used} counts."
+                    useless, used, seen[key] = before, rule.line, rule.line
+                yield useless, f"This {rule.keyword} has no effect.", f"Line {used} counts."

@@ -200,10 +200,10 @@ def _report_mixed(
 
 
 def _check_pools(served: LicenseFile, log: DiagnosticLog) -> None:
-    unserved = dict(not_served(served))
+    without_seats = dict(not_served(served))
     seats = Counter[str]()
     for each in entitlements(served):
-        if each.line.line not in unserved and seats[each.name] <= POOL_LIMIT:
+        if each.line.line not in without_seats and seats[each.name] <= POOL_LIMIT:
             seats[each.name] += each.count + each.overdraft
             if seats[each.name] > POOL_LIMIT:
                 what = f"{clip(each.name)} has {seats[each.name]} seats."

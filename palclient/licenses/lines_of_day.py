@@ -24,7 +24,7 @@ from palclient.licenses.versions import version_key
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token
 from palclient.text.excerpt import clip
 
-Outranked = dict[FeatureLine, FeatureLine]
+Losers = dict[FeatureLine, FeatureLine]
 """Maps each FEATURE line that has lost the ranking to the winning line of another file."""
 
 _SHARED = "Keep both files."
@@ -68,20 +68,18 @@ def choose_lines(joined: LicenseFile, today: date, *, has_main: bool = False) ->
     # Superseded lines are removed from the text too. If the line that supersedes them were dropped
     # and they stayed, the next reading of the text would count them again.
     replaced = {line.line for line in lines if line.superseded_by}
-    outranked = _find_outranked(joined, lines, today, has_main=has_main)
-    dropped = replaced | {line.line for line in (*waiting, *lapsed, *outranked)}
+    losers = _find_losers(joined, lines, today, has_main=has_main)
+    dropped = replaced | {line.line for line in (*waiting, *lapsed, *losers)}
     if not dropped:
         return joined
     served = replace(drop_lines(joined, dropped), path=joined.path, parts=joined.parts)
-    rivals = tuple(
-        admit_rivals(served, _list_candidates(joined, outranked, today, has_main=has_main))
-    )
+    rivals = tuple(admit_rivals(served, _list_candidates(joined, losers, today, has_main=has_main)))
     if rivals:
         numbers = frozenset(line.line for line in rivals)
         text = drop_lines(joined, dropped - numbers).text
         # Rivals come last, so that each winner remains the first FEATURE line of its name.
         served = replace(served, features=(*served.features, *rivals), rivals=numbers, text=text)
-    _report_outranked(served, outranked, today, log)
+    _report_losers(served, losers, today, log)
     kept = [each for each in joined.problems if each.line in replaced or each.line not in dropped]
     spared = {line.line for line in joined.features if line.superseded_by} - replaced
     stale = {e for e in kept if e.advice == ADD_SEATS or e.line in spared} - {*served.problems}
@@ -105,8 +103,8 @@ def choose_as_0_3(joined: LicenseFile, today: date, *, has_main: bool = False) -
     waiting = set(_find_waiting(joined, today, in_own_file=False))
     started = [replace(e, superseded_by=None) for e in joined.features if e not in waiting]
     lines = [line for line in mark_superseded(started) if not line.superseded_by]
-    outranked = _find_outranked(joined, lines, today, has_main=has_main, own_package_first=False)
-    return replace(joined, features=tuple(e for e in lines if e not in outranked), parts=())
+    losers = _find_losers(joined, lines, today, has_main=has_main, own_package_first=False)
+    return replace(joined, features=tuple(e for e in lines if e not in losers), parts=())
 
 
 def depends_on_day(joined: LicenseFile) -> bool:
@@ -242,14 +240,14 @@ def _can_be_served(license_file: LicenseFile, line: FeatureLine) -> bool:
     return not any(not_served(replace(license_file, features=(line,))))
 
 
-def _find_outranked(
+def _find_losers(
     joined: LicenseFile,
     lines: Iterable[FeatureLine],
     today: date,
     *,
     has_main: bool,
     own_package_first: bool = True,
-) -> Outranked:
+) -> Losers:
     """Map each FEATURE line that loses against a line of another file to that winning line.
 
     `choose_lines` describes the ranking. Each file competes with its first line of the name.
@@ -262,16 +260,16 @@ def _find_outranked(
         is_main = is_valid and has_main and not joined.file_of(line.line)
         return is_served, is_valid, is_main, line.expiry or date.max, version_key(line.version)
 
-    outranked: Outranked = {}
+    losers: Losers = {}
     for files in _group_by_name_and_file(joined, (e for e in lines if not e.superseded_by)):
         if len(files) > 1:
             best = max(files.values(), key=lambda some: rank(some[0]))
-            outranked |= {line: best[0] for some in files.values() if some != best for line in some}
-    return outranked
+            losers |= {line: best[0] for some in files.values() if some != best for line in some}
+    return losers
 
 
 def _list_candidates(
-    joined: LicenseFile, outranked: Outranked, today: date, *, has_main: bool
+    joined: LicenseFile, losers: Losers, today: date, *, has_main: bool
 ) -> dict[FeatureLine, list[FeatureLine]]:
     """Map each winning FEATURE line to the losing lines that might be served beside it.
 
@@ -279,16 +277,16 @@ def _list_candidates(
     from the main file is always served alone.
     """
     candidates = defaultdict[FeatureLine, list[FeatureLine]](list)
-    for files in _group_by_name_and_file(joined, outranked):
+    for files in _group_by_name_and_file(joined, losers):
         for line, *_ in files.values():
-            winner = outranked[line]
+            winner = losers[line]
             wins_alone = has_main and not joined.file_of(winner.line)
             if not wins_alone and _is_valid(line, today) and _can_be_served(joined, line):
                 candidates[winner].append(line)
     return candidates
 
 
-def _keeps_upgrade_taken(line: FeatureLine, winner: FeatureLine) -> bool:
+def _can_block_upgrade(line: FeatureLine, winner: FeatureLine) -> bool:
     """Return whether users of the old version in ``line`` can block the seats of ``winner``.
 
     ``winner`` is an upgrade to a higher version, and without ``sort=`` its seats are used first,
@@ -302,13 +300,11 @@ def _keeps_upgrade_taken(line: FeatureLine, winner: FeatureLine) -> bool:
     return is_older and is_used_later and not (has_same_text and has_same_sharing)
 
 
-def _report_outranked(
-    served: LicenseFile, outranked: Outranked, today: date, log: DiagnosticLog
-) -> None:
+def _report_losers(served: LicenseFile, losers: Losers, today: date, log: DiagnosticLog) -> None:
     def find_keys(line: FeatureLine) -> set[str]:
         return {key for _, key in find_signers(replace(served, features=(line,)))}
 
-    for line, winner in outranked.items():
+    for line, winner in losers.items():
         at, name = Token(line=line.line), clip(line.name)
         is_same_version = version_key(line.version) == version_key(winner.version)
         if line.line in served.rivals:
@@ -322,7 +318,7 @@ def _report_outranked(
             advice = _SHARED
             if is_same_version:
                 advice += f" {_NOT_ADDED}"
-            elif _keeps_upgrade_taken(line, winner):
+            elif _can_block_upgrade(line, winner):
                 advice += f" {_USE_FIRST}"
             log.warning(at, what, advice)
             continue

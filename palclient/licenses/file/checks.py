@@ -218,7 +218,9 @@ def check_expiry(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ..
         if feature.expiry is None or feature.superseded_by:
             continue
         days = (feature.expiry - today).days
-        if days > _EXPIRES_SOON_DAYS or _is_followed(feature, local.get(feature.name, []), today):
+        if days > _EXPIRES_SOON_DAYS or _is_continued_locally(
+            feature, local.get(feature.name, []), today
+        ):
             continue
         if not _is_renewed(feature, by_name.get(feature.name, [])):
             when = "expired" if days < 0 else f"expires in {days} days,"
@@ -227,7 +229,7 @@ def check_expiry(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ..
     return sorted_diagnostics(log)
 
 
-def _is_followed(line: FeatureLine, local: list[FeatureLine], today: date) -> bool:
+def _is_continued_locally(line: FeatureLine, local: list[FeatureLine], today: date) -> bool:
     """Return whether ``line`` is a local license that a line in ``local`` continues.
 
     The other line must be for the same computer, cover the version, end later and start in time.

@@ -47,7 +47,9 @@ def join_licenses(files: Sequence[LicenseFile], main: LicenseFile | None = None)
         return files[0]
     # Without a main file, take the SERVER lines of a file with FEATURE lines. An administrator
     # corrects host and port there, and rarely in the add-ons, which have only INCREMENT lines.
-    head = main or min(files, key=lambda f: (not f.servers, not any(map(_is_base, f.features))))
+    head = main or min(
+        files, key=lambda f: (not f.servers, not any(map(_is_feature_line, f.features)))
+    )
     lines: list[str] = []
     parts = []
     log = DiagnosticLog()
@@ -114,7 +116,7 @@ def _check_part(file: LicenseFile, head: LicenseFile, offset: int, log: Diagnost
     if file is head or not file.servers or file.server_errors:
         return
     at, own = Token(line=offset + file.servers[0].line), head.servers[0].line
-    if sorted(map(_machine, file.servers)) != sorted(map(_machine, head.servers)):
+    if sorted(map(_identify_machine, file.servers)) != sorted(map(_identify_machine, head.servers)):
         log.error(at, f"This file is for other servers than line {own}.", _OTHER_SERVERS)
     elif [replace(s, line=0) for s in file.servers] != [replace(s, line=0) for s in head.servers]:
         what = f"The SERVER lines differ from those at line {own}, which count."
@@ -125,7 +127,7 @@ def _check_part(file: LicenseFile, head: LicenseFile, offset: int, log: Diagnost
         log.warning(at, what, advice)
 
 
-def _machine(server: ServerLine) -> tuple[list[str], str]:
+def _identify_machine(server: ServerLine) -> tuple[list[str], str]:
     """Return what identifies the machine of a SERVER line: its host IDs and its key.
 
     A line with the host ID ANY and no key is identified by its host name.
@@ -134,7 +136,7 @@ def _machine(server: ServerLine) -> tuple[list[str], str]:
     return hostids, server.key or (comparable_host(server.host) if "any" in hostids else "")
 
 
-def _is_base(line: FeatureLine) -> bool:
+def _is_feature_line(line: FeatureLine) -> bool:
     return line.kind == "FEATURE"
 
 
