@@ -31,7 +31,7 @@ def explain_weak_id() -> str:
 
 
 def is_this_computer(hostids: str) -> bool:
-    """Return whether one of a local license's host IDs, separated by blanks, names this computer."""
+    """Return whether a local license's host IDs, separated by blanks, include this computer."""
     wanted = set(hostids.upper().split())
     names = {each.removeprefix("HOSTNAME=") for each in wanted if each.startswith("HOSTNAME=")}
     if wanted & {"ANY", "DEMO"} or _read_name() in map(_without_domain, names):

@@ -44,7 +44,7 @@ _BREAK = re.compile(rf"\n[{_BLANKS}]*+")
 # Typographic blanks, quotes and dashes; the last seven are those of Windows' code page.
 _TYPOGRAPHIC = re.compile("[\u00a0\u2010-\u201f\u2007\u200b\u202f\ufeff\uff1d\x91-\x97]")
 # A comment at the end of these lines is an error, and not only a warning: other license servers
-# read it as a port or a path, and then do not start.
+# read it as part of the line, and then fail to start or to find the vendor's daemon.
 _HEAD = frozenset("SERVER VENDOR DAEMON USE_SERVER".split())
 
 

@@ -61,7 +61,7 @@ class LicenseFile:
         return DEFAULT_INTERVAL_S if interval_s is None else interval_s
 
     def locate(self, line: int) -> tuple[str | None, int]:
-        """Translate a line number of joined files into the path of its file and its number there."""
+        """Translate a line number of joined files into a file's path and its own line number."""
         begun = [part for part in self.parts if part[0] <= line]
         first, path = begun[-1] if begun else (1, self.path)
         return path, line - first + 1
@@ -74,6 +74,6 @@ class LicenseFile:
         return line - self.locate(line)[1]
 
     def explain(self, problem: Diagnostic) -> str:
-        """Format a problem for people: its position, the quoted line with a caret, and the advice."""
+        """Format a problem for people: its position, its line with a caret, and the advice."""
         name = self.path or "license file"
         return format_diagnostic(problem, name=name, lines=split_lines(self.text))
