@@ -1,4 +1,7 @@
-"""The attempts of one search for a master, and how each ended, in bounded space."""
+"""The requests sent during one search for the master, and how each failed.
+
+The error of a failed search lists them. The log has a size limit, since a search may last hours.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +14,20 @@ from palclient.values import Value, replace
 
 # The number of recent attempts that are listed individually.
 NEWEST = 60
-# Entries for the older ones: eight outcomes at each of the ten ports of three nodes.
+# The most entries for older attempts: eight outcomes at each of ten ports of three nodes.
 MAX_OLDER = 240
 
 
 class Attempt(Value):
-    """A call that was started at ``began``, and what it asks.
+    """One request that is on its way to one address of a node.
 
-    ``parking`` allows the node to hold the request. ``master_term`` is the term in which the node
-    was thought to serve, or None.
+    Attributes:
+        call: The HTTP request, with its address and its time limits.
+        request: What it asks, such as a checkout.
+        began: When it was started, on the monotonic clock.
+        parking: How long the node may hold the request until there is a master; None if it must
+            answer at once.
+        master_term: The term in which the node is thought to be master; None if it is not.
     """
 
     call: Call
@@ -30,9 +38,10 @@ class Attempt(Value):
 
 
 class AttemptLog:
-    """All attempts that ended without success.
+    """The failed attempts of one search for the master, for the error message.
 
-    Recent attempts are kept individually. Older ones are merged by address and outcome.
+    The latest 60 attempts are kept individually. Older attempts with the same address and outcome
+    are merged into one entry with a count.
     """
 
     __slots__ = ("_newest", "_older")
@@ -48,7 +57,7 @@ class AttemptLog:
         self._newest.append(probe)
 
     def probes(self) -> tuple[Probe, ...]:
-        """Return the older entries in the order in which they began, then the newest."""
+        """Return the failed attempts: first the merged older entries, then the latest attempts."""
         return (*self._older.values(), *self._newest)
 
     def _fold(self, probe: Probe) -> None:

@@ -1,12 +1,12 @@
-"""Limit the ids in a request, based on the sizes that the network has delivered."""
+"""Limit how many checkout ids one renewal or return names, on networks that lose big packets."""
 
 from __future__ import annotations
 
 from palclient.core.protocol import MAX_IDS, Request, ReturnRequest, limited
 from palclient.values import Value, replace
 
-# The number of full batches that must succeed before a larger one is tried. Each failed trial
-# multiplies it by four, up to the maximum.
+# How many full batches must be answered before a larger batch is tried. Each larger batch that is
+# lost multiplies the number by four, up to MOST_NEEDED.
 FIRST_NEEDED = 4
 MOST_NEEDED = 1024
 
@@ -15,16 +15,21 @@ FITS = 8
 
 
 class BatchSize(Value):
-    """The size of the next batch, and how far it is tested.
+    """How many checkout ids the next renewal or return may name. Such a request is a *batch*.
 
-    Some networks drop large packets without notice (path MTU): there a small batch is answered, and
-    a large one never is.
+    Some networks drop large packets without notice (a wrong path MTU). There a small batch is
+    answered, and a large batch never is. So the limit falls after a timeout, and rises again after
+    answers.
+
+    For example, a batch of 1000 ids times out, and the limit becomes 500. That batch times out too,
+    and the limit becomes 8. After 125 answered batches of 8 ids, a batch of 16 is tried. If that
+    times out, the limit returns to 8, and 500 answers are needed for the next try.
 
     Args:
-        limit: The most ids of the next batch.
-        safe: A smaller size that has passed, or 0.
-        passed: How many batches of ``limit`` ids have passed.
-        needed: How many must, before a batch of twice the size is tried.
+        limit: The most ids in the next batch.
+        safe: The limit before it was last doubled, to return to after a timeout; 0 for none.
+        passed: How many batches of ``limit`` ids have been answered.
+        needed: How many must be answered before the limit is doubled.
     """
 
     limit: int = MAX_IDS
@@ -35,7 +40,7 @@ class BatchSize(Value):
     def next_batch(self, request: Request) -> Request:
         """Return the request, truncated to the number of ids that should get through."""
         if isinstance(request, ReturnRequest) and self.limit < MAX_IDS:
-            # A closing client has no time to halve a batch twice.
+            # A program that is exiting has no time to find the right size by further timeouts.
             return limited(request, min(self.limit, FITS))
         return limited(request, self.limit)
 
@@ -44,12 +49,13 @@ class BatchSize(Value):
         if size == 1:
             return self
         if size > self.safe > 0:
-            # The larger size was a trial, and it failed.
+            # The limit had been doubled as a test. Go back, and wait longer before the next test.
             return BatchSize(limit=self.safe, needed=min(4 * self.needed, MOST_NEEDED))
         if self.limit == MAX_IDS:
-            # It may have been lost for another reason.
+            # The first timeout may have another cause than the size, so only halve the limit.
             return BatchSize(limit=size // 2, needed=self.needed)
-        # Repeated halving is too slow: use a safe size until a thousand leases are renewed.
+        # More halving would take so many timeouts that leases expire. Use a size that fits any
+        # network, until a thousand leases have been renewed.
         needed = max(self.needed, MAX_IDS // FITS)
         return BatchSize(limit=min(size // 2, FITS), needed=needed)
 
@@ -58,7 +64,7 @@ class BatchSize(Value):
         if size < self.limit or self.limit == MAX_IDS:
             return self
         if size > self.limit:
-            # It was late, not lost.
+            # A batch above the limit was answered after all, so size was not the cause.
             return UNLIMITED
         if self.passed + 1 < self.needed:
             return replace(self, passed=self.passed + 1)

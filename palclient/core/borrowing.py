@@ -1,7 +1,7 @@
-"""Borrowed seats: the request, its reply, and when the file that keeps one may be used (B1 to B7).
+"""Borrowed seats: the requests, their replies, and the files that keep a loan (rules B1 to B7).
 
-A borrowed seat needs no server until it ends. The file has the answer of the master as it was sent,
-with its signature, so a client with the publisher's keys can check it again without a network.
+A borrowed seat needs no server until it ends. Its file has the master's answer as it was sent, with
+its signature, so a client with the publisher's keys can check it again without a network.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ from palclient.core.server_selection import Served, Unanswered
 from palclient.models import Grant, Holder
 from palclient.values import Value, replace
 
-# Our own limit: a seat is unusable if the clock was set back by more than this.
+# A borrowed seat is unusable if the computer's clock was set back by more than this.
 CLOCK_SLACK_S = 3600.0
-# In the year 2920. Windows has no local time after the year 3000.
+# The latest time that a file may have, in the year 2920. Windows has no local time after 3000.
 LATEST_S = 3e10
 FORMAT = "palclient borrowed seat 1"
 NOTES_FORMAT = "palclient loan notes 1"
@@ -47,9 +47,10 @@ CHANGED = "it was changed after palclient had written it"
 
 
 class Borrowed(Value):
-    """Seats were taken until an instant that the master chose; ``answer`` is the evidence.
+    """The master's reply that it has lent the seats.
 
-    ``has_replaced``: the checkout that the request named holds no seats any more.
+    ``answer`` is the raw HTTP response, which the seat's file keeps as proof. ``has_replaced`` says
+    that the master has also ended the checkout that the request named in ``replaces``.
     """
 
     sender: NodeInfo
@@ -60,9 +61,10 @@ class Borrowed(Value):
 
 
 class BorrowRequest(Value):
-    """Borrow the seats of ``checkout`` for ``for_s`` seconds; idempotent.
+    """The request to borrow the seats of ``checkout`` for ``for_s`` seconds; safe to repeat.
 
-    ``replaces`` is the id of held seats that are to become the borrowed ones (B7), or empty.
+    ``replaces`` is the checkout id of seats that the program already holds, and that become the
+    loan in one step, so that no free seat is needed (B7). It is empty if there are none.
     """
 
     name: ClassVar[str] = "borrow"
@@ -94,7 +96,10 @@ class BorrowRequest(Value):
 
 
 class TakenBack(Value):
-    """A lease holds its seats. ``has_replaced``: the loan has ended, and its id is dead."""
+    """The master's grant in reply to a `TakeBackRequest`: an ordinary lease now has the seats.
+
+    ``has_replaced`` says that the master has also ended the loan, whose id cannot be used again.
+    """
 
     sender: NodeInfo
     granted: Granted
@@ -103,9 +108,10 @@ class TakenBack(Value):
 
 
 class TakeBackRequest(Value):
-    """Hold the seats of ``checkout``, and end the loan ``replaces`` in the same step; idempotent.
+    """The request to turn the loan with the id ``replaces`` into an ordinary lease, in one step.
 
-    A server older than 0.4.0 sees an ordinary checkout, and leaves the loan as it is.
+    ``checkout`` asks for the lease's seats. The request is safe to repeat. A server older than
+    0.4.0 sees an ordinary checkout, and leaves the loan as it is.
     """
 
     name: ClassVar[str] = "return"
@@ -134,7 +140,7 @@ class TakeBackRequest(Value):
 
 
 def _read_time(body: Mapping[str, Any], name: str) -> float:
-    """Return a date as seconds since 1970."""
+    """Return the RFC 3339 time in the member ``name`` of a JSON body, as seconds since 1970."""
     text = read_printable(body, name)
     try:
         at = datetime.fromisoformat(text)
@@ -153,7 +159,11 @@ class Owner(Value):
     user: str
 
     def nonce(self, seat_id: str) -> str:
-        """Return the nonce that binds a seat to this owner; the master repeats and signs it."""
+        """Return the nonce for a request to borrow: hashes of the loan's id with machine and user.
+
+        The master repeats the nonce in its signed answer. So a seat's file that is copied to
+        another computer or user no longer fits.
+        """
         return _digest(seat_id, self.machine) + _digest(seat_id, self.user)
 
 
@@ -162,11 +172,18 @@ def _digest(*texts: str) -> str:
 
 
 class SeatFile(Value):
-    """The content of the file of a borrowed seat.
+    """The content of the file that keeps a borrowed seat on the user's computer.
 
-    Instants are seconds since 1970, by the clock of this computer. ``until`` is the end of the
-    seat. ``answer`` is empty while no master has confirmed the seat. ``used_at`` is the latest
-    instant at which the seat was used. ``is_returning``: a master may have taken it back.
+    Times are seconds since 1970, by the clock of this computer.
+
+    Attributes:
+        id: The checkout id of the loan.
+        until: When the loan ends.
+        used_at: When the seat was last used, to notice a clock that is set back.
+        answer: The body of the master's answer; empty while no master has confirmed the loan.
+        status: The HTTP status of that answer.
+        signature: The master's signature of that answer; empty if there is none.
+        is_returning: A return has begun, so a master may have freed the seat. It must not be used.
     """
 
     id: str
@@ -181,7 +198,7 @@ class SeatFile(Value):
     is_returning: bool = False
 
     def confirmed(self, borrowed: Borrowed, *, sent_at: float) -> SeatFile:
-        """Return the file with the answer to a request that was sent at ``sent_at``."""
+        """Return a copy with the master's answer to the borrow request sent at ``sent_at``."""
         answer = borrowed.answer
         text = answer.body.decode("utf-8")
         return replace(
@@ -194,24 +211,29 @@ class SeatFile(Value):
         )
 
     def extended(self, borrowed: Borrowed, *, sent_at: float) -> SeatFile:
-        """Return the file with the loan that has taken the place of this one."""
+        """Return a copy for the new loan with which the master has extended this loan."""
         new = replace(self, id=borrowed.grant.id).confirmed(borrowed, sent_at=sent_at)
-        # ``sent_at`` may be that of an earlier attempt, which must not cost the time already lent.
+        # If the request was repeated, ``sent_at`` is early, and so is the end computed from it. An
+        # extension must not make the loan end sooner than before.
         end = _read_time(json.loads(new.answer), "borrowed_until")
         return replace(new, until=max(new.until, min(self.until, end)))
 
     @property
     def ttl_s(self) -> float:
-        """How long the master keeps the seats, at least, after they have become a lease."""
+        """The ttl in the master's answer, which applies if this loan is turned into a lease."""
         return read_seconds(json.loads(self.answer), "ttl_s", 0.0)
 
     @property
     def tells_sharing(self) -> bool:
-        """Whether the master has said who may share the seats; older ones do not."""
+        """Whether the master's answer says who may share the seats. Servers before 0.4.0 do not."""
         return "shared_by" in json.loads(self.answer)
 
     def group(self, holder: Holder) -> str:
-        """Return a name that all have who may share the seats with this holder; empty for none."""
+        """Return a key that is equal for all holders who may share these seats with ``holder``.
+
+        If the license shares seats by user and host, it is a hash of the holder's user and host. It
+        is empty if the seats cannot be shared.
+        """
         names = json.loads(self.answer).get("shared_by")
         if not isinstance(names, list) or any(n not in ("user", "host", "display") for n in names):
             return ""
@@ -222,18 +244,26 @@ class SeatFile(Value):
         return ReturnRequest(ids=(self.id,), features={self.id: self.feature})
 
     def is_from(self, sender: NodeInfo | Grant) -> bool:
-        """Return whether the triad of this node or grant may have lent the seat."""
+        """Return whether this loan may come from the same cluster as ``sender``.
+
+        That is always possible for a loan that no master has confirmed yet.
+        """
         return not self.answer or json.loads(self.answer)["cluster"] == sender.cluster
 
     def after_return(self, ended: Served | Unanswered) -> SeatFile | None:
-        """Return what is left of the seat after a request to return it; None if nothing is."""
+        """Return the file to keep after an attempt to return the loan; None if it can be deleted.
+
+        It can be deleted once the lending cluster has confirmed the return. If the request may have
+        arrived but got no answer, the file is marked ``is_returning``.
+        """
         reply = ended.reply if isinstance(ended, Served) else None
-        # A triad has another cluster id once it is merged with an older server.
+        # A master of another cluster counts too if it has freed the seat: the cluster id changes
+        # when a single server grows into a triad.
         if isinstance(reply, ReturnReply) and (
             self.is_from(reply.sender) or reply.results.get(self.id)
         ):
             return None
-        # Others may have the seat already.
+        # If the request has arrived, another user may already have the seat.
         return replace(self, is_returning=self.is_returning or ended.may_have_acted)
 
     def encode(self) -> bytes:
@@ -243,7 +273,7 @@ class SeatFile(Value):
         return json.dumps(head | members, indent=1).encode()
 
     def evidence(self) -> Answered:
-        """Return the answer of the master, to check its signature."""
+        """Return the master's stored answer as an HTTP response, for checking its signature."""
         return Answered(
             call_id=0,
             now=0.0,
@@ -257,10 +287,10 @@ class SeatFile(Value):
     def objection(
         self, owner: Owner, now: float, check: Callable[[Answered, str], str] | None = None
     ) -> str:
-        """Return why the seat cannot be used now; empty if it can.
+        """Return why this borrowed seat cannot be used at the time ``now``; empty if it can.
 
-        ``check`` returns why an answer is not signed as it must be, given the nonce; None for a
-        client without the publisher's keys.
+        ``check`` gets the master's stored answer and the loan's id, and returns why the answer is
+        not properly signed, or an empty text. It is None for a client without the publisher's keys.
         """
         if not self.answer:
             return "no license server has confirmed it"
@@ -273,7 +303,7 @@ class SeatFile(Value):
                 f"the clock of this computer was set back: it shows {_format_time(now)}, but the"
                 f" seat was used at {_format_time(self.used_at)}"
             )
-        # The answer may be signed, the rest of the file is not.
+        # A user could edit ``until``, but not the signed answer, so the earlier end counts.
         end = min(self.until, _read_time(json.loads(self.answer), "borrowed_until"))
         if now >= end:
             return f"it ended at {_format_time(max(end, 0))}"
@@ -296,7 +326,7 @@ class SeatFile(Value):
         return ""
 
     def grant(self, request: CheckoutRequest, left_s: float) -> Grant:
-        """Return the grant for a checkout that uses the seat."""
+        """Return a grant for a checkout that uses this borrowed seat, valid for ``left_s``."""
         body = json.loads(self.answer)
         return Grant(
             id=request.id,
@@ -323,9 +353,11 @@ _MEMBERS = tuple(SeatFile.__annotations__)
 
 
 class Extension(Value):
-    """An extension that was asked for at ``sent_at``, to last ``until``, and is not settled.
+    """A request to extend a loan, whose outcome the client does not know yet.
 
-    The servers may hold the seats under the ``former`` id, the ``asked`` one, or both.
+    An extension replaces the loan with the id ``former`` by a new loan with the id ``asked``. Until
+    an answer has come, the servers may hold seats under either id, or both. The request was sent at
+    ``sent_at`` and asks for a loan that ends at ``until``, in seconds since 1970.
     """
 
     former: str
@@ -336,10 +368,13 @@ class Extension(Value):
 
 
 class LoanNotes(Value):
-    """What is stored beside a `SeatFile`, to which earlier releases allow no further member.
+    """Further facts about a loan, which are stored in a second file beside its `SeatFile`.
 
-    ``holder`` has asked for the loan. A master repeats an answer only to the same holder, process
-    id included, and one of 0.3.0 extends a loan for no other.
+    They cannot go into the seat's own file, since earlier releases refuse unknown members there.
+
+    ``holder`` is who asked for the loan, with the process id. A later process must name the same
+    holder: a master repeats a lost answer only to that holder, and a server of 0.3.0 extends the
+    loan for no other. ``extension`` is an extension whose answer has not come, if there is one.
     """
 
     holder: Holder
@@ -357,7 +392,7 @@ def _list_members(value: Value) -> dict[str, object]:
 
 
 def read_notes(content: bytes) -> LoanNotes | None:
-    """Return the content of a file of notes; None if it is damaged, or of another version."""
+    """Parse a file of `LoanNotes`; return None if it is damaged or has an unknown format."""
     try:
         members = as_object(json.loads(content), "the notes")
         who = as_object(members["holder"], "holder")
@@ -382,7 +417,10 @@ def read_notes(content: bytes) -> LoanNotes | None:
 
 
 def _read_id(members: Mapping[str, Any], name: str) -> str:
-    """Return a checkout id, which is safe in the path of a request."""
+    """Return the checkout id in the member ``name``; raise InvalidReplyError for other text.
+
+    The id goes into the path of a request, so it may have only hexadecimal digits and dashes.
+    """
     text = read_text(members, name)
     if len(text) != 36 or text.strip("0123456789abcdef-"):
         raise reject_member(name, "a checkout id", text)
@@ -390,7 +428,11 @@ def _read_id(members: Mapping[str, Any], name: str) -> str:
 
 
 def _compute_local_end(body: Mapping[str, Any], sent_at: float) -> float:
-    """Return the end by the clock of this computer, which may be behind that of the server."""
+    """Return when a loan ends by the clock of this computer, given the master's answer.
+
+    If this clock is an hour behind the server's, the end is set an hour earlier. Otherwise the user
+    would still have the seat after the server has freed it. A clock that is ahead gains nothing.
+    """
     return _read_time(body, "borrowed_until") + min(0.0, sent_at - _read_time(body, "granted_at"))
 
 
@@ -399,7 +441,7 @@ def _format_time(at: float) -> str:
 
 
 def read_seat_file(content: bytes) -> SeatFile | str:
-    """Return the content of a file, or why it is not that of a borrowed seat."""
+    """Parse the file of a borrowed seat; if it is damaged or changed, return the reason as text."""
     try:
         members = json.loads(content)
         kind = members.pop("format")
@@ -416,7 +458,10 @@ def read_seat_file(content: bytes) -> SeatFile | str:
 
 
 def _is_complete(seat: SeatFile) -> bool:
-    """Return whether the members can be used: anybody can write a file with a valid checksum."""
+    """Return whether all members of a seat's file have the right types and ranges.
+
+    A valid checksum does not prove that, since anybody can compute it.
+    """
     texts = (seat.id, seat.feature, seat.version, seat.answer, seat.signature)
     if not all(isinstance(each, str) for each in texts) or not seat.id.isascii():
         return False

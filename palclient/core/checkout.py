@@ -1,6 +1,7 @@
-"""Check out and return seats.
+"""The flows that check out seats and return them.
 
-Durations in seconds, instants on the client's monotonic clock. Nothing here blocks: a runner does.
+Durations are in seconds, and instants are readings of the client's monotonic clock. Nothing here
+blocks: the flows only yield what to send and how long to wait.
 """
 
 from __future__ import annotations
@@ -27,12 +28,16 @@ from palclient.values import Value, replace
 
 # How often to ask for a seat of a full pool whose server has no queue and names no time.
 POLL_S = 1.0
-# No server can make a client ask more often.
+# The shortest pause between two such requests, whatever time a server names.
 LEAST_POLL_S = 0.1
 
 
 class CheckoutProgress:
-    """What is known of a checkout that was interrupted: whether a node may have granted it."""
+    """Tells the caller of `checkout` whether it must return the checkout id after a failure.
+
+    ``may_be_taken`` is True while a server may hold seats, or a place in the queue, under that id.
+    It is a separate object so that the caller can read it also after the flow was interrupted.
+    """
 
     __slots__ = ("may_be_taken",)
 
@@ -41,7 +46,10 @@ class CheckoutProgress:
 
 
 class CheckoutResult(Value):
-    """Seats that a master granted to a request that was sent at ``sent_at``."""
+    """A successful checkout: the master's grant, and when the granted request was sent.
+
+    The lease's ttl counts from ``sent_at``.
+    """
 
     grant: Grant
     sent_at: float
@@ -50,8 +58,8 @@ class CheckoutResult(Value):
 class WaitLimits(Value):
     """How long a checkout may take.
 
-    ``timeout_s`` bounds the time without an answer of a serving master; 0 asks every node once.
-    ``wait_s`` bounds the time in the queue of a full pool.
+    ``timeout_s`` is how long to wait for an answer from a master; with 0, each node is asked once.
+    ``wait_s`` is how long to wait in the queue if all seats are taken.
     """
 
     timeout_s: float
@@ -67,7 +75,7 @@ def checkout(
     now: float,
     on_waiting: Callable[[Waiting], None],
 ) -> Flow[CheckoutResult]:
-    """Check out seats.
+    """Ask the master for seats, wait in its queue if ``limits`` allow, and return the grant.
 
     Args:
         request: What to take, under which id.
@@ -110,7 +118,11 @@ def checkout(
 
 
 def _may_be_held(ended: Served | Unanswered, *, has_waited: bool) -> bool:
-    """Whether a master may still hold a seat, or a place in its queue, for a failed checkout."""
+    """Return whether a master may hold a seat or a place in its queue for a failed checkout.
+
+    ``ended`` is how the last request ended. ``has_waited`` says that an earlier request was
+    answered, and the checkout has been waiting for a seat since.
+    """
     if isinstance(ended, Unanswered):
         return has_waited
     return isinstance(ended.reply, Granted | Queued)
@@ -138,7 +150,10 @@ def sleep(now: float, until: float) -> Flow[float]:
 
 
 class ReturnResult(Value):
-    """The ids whose return a master confirmed; none when no master answered in time."""
+    """The checkout ids whose return a master has confirmed, and when the flow ended.
+
+    ``ids`` is empty if no master answered in time.
+    """
 
     ids: frozenset[str]
     now: float
@@ -152,7 +167,11 @@ def give_back(
     timeout_s: float,
     idle: frozenset[str] = frozenset(),
 ) -> Flow[ReturnResult]:
-    """Return the seats of these ids, or keep the ids from taking any. Raises nothing."""
+    """Ask the master to free the seats of these checkout ids; return the ids that it confirmed.
+
+    A returned id can never take seats again, so this also cancels a checkout that is still on its
+    way. ``idle`` has the ids that are returned because their user was idle. Raises nothing.
+    """
     deadline = now + timeout_s
     confirmed: set[str] = set()
     while ids:
@@ -162,6 +181,6 @@ def give_back(
         if not (isinstance(ended, Served) and isinstance(ended.reply, ReturnReply)):
             break
         confirmed.update(ended.reply.results.keys() & ended.ids)
-        # The network may not let all of them through at once.
+        # The request may have named only the first ids (see `BatchSize`). Send the rest next.
         ids = ids[len(ended.ids) :]
     return ReturnResult(ids=frozenset(confirmed), now=now)

@@ -1,4 +1,4 @@
-"""What a flow asks of its runner, and what the runner reports.
+"""The contract between a flow and its *runner*, the thread or event loop that does its I/O.
 
 A flow is a generator that yields ``Step`` values and is sent ``Event`` values; it returns its
 result or raises a ``PalError``. A runner starts calls, keeps time and reports events; it knows
@@ -30,7 +30,7 @@ NO_FEATURES: Mapping[str, str] = {}
 
 
 class Outcome(Enum):
-    """How a call ended without an answer; the protocol page has FLEXnet's number for each."""
+    """Why a request got no usable answer. docs/reference/protocol.md has FLEXnet's error codes."""
 
     REFUSED = "refused"
     UNREACHABLE = "unreachable"
@@ -48,10 +48,11 @@ class Outcome(Enum):
 
 
 class HttpRequest(Value):
-    """An encoded request.
+    """An HTTP request of the protocol, ready to be sent to any node.
 
-    ``headers`` are sent in addition to the standard ones. ``features`` maps ids to features that
-    the body does not name, to check whether a server is licensed for it.
+    ``headers`` are sent in addition to the standard headers. ``features`` is not sent. It maps the
+    checkout ids of a renewal or return to their features, so that the client can check that the
+    answering server has a license for them.
     """
 
     method: str
@@ -62,12 +63,16 @@ class HttpRequest(Value):
 
 
 class Call(Value):
-    """One request to one address.
+    """An HTTP request that a flow wants sent to one address, with its time limits.
 
-    ``id`` is unique among the open calls of its flow, ``node`` is the index in SERVERNAME, and
-    ``endpoint`` has a port. The call fails with ``TIMED_OUT`` if it is not connected by
-    ``connect_by``, or has no whole answer by ``answer_by``. ``may_be_held``: the node may delay its
-    reply. Such a call needs a new connection, because a dead idle one would go unnoticed.
+    Attributes:
+        id: Names the call in events. It is unique among the unfinished calls of its flow.
+        node: The server's index in SERVERNAME.
+        endpoint: The server's address, always with a port.
+        connect_by: The call fails with ``TIMED_OUT`` if it is not connected by this instant.
+        answer_by: It fails in the same way if it has no whole answer by this instant.
+        may_be_held: The node may delay its reply on purpose. Such a call gets a new connection,
+            since on a reused connection that has died, the silence would look like that delay.
     """
 
     id: int
@@ -80,10 +85,10 @@ class Call(Value):
 
 
 class Step(Value):
-    """What the flow wants next: start and cancel these calls, and resume it at ``wake_at``.
+    """What a flow yields: the calls to start, the ids of calls to cancel, and when to resume it.
 
-    None resumes it only when a call ends. ``via`` is the transport for the calls to start; None
-    stands for the runner's own.
+    The flow is resumed when a call ends, or at the instant ``wake_at`` unless that is None. ``via``
+    is the transport that sends the new calls; None means the runner's own transport.
     """
 
     start: tuple[Call, ...] = ()
@@ -108,13 +113,15 @@ class Answered(Value):
 
 
 class Failed(Value):
-    """A call that ended without a complete response.
+    """The event that a call has ended without a complete HTTP response.
 
-    ``sent`` is False only if no byte of the request can have left. ``detail`` is the system's text.
-    ``was_idle``: the connection had been idle before, and may have been dead. ``connected``: there
-    was a connection, even if nothing was sent because of TLS. ``lacks_feature``: the server proved
-    that its license has no line for the feature of a checkout. ``retry_after_s``: the pause that a
-    gateway has asked for.
+    Attributes:
+        sent: False only if no byte of the request can have left this computer.
+        detail: The operating system's or the library's text for the failure.
+        was_idle: The call reused an idle connection, which may have been dead already.
+        connected: A connection was made, even if nothing was sent because TLS failed.
+        lacks_feature: The server's signed license has no line for the feature of a checkout.
+        retry_after_s: The pause that a proxy or load balancer has asked for.
     """
 
     call_id: int
@@ -129,7 +136,10 @@ class Failed(Value):
 
 
 class Woke(Value):
-    """``wake_at`` has come, or somebody woke the flow because there is something new."""
+    """The event that no call has ended, but ``wake_at`` has come or the flow was woken early.
+
+    For example, a new lease wakes the flow that renews.
+    """
 
     now: float
 

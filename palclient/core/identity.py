@@ -1,4 +1,7 @@
-"""Compare SERVERNAME with what the servers say they are."""
+"""Find mistakes in SERVERNAME, by comparing it with the names and roles that servers report.
+
+It also finds servers of a triad whose files differ, or which cannot reach each other.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from palclient.text.lexical import comparable_host
 from palclient.values import Value
 
 _PLACES = ("first", "second", "third")
-# Something listens there, such as a server of another kind.
+# The outcomes of a call at which something answers, but not as a license server that can be used.
 _INVALID = {
     outcome.value
     for outcome in (
@@ -25,9 +28,10 @@ _INVALID = {
         Outcome.GATEWAY,
     )
 }
-# Parts of a configuration. Other server implementations may report more.
+# How to say that a part of a server's configuration differs. Other servers may report more parts.
 _PARTS = {"servers": "other SERVER lines", "options": "another options file"}
-# Such a node says itself why it reaches none of the others, or has not asked them yet.
+# Links are not checked for a node in these states: its state already tells that it reaches no other
+# node, or it has not tried yet.
 _NOT_LINKED = {"unreachable", "no_quorum", "starting"}
 
 
@@ -88,7 +92,9 @@ def compare_identity(
 def compare_answers(
     topology: Topology, names: tuple[str, ...] = (), unknown: Collection[str] = ()
 ) -> tuple[IdentityFinding, ...]:
-    """Return what the answers to a client's requests show, without servers that did not answer.
+    """Return the mistakes in SERVERNAME that a client's answers so far reveal.
+
+    That a server has not answered is not reported as a mistake by itself.
 
     Args:
         topology: what the client knows.
@@ -113,7 +119,7 @@ def compare_answers(
 
 
 def compare_configuration(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
-    """Return a finding for each configuration part in which a server differs from most.
+    """Return a finding for each server whose license or options differ from most others'.
 
     >>> files = [(("licenses", digest),) for digest in "121"]
     >>> nodes = [
@@ -181,7 +187,11 @@ def compare_links(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
 
 
 def find_main_triad(nodes: Sequence[NodeStatus]) -> NodeStatus | None:
-    """Return a node of the triad to which most nodes belong, or which has a master."""
+    """Return the status of one node of the triad that most of the answering nodes belong to.
+
+    A wrong SERVERNAME may mix servers of several triads. On a tie, a node that knows a master wins.
+    The result is None if no node has answered.
+    """
     answers = [node for node in nodes if node.reachable]
     sizes = Counter(node.cluster for node in answers)
     return max(
@@ -234,15 +244,16 @@ def _compare(
 
 
 def _is_same_server(one: NodeStatus, other: NodeStatus) -> bool:
-    """Whether both answers come from one server: a triad has one for each role."""
+    """Return whether two answers come from one server: the same cluster and the same role."""
     known = one.reachable and other.reachable and one.role is not None
     return known and (one.cluster, one.role) == (other.cluster, other.role)
 
 
 def _may_be_same_name(entry: Endpoint, name: str, outcome: str) -> bool:
-    """Whether both may name one server: ``27000@lic1`` and ``@lic1.corp.example``.
+    """Return whether an entry of SERVERNAME and a name that the triad reports may be one server.
 
-    An address may belong to any name, but not to one that this computer cannot resolve.
+    ``27000@lic1`` and ``@lic1.corp.example`` may be, and an IP address may belong to any host name.
+    But if ``outcome`` says that the entry's host could not be resolved, the hosts must be equal.
     """
     port, _, host = name.rpartition("@")
     host = comparable_host(host.strip("[]"))
@@ -255,7 +266,7 @@ def _may_be_same_name(entry: Endpoint, name: str, outcome: str) -> bool:
 
 
 def _is_listed(entry: Endpoint, names: Sequence[str]) -> bool:
-    """Whether the entry is one of these names, with or without its domain."""
+    """Return whether an entry of SERVERNAME is among the triad's names, with or without domain."""
     return any(
         _may_be_same_name(entry, name, "")
         for name in names

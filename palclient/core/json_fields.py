@@ -19,15 +19,15 @@ Member = TypeVar("Member")
 
 
 class InvalidReplyError(Exception):
-    """An HTTP answer that is not in the protocol; the text names the member, its value, and why."""
+    """An HTTP answer does not follow the protocol. The text says which member is wrong, and why."""
 
 
 def reject_member(name: str, wanted: str, value: object) -> InvalidReplyError:
-    """Return the error for a member ``name`` that has this value."""
+    """Return the error that says: the JSON member ``name`` must be ``wanted``, but is ``value``."""
     if value is None:
         got = "nothing"
     elif isinstance(value, list | dict):
-        # Its text could be too deep for the encoder.
+        # Do not quote it: json.dumps raises RecursionError for a deeply nested value.
         got = "an array" if isinstance(value, list) else "an object"
     else:
         got = json.dumps(value[:MAX_EXCERPT] if isinstance(value, str) else value)[:MAX_EXCERPT]
@@ -35,7 +35,7 @@ def reject_member(name: str, wanted: str, value: object) -> InvalidReplyError:
 
 
 def read_text(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
-    """Return a string, unchanged."""
+    """Return the member ``name`` of a JSON body, which must be a string."""
     value = body.get(name, default)
     if not isinstance(value, str):
         raise reject_member(name, "a string", value)
@@ -43,7 +43,7 @@ def read_text(body: Mapping[str, Any], name: str, default: str | None = None) ->
 
 
 def read_printable(body: Mapping[str, Any], name: str, default: str | None = None) -> str:
-    """Return a string that is safe to print: bounded, and without control characters."""
+    """Return a string member made safe to print: shortened, and without control characters."""
     value = read_text(body, name, default)[:MAX_TEXT]
     return value if value.isprintable() else printable(value)[:MAX_TEXT]
 
@@ -51,7 +51,7 @@ def read_printable(body: Mapping[str, Any], name: str, default: str | None = Non
 def read_int(
     body: Mapping[str, Any], name: str, default: int | None = None, *, least: int = -MAX_INTEGER
 ) -> int:
-    """Return an integer of at least ``least``."""
+    """Return the member ``name`` of a JSON body, which must be an integer from ``least`` on."""
     value = body.get(name, default)
     # Not isinstance: to Python a bool is an int.
     if type(value) is not int or not least <= value < MAX_INTEGER:
@@ -63,7 +63,7 @@ def read_int(
 def read_seconds(
     body: Mapping[str, Any], name: str, default: float | None = None, *, least: float = 0.0
 ) -> float:
-    """Return a duration of at least ``least`` seconds."""
+    """Return the member ``name`` of a JSON body, which must be ``least`` seconds or more."""
     value = body.get(name, default)
     # The comparison refuses NaN, too.
     if type(value) not in (int, float) or not least <= value <= MAX_SECONDS:
@@ -74,12 +74,12 @@ def read_seconds(
 def read_optional(
     body: Mapping[str, Any], name: str, read: Callable[[Mapping[str, Any], str], Member]
 ) -> Member | None:
-    """Return what ``read`` returns, or None for a member that is missing or null."""
+    """Return ``read(body, name)``, or None if that member of the JSON body is missing or null."""
     return None if body.get(name) is None else read(body, name)
 
 
 def read_role(body: Mapping[str, Any], name: str) -> Role | None:
-    """Return a role, or None for anything else."""
+    """Return the role in a triad that the member ``name`` names; None if it names no role."""
     value = body.get(name)
     return _ROLES.get(value) if isinstance(value, str) else None
 
@@ -88,12 +88,12 @@ _ROLES = {one.value: one for one in Role}
 
 
 def read_object(body: Mapping[str, Any], name: str) -> Mapping[str, Any]:
-    """Return an object."""
+    """Return the member ``name`` of a JSON body, which must be a JSON object."""
     return as_object(body.get(name), name)
 
 
 def as_object(value: object, name: str) -> Mapping[str, Any]:
-    """Return ``value`` if it is an object."""
+    """Return ``value`` if it is a JSON object; else raise InvalidReplyError about ``name``."""
     if not isinstance(value, dict):
         raise reject_member(name, "an object", value)
     return value
@@ -102,7 +102,10 @@ def as_object(value: object, name: str) -> Mapping[str, Any]:
 def read_array(
     body: Mapping[str, Any], name: str, read: Callable[[Any], Member], *, required: bool = False
 ) -> tuple[Member, ...]:
-    """Return an array, each item read by ``read``; a missing one is empty unless ``required``."""
+    """Return the items of the JSON array ``name``, each converted by ``read``.
+
+    A missing array counts as empty, unless it is ``required``.
+    """
     value = body.get(name, None if required else [])
     if not isinstance(value, list):
         raise reject_member(name, "an array", value)

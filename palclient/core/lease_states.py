@@ -1,7 +1,8 @@
 """The states of a lease and the transitions between them, as a table.
 
-The overview in ``docs/explanation/lease.md`` is made from it. An event that is not in the table is
-an error. What a transition brings about (events, requests) is decided in ``renewal.py``.
+The overview in ``docs/explanation/lease.md`` is generated from it. An event that the table does not
+list for a state is a bug, and raises KeyError. `LeaseTable` makes the transitions, and decides what
+follows from them, such as an event for the application.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ class Phase(Enum):
     HELD = "held"
     # A renewal that was due is not confirmed.
     SUSPECT = "suspect"
-    # The master does not know the lease: it is not valid, and is asked for again under its id.
+    # The master does not know the lease. It is not valid while the client asks for its seats again,
+    # under the same checkout id.
     CLAIMING = "claiming"
     LOST = "lost"
     RETURNED = "returned"
@@ -25,11 +27,11 @@ class LeaseEvent(Enum):
     """What can happen to a lease."""
 
     CONFIRMED = "confirmed"  # a current master renewed it
-    OVERDUE = "overdue"  # a renewal was due T ago and is not confirmed
+    OVERDUE = "overdue"  # a renewal is unconfirmed `usual_attempt_s` after it was due
     UNKNOWN = "unknown"  # a current master does not know it (-41)
     EXPIRED = "expired"  # the local deadline passed
     GRANTED = "granted"  # a claim was granted, or another source has taken over
-    REFUSED = "refused"  # a claim was refused, or not answered within T
+    REFUSED = "refused"  # a claim was refused, or not answered in time
     CLUSTER_REPLACED = "cluster replaced"  # another cluster answers at the triad's addresses
     IDLE = "idle"  # its user was idle for too long, so the seats are given back
     BORROWED = "borrowed"  # it goes on with a borrowed seat

@@ -1,6 +1,6 @@
-"""The times that follow from a ttl: how long a lease is valid, when to renew, how long to try.
+"""The times that follow from a ttl: how long a lease is valid, when to renew, how long to wait.
 
-They must fit each other. ``ttl_check.py`` compares them with the failover time of the triad.
+Together they must leave a renewal enough time to outlast a failover; ``ttl_check.py`` checks that.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 CLOCK_MARGIN = 0.98
 MAX_GUARD_S = 0.25
 
-# A renewal is due between this share of ttl/3 and all of it.
+# A lease is renewed after 0.9 to 1.0 of a third of its ttl, so that clients do not renew in step.
 EARLY = 0.9
 
 # Systems repeat a lost SYN after 1 s (RFC 6298). These limits leave time for the reply to the
@@ -18,22 +18,22 @@ CONNECT_S = 1.2
 SURVIVES_LOST_SYN_S = 1.3
 
 LONGEST_ATTEMPT_S = 5.0
-# The first, the second and any later attempt in a row at one node, while no ttl is known.
+# The timeouts of the first, the second and any later attempt at one node, while no ttl is known.
 ATTEMPTS_WITHOUT_TTL_S = (SURVIVES_LOST_SYN_S, 3.0, LONGEST_ATTEMPT_S)
 # The longest attempt, in twelfths of the ttl, that fits between a renewal and the lease's expiry.
 MOST_TWELFTHS = 4
-# The limit after a single short attempt; a new connection over a slow path needs this long.
+# A slow network may lengthen an attempt up to this many twelfths of the ttl.
 LAST_TWELFTHS = 5
 # One round trip to connect and one for the request, plus 25 %.
 ROUND_TRIPS = 2.5
 
 
 def attempt_s(ttl_s: float | None, failures: int = 0, round_trip_s: float = 0.0) -> float:
-    """Return how long to wait for an answer of a node that is thought to be master.
+    """Return how many seconds to wait for one answer from a node that is thought to be master.
 
-    A first attempt is short: the connection may be dead. Later ones are longer, or a node behind a
-    slow path would never answer in time. That delays no failover: the other nodes are asked
-    meanwhile.
+    The first attempt is short, since its connection may be dead. Later attempts are longer, or a
+    node on a slow network would never answer in time. With a ttl of 12 s, the attempts get 1.3, 2,
+    3 and then 4 s. The longer waits delay no failover, since the other nodes are asked meanwhile.
 
     Args:
         ttl_s: The ttl of the leases that depend on the answer; None when none is known.
@@ -51,7 +51,10 @@ def attempt_s(ttl_s: float | None, failures: int = 0, round_trip_s: float = 0.0)
 
 
 def valid_until(sent_at: float, ttl_s: float, waited_s: float) -> float:
-    """Return until when a seat counts as held, by a clock that may be slow.
+    """Return the instant until which the client may use a seat that a master has confirmed.
+
+    It lies before the instant at which the master frees the seat, even if the client's clock is 2 %
+    slow. A request that was sent at 100 s, with a ttl of 60 s, gives 100 + 58.8 - 0.25 s.
 
     Args:
         sent_at: When the request was *sent* that the master confirmed.
@@ -67,5 +70,5 @@ def renewal_due_at(confirmed_at: float, ttl_s: float, spread: float) -> float:
 
 
 def usual_attempt_s(ttl_s: float) -> float:
-    """Return T: how long a master that is not far away may take for an answer."""
+    """Return how long a nearby master may take to answer: a twelfth of the ttl, 5 s at most."""
     return min(LONGEST_ATTEMPT_S, ttl_s / 12)

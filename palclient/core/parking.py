@@ -1,6 +1,7 @@
-"""Parking: for how long a node may hold a request that waits for a master.
+"""Decide how long a node may park a request: hold it unanswered until there is a master.
 
-The protocol page has the node's side of it. Durations in seconds.
+During a failover, the client thus hears of the new master at once, without polling.
+``docs/reference/protocol.md`` describes the node's side. Durations are in seconds.
 """
 
 from __future__ import annotations
@@ -15,10 +16,12 @@ ANSWER_MARGIN_S = 0.25
 
 
 def choose_parking(remaining_s: float, *, after_term: int, has_answered: bool) -> Parking | None:
-    """Return how long a node may hold a request that has ``remaining_s`` left; None: not at all.
+    """Return how long a node may hold a request that has ``remaining_s`` left until its deadline.
 
-    One that has not answered yet answers before the deadline, or the error could not tell a node
-    without a quorum from a dead one.
+    The result is None if that is less than a second. A node that has not answered yet in this
+    search must answer before the deadline: with 10 s left, it may wait 9 s. Otherwise the error
+    could not tell a node without a quorum from a dead node. The node waits for a master whose term
+    is above ``after_term``.
     """
     remaining_s = min(remaining_s, MAX_PARK_S + ANSWER_MARGIN_S)
     wait_s = min(
@@ -28,10 +31,11 @@ def choose_parking(remaining_s: float, *, after_term: int, has_answered: bool) -
 
 
 def may_hold_again(attempt: Attempt, problem: Problem, now: float, *, failed_term: int) -> bool:
-    """Return whether a node that answered with ``problem`` may hold the request again at once.
+    """Return whether to park the request again at once at a node that answered with ``problem``.
 
-    It may if the new request would differ from the last: the node was not allowed to hold the
-    request, it held it for most of the time, or it waited for a term that has failed since.
+    That is useful in three cases: the node was not allowed to hold the request; it held the request
+    for at least half of the allowed time; or it named a master that the client has since seen fail.
+    In any other case the node would refuse again at once, in a tight loop.
 
     Args:
         attempt: What the node was asked.

@@ -1,9 +1,9 @@
 """The protocol, version 1: what the requests ask, and what their replies mean.
 
-``docs/reference/protocol.md`` and ``openapi.yaml`` are the contract; the fake server implements
-them with code of its own. Each request knows its form as HTTP and reads its own replies; those for
-status and usage are in ``reports.py``. A malformed reply raises ``InvalidReplyError``
-and counts as no answer.
+``docs/reference/protocol.md`` and ``openapi.yaml`` are the contract; the servers implement it with
+code of their own. Each request class builds its own HTTP request and parses its own replies. The
+requests for status and usage are in ``reports.py``, and those for loans in ``borrowing.py``. A
+malformed reply raises ``InvalidReplyError``, and counts as no answer.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ UNAUTHORIZED = "unauthorized"
 
 
 class NodeInfo(Value):
-    """The sender of a reply: the members that every reply has."""
+    """Who has sent a reply: the node's name, role, cluster id and term. Every reply has these."""
 
     node: str
     role: Role | None
@@ -64,11 +64,11 @@ class NodeInfo(Value):
 
 
 class Reply(Protocol):
-    """A reply of a node."""
+    """What all parsed replies of a node have in common, whatever the request was."""
 
     @property
     def sender(self) -> NodeInfo:
-        """Who sent it."""
+        """The node that has sent the reply."""
 
     @property
     def serves(self) -> bool | None:
@@ -76,7 +76,7 @@ class Reply(Protocol):
 
 
 class Granted(Value):
-    """Seats were taken, or were held already and are renewed."""
+    """The master's reply that a checkout has its seats. A repeated checkout also renews them."""
 
     sender: NodeInfo
     grant: Grant
@@ -94,9 +94,10 @@ class Queued(Value):
 
 
 class Renewed(Value):
-    """For each id its new ttl in seconds, or the name of a problem.
+    """The master's reply to a renewal.
 
-    The request was parked for ``waited_s`` before the master served it.
+    ``results`` maps each checkout id to its new ttl in seconds, or to the name of the problem that
+    prevented its renewal. The request was parked for ``waited_s`` before the master served it.
     """
 
     sender: NodeInfo
@@ -106,7 +107,7 @@ class Renewed(Value):
 
 
 class ReturnReply(Value):
-    """For each id whether it held seats."""
+    """The master's reply to a return. ``results`` says for each checkout id if it had seats."""
 
     sender: NodeInfo
     results: Mapping[str, bool]
@@ -114,10 +115,10 @@ class ReturnReply(Value):
 
 
 class Problem(Value):
-    """A problem reply (RFC 9457); decisions go by ``name`` alone.
+    """A node's error reply (RFC 9457), such as a denial or "not-master".
 
-    ``may_have_acted`` is set by a master that was deposed before a second node had the record: the
-    seats may be taken anyway.
+    The client decides by ``name``; the texts are only for people. ``may_have_acted`` says that the
+    seats may have been taken despite the error: the master was deposed while it stored the grant.
     """
 
     sender: NodeInfo
@@ -139,7 +140,10 @@ class Problem(Value):
 
     @property
     def serves(self) -> bool | None:
-        """See ``Reply``."""
+        """Whether only a serving master reports this problem; None if any node might.
+
+        A denial gives True, "not-master" False, and "overloaded" None.
+        """
         if self.name in NOT_SERVING:
             return False
         if self.name == UNAUTHORIZED and not self.sender.term:
@@ -151,25 +155,28 @@ class Problem(Value):
 
 
 class Request(Protocol):
-    """A request to a node."""
+    """What all requests of the protocol have in common: how to send them, and read the reply."""
 
     name: ClassVar[str]
 
     @property
     def ids(self) -> tuple[str, ...]:
-        """The ids of a batch, of which a part may be sent; none for other requests."""
+        """The checkout ids that a renewal or a return names; empty for any other request.
+
+        A long list may be sent in parts.
+        """
 
     @property
     def features(self) -> Mapping[str, str]:
         """The feature of each id in ``ids``, as far as it is known."""
 
     def http(self) -> tuple[str, str, Mapping[str, object] | None]:
-        """Return method, target and JSON body."""
+        """Return the HTTP method, the path with its query, and the JSON body or None."""
 
     def reply(self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered) -> Reply | None:
-        """Return the reply; None for an unexpected HTTP status.
+        """Parse a node's successful answer to this request; None for an unexpected HTTP status.
 
-        Raises InvalidReplyError for a body that is not in the protocol.
+        Raises InvalidReplyError for a body that does not follow the protocol.
         """
 
 
@@ -180,7 +187,11 @@ def format_id(digits: str) -> str:
 
 
 class CheckoutRequest(Value):
-    """Take ``count`` seats of ``feature`` under ``id``; idempotent (G3)."""
+    """The request for ``count`` seats of ``feature``, under the checkout id ``id``.
+
+    Sending it again takes no further seats (G3). With ``queue``, it waits in the queue of a full
+    pool. In a claim, ``reclaim`` is the grant that the lease had before.
+    """
 
     name: ClassVar[str] = "checkout"
     ids: ClassVar[tuple[str, ...]] = ()
@@ -256,7 +267,7 @@ class CheckoutRequest(Value):
             ttl_s=ttl_s,
             renew_s=read_seconds(body, "renew_s", ttl_s / 3),
             granted_at=read_printable(body, "granted_at", ""),
-            # One object for both: a client may hold ten thousand leases.
+            # Reuse the request's string to save memory: a client may hold ten thousand leases.
             nonce=self.nonce if nonce == self.nonce else nonce,
             node=sender.node,
             role=sender.role,
@@ -282,7 +293,10 @@ class CheckoutRequest(Value):
 
 
 def read_license_expires(body: Mapping[str, Any]) -> str:
-    """Return the last day of a grant's license; empty if it has none, or names none."""
+    """Return the last day of the license in a grant's JSON body, as ``2030-12-31``.
+
+    The result is empty if the license is permanent, or the server does not say.
+    """
     text = read_text(body, "license_expires", "permanent")
     if text == "permanent":
         return ""
@@ -294,9 +308,10 @@ def read_license_expires(body: Mapping[str, Any]) -> str:
 
 
 def _read_waited_s(body: Mapping[str, Any], answer: Answered) -> float:
-    """Return how long the request was parked, at most as long as the exchange took.
+    """Return how long the master says it parked the request, but no more than the call took.
 
-    A lease counts from then: a number that is too large would let it outlive its seat.
+    This time is added to the lease's validity. If it were too large, the program would use the seat
+    after the master has freed it.
     """
     return min(read_seconds(body, "waited_s", 0.0), max(0.0, answer.now - answer.sent_at))
 
@@ -360,7 +375,7 @@ class ReturnRequest(Value):
 
 
 def limited(request: Request, max_ids: int) -> Request:
-    """Return the request, truncated to ``max_ids`` ids if it is a batch."""
+    """Return a renewal or return cut down to its first ``max_ids`` ids; other requests as is."""
     if isinstance(request, RenewRequest | ReturnRequest) and len(request.ids) > max_ids:
         ids = request.ids[:max_ids]
         features = {key: request.features[key] for key in ids if key in request.features}
@@ -372,9 +387,10 @@ def limited(request: Request, max_ids: int) -> Request:
 
 
 class Parking(Value):
-    """Let a node hold a request until it knows a serving master of a term above ``after_term``.
+    """Permission for a node to hold a request unanswered until it knows a new master.
 
-    ``wait_s`` is a whole number of seconds, ``MAX_PARK_S`` at most.
+    The master's term must be above ``after_term``. The node waits at most ``wait_s``, a whole
+    number of seconds up to ``MAX_PARK_S``.
     """
 
     wait_s: int

@@ -1,12 +1,12 @@
-"""Keep the leases of one client, through failovers: four endless flows that share a ``LeaseTable``.
+"""Keep the leases of one client through failovers: four endless flows on one ``LeaseTable``.
 
-- ``keep_renewing`` renews leases in batches, at 0.9 to 1.0 of ttl/3;
-- ``keep_watching`` reports leases that become suspect, or end;
-- ``keep_claiming`` claims seats again that the master does not know, or that were lost, and seats
-  that take over from a local license or a loan;
+- ``keep_renewing`` renews many leases in one request, after 0.9 to 1.0 of a third of their ttl.
+- ``keep_watching`` reports leases that become suspect, or end.
+- ``keep_claiming`` asks again for the seats of a lease that is lost or that the master does not
+  know. It also asks for a seat when a lease's local license or loan is about to end.
 - ``keep_returning`` repeats returns until a master confirms them.
 
-The renewal thread runs them side by side; ``LeaseTable.wake`` resumes those that wait.
+The renewal thread runs them side by side; ``LeaseTable.wake`` resumes the flows that are waiting.
 """
 
 from __future__ import annotations
@@ -29,18 +29,23 @@ from palclient.core.server_selection import RequestContext, Served, Unanswered
 from palclient.events import Waiting
 from palclient.values import replace
 
-# One attempt to return what is left.
+# The timeout of one attempt to return seats, and the least time from one attempt to the next.
 RETURN_TRY_S = 2.0
-# Longer than the pause between two checkouts in a row, so that both are served by one thread.
+# How long the renewal thread stays without leases. A program that checks out again within this time
+# needs no new thread.
 IDLE_S = 5.0
 
 
 def make_renewal_context(context: RequestContext, leases: LeaseTable) -> RequestContext:
-    """Return the context for requests that leases depend on: attempts fit into the shortest ttl."""
+    """Return ``context`` with timeouts and delays that suit the shortest ttl among the leases.
+
+    A renewal or a claim must be able to try several nodes before that lease ends.
+    """
     context, ttl_s = context.update(), leases.ttl_s
     if ttl_s is None:
         return context
-    # The settings are read when a renewal is overdue or a claim has failed, and not before.
+    # No ``on_silence``: a renewal that is merely slow must not read the INI file. That is done when
+    # a renewal is overdue or a claim has failed.
     return replace(context, ttl_s=ttl_s, policy=context.policy.within(ttl_s), on_silence=None)
 
 
@@ -51,9 +56,10 @@ def keep_renewing(
     now: float,
     has_parent: Callable[[], bool] = lambda: True,
 ) -> Flow[None]:
-    """Renew what is due, one batch after the other.
+    """Renew the leases that are due, many in one request, for as long as the flow runs.
 
-    Before each batch ``has_parent`` is called: a worker that lost its parent returns its leases.
+    ``has_parent`` is called before each request. It returns False in a worker process whose parent
+    has ended, and all leases are then given up.
     """
     while True:
         event = yield Step(wake_at=_as_wake_time(leases.next_due()))
@@ -78,7 +84,7 @@ def _renew(
         # Expire before confirming: a lease that ran out before this reply must be reported as lost,
         # not silently revived.
         leases.update_states(ended.now)
-        # The others stay due: the network may not let all of them through at once.
+        # The request may have named only the first ids (see `BatchSize`). The rest stay due.
         ids = ended.ids
         leases.confirm(ids, ended.sent_at, ended.reply)
     leases.postpone(ids, ended.now, context.policy.probe_s)
@@ -86,9 +92,10 @@ def _renew(
 
 
 def _relax(policy: RetryPolicy, left_s: float) -> RetryPolicy:
-    """Let the master be late for a share of the time that the leases have left.
+    """Return a policy that waits longer for the master before it also asks the other nodes.
 
-    Asking the others takes two new connections, and all clients of a busy master would do it.
+    It waits an eighth of ``left_s``, the time that the leases have left, and 5 s at most. Asking
+    the other nodes takes two new connections, and all clients of a busy master would do so at once.
     """
     relaxed = policy.relaxed()
     return replace(relaxed, stagger_s=max(relaxed.stagger_s, min(LONGEST_ATTEMPT_S, left_s / 8)))
@@ -100,7 +107,8 @@ def keep_watching(leases: LeaseTable, context: RequestContext) -> Flow[None]:
     while True:
         event = yield Step(wake_at=_as_wake_time(leases.next_change()))
         if (updated := context.update()) is not context:
-            # Each route counts the clusters at its own addresses.
+            # ``generation`` counts how often another cluster has answered on one route. A new route
+            # has its own count, so a difference from the old count means nothing.
             context, generation = updated, updated.knowledge.topology.generation
         topology = context.knowledge.topology
         leases.round_trip_s = topology.round_trip_s
@@ -111,7 +119,11 @@ def keep_watching(leases: LeaseTable, context: RequestContext) -> Flow[None]:
 
 
 def keep_claiming(leases: LeaseTable, context: RequestContext, *, now: float) -> Flow[None]:
-    """Claim again what the master does not know, or what was lost, one lease after the other."""
+    """Ask for seats for each lease that needs them, one at a time, for as long as the flow runs.
+
+    A lease needs seats if it is lost, if the master does not know it, or if its local license or
+    loan is about to end.
+    """
     while True:
         claim_at, record = leases.next_claim()
         if record is None or claim_at > now:
@@ -191,7 +203,7 @@ def keep_returning(leases: LeaseTable, context: RequestContext, *, now: float) -
 
 
 def wait_until_idle(leases: LeaseTable, *, now: float) -> Flow[None]:
-    """End when the table has been empty for ``IDLE_S``."""
+    """Wait until the client has had no leases for ``IDLE_S``; the renewal thread then ends."""
     idle_since: float | None = None
     while idle_since is None or now < idle_since + IDLE_S:
         event = yield Step(wake_at=(now if idle_since is None else idle_since) + IDLE_S)

@@ -1,6 +1,7 @@
 """Status and usage: the requests, their replies, and the flows that fetch them.
 
-Durations in seconds, instants on the client's monotonic clock. Nothing here blocks: a runner does.
+Durations are in seconds, and instants are readings of the client's monotonic clock. Nothing here
+blocks: the flows only yield what to send and how long to wait.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ MAX_PARTS = 10
 
 
 class StatusReply(Value):
-    """A node's own state; a ``state`` that is not in the protocol counts as not serving."""
+    """What a node reports about itself and its triad.
+
+    A ``state`` that this release does not know counts as not being master.
+    """
 
     sender: NodeInfo
     state: str
@@ -146,7 +150,8 @@ def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Fl
     calls: dict[int, Call] = {}
     for node in range(len(topology.nodes)):
         asked = topology.calls(node, http, now=now, answer_by=now + timeout_s, first_id=len(calls))
-        # A checkout stops connecting early, to try another node. A status needs each of them.
+        # Allow the whole timeout for connecting. A checkout gives up sooner to try another node,
+        # but a status needs the answer of each node.
         calls.update((call.id, replace(call, connect_by=call.answer_by)) for call in asked)
     found: dict[int, NodeStatus] = {}
     start, cancel = tuple(calls.values()), tuple[int, ...]()
@@ -175,7 +180,7 @@ def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Fl
 
 
 def _repeat_calls(calls: Mapping[int, Call]) -> tuple[Call, ...]:
-    """Return the same calls once more, for new connections."""
+    """Return copies of these calls with new ids, marked so that each gets a new connection."""
     first_id = max(calls) + 1
     return tuple(
         replace(call, id=number, may_be_held=True)
@@ -235,10 +240,10 @@ def _make_unreachable(
 
 
 def _find_master(nodes: tuple[NodeStatus, ...]) -> NodeStatus | None:
-    """Return the node that serves in the highest term; None if two servers do.
+    """Return the status of the master with the highest term; None if there is none, or two.
 
-    Two entries of SERVERNAME may lead to one server. One may lead to another triad, whose master
-    counts if there is no other: clients use it.
+    Two entries of SERVERNAME that lead to the same server count as one master. If an entry leads to
+    another triad, that triad's master counts only if there is no other, since clients then use it.
     """
     masters = [node for node in nodes if node.is_serving]
     triad = find_main_triad(nodes)
@@ -251,10 +256,11 @@ def _find_master(nodes: tuple[NodeStatus, ...]) -> NodeStatus | None:
 def explain_names(
     error: TriadUnavailable, context: RequestContext, *, now: float
 ) -> Flow[tuple[IdentityFinding, ...]]:
-    """Add to an error, and return, which entries of SERVERNAME are not the servers they should be.
+    """Find mistakes in SERVERNAME that may explain ``error``, add them to its advice, return them.
 
-    The node that answered last is asked for the server names of its triad, with a short timeout
-    because the call's deadline has passed. An overloaded node is not asked.
+    The node that answered last is asked for the names of its triad's servers. The timeout is short,
+    since the deadline of the failed request has already passed. If a node was overloaded, none is
+    asked.
     """
     topology = context.knowledge.topology
     by = now + LAST_EVENTS_S + ROUND_TRIPS * topology.round_trip_s
@@ -279,7 +285,7 @@ def explain_names(
 
 
 def _read_names(event: Event, cluster: str | None) -> tuple[str, ...]:
-    """Return the names of this triad's servers; empty if the answer has none."""
+    """Return the servers' names from a status answer; empty unless it comes from ``cluster``."""
     if isinstance(event, Answered):
         with suppress(InvalidReplyError):
             reply = decode(StatusRequest(), event)
@@ -291,10 +297,11 @@ def _read_names(event: Event, cluster: str | None) -> tuple[str, ...]:
 def fetch_cluster(
     context: RequestContext, unused_id: str, feature: str, *, now: float, timeout_s: float
 ) -> Flow[str]:
-    """Return the cluster id of a serving master. Raises TriadUnavailable.
+    """Return the cluster id that the master reports. Raises TriadUnavailable.
 
-    It renews an id that holds no seats: only a master answers that, and it needs no access key. A
-    server that is not master may name a cluster that will never exist.
+    It asks by renewing ``unused_id``, a checkout id without seats: only a master answers a renewal,
+    and a renewal needs no access key. A status request would not do, since before the first
+    election a server reports a cluster id that is only provisional.
     """
     request = RenewRequest(ids=(unused_id,), features={unused_id: feature} if feature else {})
     ended = yield from ask_within(request, context, now=now, timeout_s=timeout_s)
@@ -304,7 +311,10 @@ def fetch_cluster(
 
 
 class UsageReply(Value):
-    """A page of the usage report; ``next_after`` is for the next one, None with the last."""
+    """One page of the master's report on who holds which seats.
+
+    ``next_after`` is the value of ``after`` that asks for the next page; None on the last page.
+    """
 
     sender: NodeInfo
     features: tuple[FeatureUsage, ...]
@@ -396,7 +406,10 @@ def _read_seat_holder(value: Any) -> SeatHolder:
 def fetch_usage(
     context: RequestContext, *, now: float, timeout_s: float
 ) -> Flow[tuple[FeatureUsage, ...]]:
-    """Return every pool, as the master has it. See ``fetch_usage_page``."""
+    """Return the seats and holders of every pool, from all pages of the master's report.
+
+    Raises what `fetch_usage_page` raises.
+    """
     deadline, once = now + timeout_s, timeout_s <= 0
     parts: list[FeatureUsage] = []
     after: int | None = 0
@@ -410,7 +423,10 @@ def fetch_usage(
 
 
 def joined(parts: Iterable[FeatureUsage]) -> tuple[FeatureUsage, ...]:
-    """Return each pool once. A large one comes in several parts, on several pages."""
+    """Merge the parts of a usage report into one entry for each feature.
+
+    The holders of a large pool are spread over several pages of the report.
+    """
     pools: dict[str, list[FeatureUsage]] = {}
     for part in parts:
         pools.setdefault(part.feature, []).append(part)

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 from palclient.errors import ConfigError
 from palclient.values import Value, as_float, quoted, replace
 
-# A program on a local license repeats no request, and tenacity would be a tenth of its start.
+# tenacity is imported only when it is needed. The import would take a tenth of the start of a
+# program on a local license, which never repeats a request.
 if TYPE_CHECKING:
     from tenacity import RetryCallState
 else:
@@ -19,7 +20,8 @@ LEAST_PROBE_S = 0.005
 # A delay is drawn from 1.0 to 1.25 of itself.
 JITTER = 0.25
 
-# What a strategy raises that was written for other outcomes, or that returns no number.
+# What an application's wait strategy may raise if it expects other exceptions than ConnectionError,
+# or returns no number.
 STRATEGY_ERRORS = (
     ArithmeticError,
     AssertionError,
@@ -92,14 +94,21 @@ class RetryPolicy(Value):
         return max(self.probe_s, base_s) * (1 + JITTER * random())
 
     def within(self, ttl_s: float) -> RetryPolicy:
-        """Return the policy for renewals: steady, and quick enough to outlast a failover."""
+        """Return the policy for renewing leases that have this ttl.
+
+        Its delay does not grow, and is at most ttl/24, so that a renewal finds a new master before
+        the lease ends.
+        """
         probe_s = max(LEAST_PROBE_S, min(self.probe_s, ttl_s / 24))
         return RetryPolicy(
             probe_s=probe_s, stagger_s=min(self.stagger_s, probe_s), longest_s=probe_s
         )
 
     def relaxed(self) -> RetryPolicy:
-        """Return the policy for requests that no caller waits for: a busy master has time."""
+        """Return the policy for background requests, which gives a busy master more time.
+
+        The other nodes are asked only when the master's answer is ``probe_s`` late.
+        """
         return replace(self, stagger_s=max(self.stagger_s, self.probe_s))
 
     unhurried = relaxed  # its name in 87c3004
@@ -113,7 +122,10 @@ def _is_wait_strategy(wait: object) -> bool:
 
 
 def _evaluate(wait: Callable[[RetryCallState], float], failures: int, elapsed_s: float) -> float:
-    """Call a strategy with the state that tenacity has after a failed attempt."""
+    """Return the delay in seconds that a tenacity wait strategy gives after ``failures`` tries.
+
+    The strategy sees a ConnectionError as the outcome. Raises ConfigError if the strategy fails.
+    """
     from tenacity import RetryCallState, Retrying
 
     state = RetryCallState(Retrying(wait=wait), fn=None, args=(), kwargs={})

@@ -25,7 +25,10 @@ from palclient.values import replace
 def ask_master(
     request: Request, context: RequestContext, *, now: float, deadline: float, once: bool = False
 ) -> Flow[Served | Unanswered]:
-    """Ask the master; search for it when none is known, or the known one does not serve at once.
+    """Send a request to the master, and return its reply or why no master answered.
+
+    The known master is asked first. If none is known, or it does not answer as master at once, the
+    other nodes are searched too.
 
     Args:
         request: What to ask.
@@ -54,7 +57,8 @@ def ask_master(
     while (
         isinstance(ended, Unanswered) and ended.now < deadline and context.update() is not context
     ):
-        # The same servers have new names or TLS. They know the request's id, if it has arrived.
+        # The settings now give the same servers other names, or TLS. Sending the request again
+        # takes no second seat, since the servers know its id if it has arrived.
         context, has_acted = context.update(), ended.may_have_acted
         ended = yield from search_master(
             request, context, now=ended.now, deadline=deadline, once=once
@@ -73,7 +77,10 @@ def ask_within(
 def _plan_attempt(
     request: Request, context: RequestContext, now: float, deadline: float
 ) -> Attempt | None:
-    """Return the attempt to start; None if the master or its port is unknown."""
+    """Return the attempt that sends the request to the known master alone.
+
+    The result is None if no master is known, its port is unknown, or the deadline has passed.
+    """
     topology = context.knowledge.topology
     if topology.master is None or now >= deadline:
         return None
@@ -88,7 +95,10 @@ def _plan_attempt(
 
 
 def _accept_answer(attempt: Attempt, context: RequestContext, event: Event) -> Served | None:
-    """Return the answer if it is a current master's."""
+    """Return the reply in ``event`` if it comes from the master of the newest known term.
+
+    Otherwise return None, and the caller goes on to search for the master.
+    """
     if not isinstance(event, Answered):
         return None
     try:

@@ -1,4 +1,4 @@
-"""When to ask each node of a triad: one alone at first, then one more at a time."""
+"""When a search for the master may ask each node: one node at first, then one more at a time."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from math import inf
 
 
 class Schedule:
-    """The instants from which on each node may be asked.
+    """The earliest instant at which each node may be asked, during one search for the master.
+
+    Nodes are indices in SERVERNAME.
 
     Args:
         order: The nodes, the first to ask first.
@@ -22,26 +24,36 @@ class Schedule:
         self._once = once
         # For each node that was asked: from when on it may be asked again.
         self._again_at: dict[int, float] = {}
-        # From when on a node may be asked that was not asked yet.
+        # From when on the next node may be asked for the first time.
         self._more_at = -inf
 
     def is_alone(self, now: float) -> bool:
-        """Return whether only one node is asked for now."""
+        """Return whether only one node may be asked at ``now``, while the others must wait."""
         return now < self._alone_until
 
     def due(self, now: float) -> Iterator[int]:
-        """Yield the nodes that may be asked; each that is asked may put off those after it."""
+        """Yield the nodes that may be asked at ``now``.
+
+        Each node is checked only when its turn comes, so `note_asked` for one may delay the next.
+        """
         for node in self._list_eligible(now):
             if self._get_due_at(node) <= now:
                 yield node
 
     def next_at(self, now: float, busy: Collection[int]) -> float:
-        """Return when a node is due that is not ``busy``, or when others may be asked, too."""
+        """Return the next instant at which `due` may yield a node that is not in ``busy``.
+
+        ``busy`` has the nodes that have not answered their last request yet.
+        """
         dues = [self._get_due_at(node) for node in self._list_eligible(now) if node not in busy]
         return min([*dues, self._alone_until] if self.is_alone(now) else dues, default=inf)
 
     def note_asked(self, node: int, *, again_at: float, more_at: float) -> None:
-        """Note that a node is asked now; after a first request others have until ``more_at``."""
+        """Note that a node has just been asked, and may be asked again at ``again_at``.
+
+        If that was its first request, the nodes that were not asked yet must wait until
+        ``more_at``.
+        """
         if node not in self._again_at:
             self._more_at = more_at
         self.ask_again(node, again_at)
@@ -51,11 +63,11 @@ class Schedule:
         self._again_at[node] = inf if self._once else at
 
     def ask_alone(self, node: int, *, until: float) -> None:
-        """Let only this node be asked until then."""
+        """Allow no other node than this one to be asked before the instant ``until``."""
         self._alone, self._alone_until = node, until
 
     def ask_others(self, now: float) -> None:
-        """Let the next node be asked at once."""
+        """Stop asking one node alone, and allow the next node that was not asked yet at once."""
         self._alone_until = min(self._alone_until, now)
         self._more_at = now
 
@@ -66,7 +78,10 @@ class Schedule:
         self.ask_others(now)
 
     def expedite(self, node: int, now: float) -> bool:
-        """Let a node be asked at once, unless it was asked and may be asked only once."""
+        """Allow a node to be asked at once, and return True.
+
+        Return False instead if each node is asked only once, and this node has had its turn.
+        """
         if self._again_at.get(node) == inf:
             return False
         self._again_at[node] = now
@@ -74,7 +89,7 @@ class Schedule:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether every node was asked, and may be asked only once."""
+        """Whether no node is left to ask, in a search that asks each node only once."""
         return all(self._again_at.get(node) == inf for node in self._order)
 
     def _list_eligible(self, now: float) -> tuple[int, ...]:

@@ -1,16 +1,18 @@
-"""Find the serving master when it is unknown, late, or has failed.
+"""Search for the master when it is unknown, answers late, or has failed.
 
-``ask_master`` asks a known master directly. The rules of this search:
+A node is *late* if it has not answered within ``RetryPolicy.stagger_s`` and a round trip. A *hint*
+is a standby's answer that names the master. The rules of the search are:
 
-1. With no master known, the first node of SERVERNAME is asked alone; one that served and failed is
+1. With no master known, the first node of SERVERNAME is asked alone. A master that has failed is
    asked last.
-2. When that node is late by ``stagger_s``, fails, or is not master, the request is *parked* at the
-   next one at once (``parking.py``), and at the last when that one is late, fails or refuses, too.
-   A master that failed is asked without parking first.
-3. A hint is followed at once if its term is newer, but never to a node that has an open request.
-4. A node that did not answer is asked again after ``RetryPolicy.delay_s``, without parking; one
-   that answered may hold the request again. No node is asked more than three times in
-   ``RetryPolicy.probe_s``: at its time, by a hint, and to hold the request.
+2. When that node is late, fails, or is not master, the request is at once parked at the next node
+   (``parking.py``), and at the last node when the second is late, fails or refuses too. A master
+   that has failed is first asked without parking.
+3. A hint is followed at once if its term is newer than that of any master that has failed, but not
+   to a node that has yet to answer a request.
+4. A node that did not answer is asked again after ``RetryPolicy.delay_s``, without parking. At a
+   node that answered, the request may be parked again. Within ``RetryPolicy.probe_s`` a node is
+   asked at most three times: when it is due, after a hint, and to park the request.
 5. The first answer of a current master ends the search, and all other calls are cancelled.
 """
 
@@ -51,15 +53,15 @@ SILENCE_S, SILENCE_POLL_S = 1.0, 0.1
 
 
 class RequestContext(Value):
-    """What every flow of a client works with.
+    """What a flow needs to send requests for a client: its route, knowledge and retry policy.
 
     Attributes:
         ttl_s: The ttl of the client's leases, in seconds; None while none is known.
-        via: The route to the servers of ``knowledge``, which carries the calls; see ``Step``.
-        get_route: Returns the route that the client has to these servers now, with its
-            ``knowledge``. It changes when the settings give the servers other names, or TLS.
-        on_silence: Called again and again while no master answers; must not block. If it returns
-            True, the search is given up.
+        via: The route over which the calls are sent; see ``Step``.
+        get_route: Returns the client's present route to these servers. The route changes when the
+            settings give the servers other names, or TLS.
+        on_silence: Called again and again while no master answers, to look for changed settings;
+            must not block. If it returns True, the search is given up.
     """
 
     knowledge: Knowledge
@@ -71,17 +73,21 @@ class RequestContext(Value):
     on_silence: Callable[[], bool] | None = None
 
     def update(self) -> RequestContext:
-        """Return the context for the present route; this very one if the route has not changed."""
+        """Return a context with the client's present route; ``self`` if that has not changed."""
         route = self.via if self.get_route is None else self.get_route()
         return self if route is self.via else replace(self, via=route, knowledge=route.knowledge)
 
 
 class Unanswered(Value):
-    """No master answered in time.
+    """The result of a request that no master has answered in time.
 
-    ``answered`` counts the nodes that gave any answer. ``master_named``: one of them knows a
-    master. ``may_have_acted``: a node may have served the request. ``lacks_feature``: most
-    nodes have proved that their license has no line for the feature, and no other has answered.
+    Attributes:
+        probes: The attempts, and how each has failed.
+        answered: How many nodes gave any answer.
+        master_named: One of these nodes knows a master.
+        may_have_acted: A node may have carried out the request, although no answer says so.
+        lacks_feature: Most nodes have proved that their license has no line for the feature, and
+            no other node has answered.
     """
 
     probes: tuple[Probe, ...]
@@ -94,10 +100,15 @@ class Unanswered(Value):
 
 
 class Served(Value):
-    """A current master answered at ``now`` the request that was sent at ``sent_at``.
+    """The result of a request that the current master has answered, with a grant or a refusal.
 
-    ``ids`` are those of a batch that the answer is about. ``may_have_acted``: another attempt was
-    sent and never answered, so it may still be served.
+    Attributes:
+        node: The master's index in SERVERNAME.
+        sent_at: When the answered request was sent.
+        now: When the answer came.
+        ids: The checkout ids that a renewal or return has named, which may be only the first part.
+        may_have_acted: Another copy of the request was sent and not answered, so a node may still
+            carry it out.
     """
 
     reply: Reply
@@ -117,7 +128,7 @@ def search_master(
     once: bool = False,
     begun: tuple[Attempt, Event] | None = None,
 ) -> Flow[Served | Unanswered]:
-    """Bring ``request`` to the serving master, wherever that is.
+    """Ask the nodes until the master answers ``request``; return its reply, or why none came.
 
     Args:
         request: What to ask.
@@ -144,7 +155,7 @@ def search_master(
 
 
 class _NodeState:
-    """What one search knows of a node."""
+    """What one search for the master has learned about one node."""
 
     __slots__ = (
         "failures",
@@ -160,20 +171,23 @@ class _NodeState:
     )
 
     def __init__(self, *, has_answered: bool = False) -> None:
-        self.failures = 0  # in a row
+        self.failures = 0  # unanswered attempts in a row
         self.has_answered = has_answered
-        self.names_master = False  # by its last answer
-        self.lacks_feature = False  # by its last answer
-        self.refuses_key = False  # by its last answer
-        self.paused_until = -inf  # it is overloaded
+        self.names_master = False  # its last answer named a master
+        self.lacks_feature = False  # its last answer showed a license without the feature
+        self.refuses_key = False  # its last answer refused the access key
+        self.paused_until = -inf  # the end of the pause after it answered "overloaded"
         self.hint_followed_at = -inf
-        self.hinted_term = -1  # of the hint that led here last
+        self.hinted_term = -1  # the term in which another node has just named it as master
         self.held_again_at = -inf  # when it was last asked at once to hold the request again
         self.resigned_term = -1  # it was master in this term, and has since stepped down
 
 
 class MasterSearch:
-    """The state of one search. Only ``search_master`` uses it."""
+    """One search for the master: decides which node to ask next, and what each answer means.
+
+    Only ``search_master`` uses it, which calls `next_step` and `take` in turn.
+    """
 
     def __init__(
         self, request: Request, context: RequestContext, *, now: float, deadline: float, once: bool
@@ -203,7 +217,7 @@ class MasterSearch:
     # --- where to ask next ---
 
     def next_step(self, now: float) -> Step:
-        """Decide where to ask next: at every node that is due and has no open request."""
+        """Return the step that asks each node that is due and is not already being asked."""
         self._suspect_late_master(now)
         start: list[Call] = []
         if now < self.deadline:
@@ -216,7 +230,7 @@ class MasterSearch:
         )
 
     def resume(self, attempt: Attempt) -> None:
-        """Take over an attempt that was begun when the search began."""
+        """Adopt the attempt that ``ask_master`` has already started at the known master."""
         self.calls = attempt.call.id
         self.open[attempt.call.id] = attempt
         self._note_asked(attempt.call.node, attempt.began)
@@ -232,7 +246,11 @@ class MasterSearch:
         return None if wake_at == inf else wake_at
 
     def _suspect_late_master(self, now: float) -> None:
-        """Treat a late master as failed, so that the other nodes wait for its successor."""
+        """Count a master whose answer is late as failed, for this search.
+
+        The other nodes are then asked to hold the request until there is a master of a later term.
+        Otherwise they would only answer with the name of the late master.
+        """
         for attempt in self.open.values():
             if self._is_late(attempt, now):
                 self._note_failed(attempt.master_term)
@@ -273,7 +291,11 @@ class MasterSearch:
         self.schedule.note_asked(node, again_at=now + policy.probe_s, more_at=now + gap_s)
 
     def _take_master_term(self, node: int) -> int | None:
-        """Return the term in which this node is thought to be master, known or just hinted at."""
+        """Return the term in which this node is thought to be master; None if it is not.
+
+        Either the client knows the node as master, or another node has just named it. The latter
+        counts for one request only.
+        """
         topology = self.context.knowledge.topology
         if topology.master == node:
             return topology.term
@@ -284,9 +306,10 @@ class MasterSearch:
         known_node, topology = self.nodes[node], self.context.knowledge.topology
         is_failed_master = node == topology.failed_master
         if self.once or known_node.failures or (is_failed_master and not known_node.has_answered):
-            # It must show first that it can be reached; and a failed master may still serve.
+            # A node that has failed must first show by a prompt answer that it can be reached. A
+            # master that seemed to fail may still be master, and then needs no parking.
             return None
-        # A node may serve again in the term in which it resigned itself.
+        # A master that has stepped down may resume in the same term, so it need not await a later.
         has_resigned = known_node.resigned_term == self.failed_term
         return choose_parking(
             self.deadline - now - topology.round_trip_s,
@@ -299,7 +322,7 @@ class MasterSearch:
 
     @property
     def _late_s(self) -> float:
-        """How long an answer may take before it is late."""
+        """After how many seconds without an answer the next node is asked too."""
         return self.context.policy.stagger_s + self.context.knowledge.topology.round_trip_s
 
     def _is_late(self, attempt: Attempt, now: float) -> bool:
@@ -308,7 +331,7 @@ class MasterSearch:
     # --- what an answer means ---
 
     def take(self, event: Event) -> Served | Unanswered | None:
-        """Process an event; return the end of the search if it is over."""
+        """Process an answer, a failure or a wake-up; return the result, or None to search on."""
         served = None
         if not isinstance(event, Woke):
             attempt = self.open.pop(event.call_id, None)
@@ -334,8 +357,9 @@ class MasterSearch:
             detail = f"held the request: {detail}" if outcome is Outcome.TIMED_OUT else detail
         self._note(attempt, event.now, outcome.value, detail, answered=False)
         if not self._is_asked(attempt.call.node):
-            # Otherwise another of its ports may still answer.
-            # A node that holds a request answers in time, too.
+            # The node has failed only now that none of its ports can still answer. A request that
+            # was sent and timed out may have been too large, even if it was parked: a node answers
+            # a parked request before the timeout.
             is_lost = outcome is Outcome.TIMED_OUT and sent
             least_s = event.retry_after_s if isinstance(event, Failed) else 0.0
             self._handle_failure(
@@ -347,7 +371,10 @@ class MasterSearch:
         return None
 
     def _is_hurried_repetition(self, attempt: Attempt) -> bool:
-        """Return whether a failed node was asked again too near the deadline to learn anything."""
+        """Return whether this attempt repeated a failed one too shortly before the deadline.
+
+        Its timeout says nothing about the node, and would hide the earlier failure in the error.
+        """
         has_failed = self.nodes[attempt.call.node].failures > 0
         return has_failed and not self._is_late(attempt, self.deadline)
 
@@ -380,7 +407,8 @@ class MasterSearch:
         if topology.generation != self.generation:
             self._restart(topology, now)
         if reply.sender.cluster != topology.cluster:
-            # Before its first election, a triad's servers name clusters that will never exist.
+            # The request may have been carried out although the cluster id differs: before their
+            # first election, the servers of a triad report provisional ids.
             self.may_have_acted |= not isinstance(reply, Problem) or reply.may_have_acted
             detail = f"{reply.sender.node} belongs to another triad"
             self._ignore_reply(attempt, now, "another cluster", detail)
@@ -415,7 +443,10 @@ class MasterSearch:
         self.schedule.ask_others(now)
 
     def _restart(self, topology: Topology, now: float) -> None:
-        """Restart after another cluster replaced the triad: terms of the old one do not count."""
+        """Begin the search anew, since another cluster now answers at the triad's addresses.
+
+        The terms and failures seen so far belong to the old cluster, and no longer count.
+        """
         self.generation = topology.generation
         self.failed_term = topology.failed_term
         self.cancelled += self.open
@@ -434,7 +465,8 @@ class MasterSearch:
         if problem.name in NOT_SERVING:
             node.names_master = problem.master is not None
             if attempt.master_term is not None and problem.master is None:
-                # It resigned, and its followers may not know it yet: they must await its successor.
+                # The master has stepped down, which the standbys may not know yet. Make them wait
+                # for a master of a later term.
                 node.resigned_term = attempt.master_term
                 self._note_failed(attempt.master_term)
         if problem.name == "not-master" and self._follow_hint(problem, now):
@@ -448,7 +480,10 @@ class MasterSearch:
         self.schedule.ask_others(now)
 
     def _pause(self, attempt: Attempt, problem: Problem, now: float) -> None:
-        """Back off from an overloaded node; if it is master, wait: nobody else serves."""
+        """Leave a node that has answered "overloaded" alone for the time that it asks for.
+
+        If it is the master, the other nodes are not asked meanwhile, since they cannot serve.
+        """
         index = attempt.call.node
         pause_s = max(self.context.policy.probe_s, problem.retry_after_s or 0.0)
         until = now + pause_s * (1 + JITTER * self.context.random())
@@ -460,13 +495,14 @@ class MasterSearch:
             self.schedule.ask_others(now)
 
     def _ask_alone(self, node: int, at: float) -> None:
-        """Ask only this node, until an answer to a request at ``at`` would be late."""
+        """Ask no other node until this node, asked at the instant ``at``, is late."""
         self.schedule.ask_alone(node, until=at + self._late_s)
 
     def _follow_hint(self, problem: Problem, now: float) -> bool:
-        """Ask the master that a node names; return False if that would bring nothing new.
+        """Turn to the master that a "not-master" answer names; return False if that is useless.
 
-        A hint to a master that failed or is late only shows that its sender does not know it yet.
+        It is useless if that master has failed or is late, which the answering node does not know
+        yet. It is also useless if that master is being asked, or was asked a moment ago.
         """
         term = problem.sender.term
         target = self.context.knowledge.topology.node_of(problem.master)
@@ -500,7 +536,7 @@ class MasterSearch:
     # --- the end ---
 
     def list_open_calls(self) -> tuple[int, ...]:
-        """Return the calls that nobody waits for any more."""
+        """Return the ids of the calls that must still be cancelled when the search ends."""
         return (*self.cancelled, *self.open)
 
     @property
@@ -509,7 +545,7 @@ class MasterSearch:
 
     def _is_over(self, now: float) -> bool:
         is_exhausted = self.once and not self.open and self.schedule.is_exhausted
-        # One node that lacks the feature may be a foreign one.
+        # One node that lacks the feature is not enough: it may be a wrong entry of SERVERNAME.
         is_denied = self._most_lack_feature or any(node.refuses_key for node in self.nodes)
         has_ended = [node.failures or node.lacks_feature or node.refuses_key for node in self.nodes]
         is_hopeless = is_denied and all(has_ended)
@@ -517,14 +553,20 @@ class MasterSearch:
 
     @property
     def _silent_at(self) -> float:
-        """When the master has been silent for so long that the settings may know better."""
+        """The instant from which on ``on_silence`` is called, to look for changed settings.
+
+        That is at once if all nodes have failed, and otherwise after `SILENCE_S` at the latest.
+        """
         # Not a generator: Python ignores a KeyboardInterrupt that comes while it closes one.
         if 0 not in [node.failures for node in self.nodes]:
             return self.began
         return self.began + min(SILENCE_S, (self.deadline - self.began) / STAGGERS)
 
     def _is_redirected(self, now: float) -> bool:
-        """Return whether the request is better sent over another route, or to other servers."""
+        """Return whether the settings have changed, so that this search should be given up.
+
+        The same servers may have a new route, or ``on_silence`` may have found other servers.
+        """
         context = self.context
         if context.update() is not context:
             return True

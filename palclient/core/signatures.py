@@ -16,7 +16,7 @@ from typing import Any
 from palclient.core.flow import Answered, Failed, HttpRequest, Outcome
 from palclient.values import Value, replace
 
-# More than one publisher's licenses of one triad; a foreign server may send any number.
+# How many licenses a client remembers. One triad needs few, but a stranger may send any number.
 MAX_LICENSES = 16
 UNSIGNED = "its answer is not signed"
 BORROWS = "/v1/borrows/"
@@ -24,11 +24,13 @@ _NO_TERMS = {"license_expires": "permanent", "vendor_string": ""}
 
 
 class SignedLicense(Value):
-    """What the signed lines of one license file say.
+    """What the publisher has signed in a server's license file.
 
-    ``seats`` has the lines of each feature, as (count, expiry); None stands for no limit.
-    ``tampered`` has the features that also have a line which the publisher has not signed.
-    ``terms`` has the same lines as ``seats``, as (expiry, vendor string).
+    Attributes:
+        server_keys: The public keys of the servers that may grant these seats.
+        seats: For each feature, the seat count and last day of each line. None means no limit.
+        tampered: The features that also have a line which the publisher has not signed.
+        terms: For each feature, the last day and the vendor string of each line.
     """
 
     server_keys: frozenset[str]
@@ -37,13 +39,14 @@ class SignedLicense(Value):
     terms: Mapping[str, Sequence[tuple[date | None, str]]]
 
     def terms_of(self, grant: Mapping[str, Any], today: date) -> dict[str, str] | None:
-        """Return the terms of the first current line that agrees with a grant; None if none does.
+        """Return the last day and vendor string of the first valid line that matches a grant.
 
-        The server's signature is not enough for them: its key belongs to the customer.
+        The result is None if no line matches. The server's signature alone cannot prove these two
+        values, since the customer owns the server's key and could make it sign any.
         """
         for expiry, vendor_string in self.terms.get(str(grant.get("feature")), ()):
             terms = {"license_expires": str(expiry or "permanent"), "vendor_string": vendor_string}
-            # The server's day ends in UTC, which may be tomorrow here.
+            # The server ends a license by the day in UTC, which may be one behind ``today``.
             is_current = expiry is None or (today - expiry).days <= 1
             if is_current and all(grant.get(name, value) == value for name, value in terms.items()):
                 return terms
@@ -68,11 +71,14 @@ class SignedLicense(Value):
     def covered(
         self, answer: Answered, features: Mapping[str, str], used: Collection[str]
     ) -> Answered | str:
-        """Return the part of an answer that the license covers; if none is, why not.
+        """Return a server's answer without the results for features that its license lacks.
 
-        ``features`` has the feature of each id that the request is about, ``used`` those for which
-        licensed servers have answered this client before. Replies about a feature that is not in
-        the server's license are ignored, even denials: another server may have it.
+        If the license has none of the request's features, return the reason as text instead. Even a
+        denial is then ignored, since another server may have the feature.
+
+        ``features`` maps each checkout id of the request to its feature. For a request without ids,
+        such as a status, the license must have one of the features in ``used``: those that licensed
+        servers have served to this client before.
         """
         foreign = {key for key, name in features.items() if name not in self.seats}
         if len(foreign) < len(features):
@@ -93,7 +99,7 @@ def _read_features(request: HttpRequest) -> Mapping[str, str]:
 
 
 def _without(answer: Answered, ids: Collection[str]) -> Answered:
-    """Return the answer to a batch without the results of these ids."""
+    """Return the answer to a renewal or return, without the results for these checkout ids."""
     body = _read_members(answer.body)
     results = body.get("results")
     if not isinstance(results, dict):
@@ -142,14 +148,19 @@ class Verifier:
 
     @property
     def has_used_license(self) -> bool:
-        """Whether a server with a license for a feature of this client has answered."""
+        """Whether a server has proved its license for a feature that this client asked for."""
         return bool(self._used)
 
     def checked(self, answer: Answered, nonce: str, request: HttpRequest) -> Answered | Failed:
-        """Return the verified part of an answer, or a failed call if there is none."""
+        """Check the signature and license behind an answer, and return the answer if they hold.
+
+        Results for features that the server's license lacks are removed. An answer that cannot be
+        trusted becomes a `Failed` with the outcome ``NOT_SIGNED``.
+        """
         # Decide by the request, not the body: JSON can spell a member name in many ways.
         is_grant = request.method == "PUT" and answer.status in (200, 201)
-        # A borrowed seat is checked again when its request is long gone.
+        # A loan's answer is signed with its id, and not with the request, since it is checked again
+        # from its file when the request is long gone.
         is_borrowed = is_grant and request.target.startswith(BORROWS)
         subject = (
             request.target.removeprefix(BORROWS) if is_borrowed else _hash_request(nonce, request)
@@ -170,7 +181,10 @@ class Verifier:
         return self.completed(covered) if is_grant and not is_borrowed else covered
 
     def completed(self, answer: Answered) -> Answered:
-        """Return a verified grant with the terms of its license, if the server left them out."""
+        """Add the license's last day and vendor string to a verified grant that lacks them.
+
+        Older servers leave them out. They are taken from the signed license.
+        """
         grant = _read_members(answer.body)
         found = self._licenses.get(answer.signature.partition(".")[0])
         if found is None or grant.keys() >= _NO_TERMS.keys():
@@ -181,12 +195,16 @@ class Verifier:
         return replace(answer, body=json.dumps(grant | terms).encode())
 
     def objection(self, answer: Answered, seat_id: str) -> str:
-        """Return why the answer in the file of a borrowed seat does not count; empty if it does."""
+        """Return why the answer stored in a borrowed seat's file is not trusted; empty if it is."""
         found = self._find_license(answer, seat_id)
         return found if isinstance(found, str) else _check_grant(found, answer, self._today())
 
     def _find_license(self, answer: Answered, subject: str) -> SignedLicense | str:
-        """Return the license of the server that signed an answer; if none did, what is wrong."""
+        """Return the license of the server that has signed an answer; else the reason as text.
+
+        ``subject`` is what the signature must tie the answer to: a hash of the request, or the id
+        of a loan.
+        """
         digest, _, rest = answer.signature.partition(".")
         key, _, signature = rest.partition(".")
         if not signature:
@@ -202,7 +220,10 @@ class Verifier:
         return found
 
     def _learn(self, digest: str, body: bytes) -> SignedLicense | None:
-        """Read the license that came with an answer."""
+        """Parse and remember the license in an answer's body, whose SHA-256 must be ``digest``.
+
+        Return None if the license is missing, has another hash, or is not signed by the publisher.
+        """
         text = _read_members(body).get("license")
         if (
             not isinstance(text, str)
@@ -218,7 +239,7 @@ class Verifier:
 
 
 def _reject(answer: Answered, detail: str, *, lacks_feature: bool = False) -> Failed:
-    """Return the end of a call whose answer does not count."""
+    """Return the failure that replaces an answer whose signature or license is not accepted."""
     return Failed(
         call_id=answer.call_id,
         now=answer.now,
@@ -242,12 +263,19 @@ def _check_grant(found: SignedLicense, answer: Answered, today: date) -> str:
 
 
 def _hash_request(nonce: str, request: HttpRequest) -> str:
-    """Return a digest of the request: a nonce alone could be replayed with another request."""
+    """Return a hash of the request and its nonce, which the server's signature must cover.
+
+    If only the nonce were signed, a proxy could send it with another request, and pass that signed
+    answer off as the answer to this request.
+    """
     head = f"{nonce}\n{request.method}\n{request.target}\n"
     return f"request {sha256(head.encode() + request.body).hexdigest()}"
 
 
 def signed_answer(subject: str, status: int, license_digest: str, body: bytes) -> bytes:
-    """Return the bytes that a server signs."""
+    """Return the bytes that a server signs for an answer.
+
+    ``subject`` ties the answer to its request: it is a hash of the request, or the id of a loan.
+    """
     head = f"palclient answer 1\n{subject}\n{status}\n{license_digest}\n"
     return head.encode("ascii") + body

@@ -1,7 +1,8 @@
-"""What a client knows of its triad, as a value; learning is ``updated(topology, observation)``.
+"""What a client knows of its triad, and how each answer or failure changes that.
 
-Terms compare within one cluster. Nodes are told apart by their roles: SERVERNAME and the license
-file rarely spell host names alike.
+The knowledge is an immutable `Topology`; ``updated(topology, observation)`` returns the next one.
+Terms can be compared only within one cluster. Nodes are identified by their roles, since SERVERNAME
+and the license file often spell a host's name differently.
 """
 
 from __future__ import annotations
@@ -19,17 +20,21 @@ from palclient.events import MasterChanged
 from palclient.models import DEFAULT_PORTS, ROLES, Endpoint, Role, ServerName
 from palclient.values import Value, replace
 
-# A shorter round trip changes no time limit; what takes longer is a slow server, not a slow path.
+# A measured round trip below the first value counts as 0. It is capped at the second, since a
+# longer delay comes from a slow server, and not from the network.
 SHORT_ROUND_TRIP_S = 0.01
 LONG_ROUND_TRIP_S = 1.0
 
 
 class NodeView(Value):
-    """What is known of one node.
+    """What a client knows of one server that SERVERNAME names.
 
-    ``endpoint`` is the entry of SERVERNAME, ``port`` where the node was found, ``role`` what it
-    reported, before that its place in SERVERNAME. ``name`` is the name it reports, empty until it
-    has answered. ``other_cluster`` is the cluster id of its last answer if that is not the triad's.
+    Attributes:
+        endpoint: The entry of SERVERNAME.
+        port: The entry's port, or else the port at which the node has answered; None if unknown.
+        role: The role that the node has reported; until then, the role of its place in SERVERNAME.
+        name: The name that the node has reported; empty until it has answered.
+        other_cluster: The cluster id in its last answer, if that is not the id of the triad.
     """
 
     endpoint: Endpoint
@@ -40,21 +45,27 @@ class NodeView(Value):
 
     @property
     def addresses(self) -> tuple[Endpoint, ...]:
-        """Where to ask it: one address, or all default ports while its port is unknown."""
+        """Where to ask the node: one address, or all default ports while its port is unknown."""
         ports = DEFAULT_PORTS if self.port is None else (self.port,)
         return tuple(Endpoint(host=self.endpoint.host, port=port) for port in ports)
 
 
 class Topology(Value):
-    """The nodes of a triad, and who is thought to be master.
+    """The nodes of a triad, and which of them the client takes for the master.
 
-    Nodes are indices in SERVERNAME. ``master`` is thought to serve in ``term``, the highest term
-    seen, or is None. ``claimant`` served in that term, even if it has failed since. ``failed_term``
-    is the highest term whose master failed: a hint to a master of such a term is outdated. In
-    ``disputed_term`` two nodes claimed to serve, and neither is used. ``generation`` counts the
-    clusters that were found at these addresses. ``round_trip_s`` is how long an answer takes over
-    the network, in seconds; 0 if that is short, or unknown. ``batch`` limits how many ids a request
-    may have.
+    A node is named by its index in SERVERNAME.
+
+    Attributes:
+        cluster: The triad's cluster id; None before the first answer.
+        term: The highest term that a node has reported.
+        master: The node that is thought to be master in ``term``; None if none is known.
+        claimant: The node that has answered as master in ``term``, even if it has failed since.
+        failed_term: The highest term whose master has failed. If a node names the master of such a
+            term, its news is out of date.
+        disputed_term: A term in which two nodes answered as master. Neither of them is believed.
+        generation: How often another cluster has replaced the one at these addresses.
+        round_trip_s: How long an answer takes over the network; 0 if that is short or unknown.
+        batch: The limit on the checkout ids in one renewal or return.
     """
 
     nodes: tuple[NodeView, ...]
@@ -76,7 +87,7 @@ class Topology(Value):
 
     @property
     def failed_master(self) -> int | None:
-        """The node that served in the highest term and failed."""
+        """The node that was master in the highest known term, if it has failed since; else None."""
         return self.claimant if self.master is None else None
 
     def calls(
@@ -106,7 +117,7 @@ class Topology(Value):
 
     @property
     def is_in_order(self) -> bool:
-        """Whether all answers came from the servers that SERVERNAME says, as far as is known."""
+        """Whether each node that has answered is in this triad, and in its place in SERVERNAME."""
         return len(self.nodes) == 1 or all(
             node.role is role and node.other_cluster is None
             for node, role in zip(self.nodes, ROLES, strict=True)
@@ -130,11 +141,12 @@ def new_topology(servername: ServerName) -> Topology:
 
 
 class NodeAnswered(Value):
-    """A node answered at ``port``.
+    """The observation that a node has answered at ``port``.
 
-    ``serves`` is True if it answered as master, False if it reported that it is not master, None if
-    the answer tells neither. ``took_s`` is the time from the request to the answer, None if the
-    request was parked. ``ids`` counts those of a batch.
+    ``serves`` is True if it answered as master, False if it said that it is not master, and None if
+    the answer tells neither. ``took_s`` is the time from the request to the answer; None if the
+    request was parked. ``ids`` is the number of checkout ids in the request, if it was a renewal or
+    a return.
     """
 
     node: int
@@ -146,10 +158,10 @@ class NodeAnswered(Value):
 
 
 class NodeFailed(Value):
-    """A node did not answer.
+    """The observation that a node has not answered.
 
-    ``term`` is the one in which it was thought to be master, or None. ``ids`` counts those of a
-    batch that was sent and not answered in time.
+    ``term`` is the term in which the node was thought to be master; None if it was not. ``ids`` is
+    the number of checkout ids in a renewal or return that was sent and timed out; else 0.
     """
 
     node: int
@@ -173,7 +185,11 @@ def observe(call: Call, reply: Reply, *, took_s: float | None = None, ids: int =
 
 
 def is_current(topology: Topology, reply: Reply) -> bool:
-    """Return whether a master's reply counts: our cluster, no older term, no dispute."""
+    """Return whether a reply from a master may be believed.
+
+    It must come from the known cluster, and from the highest known term or a later one. It is not
+    believed if two nodes have answered as master in its term.
+    """
     sender = reply.sender
     return (
         sender.cluster == topology.cluster
@@ -183,7 +199,7 @@ def is_current(topology: Topology, reply: Reply) -> bool:
 
 
 def updated(topology: Topology, observation: Observation) -> Topology:
-    """Return the knowledge after the observation."""
+    """Return the topology as it is after one answer or failure of a node."""
     if isinstance(observation, NodeFailed):
         return _with_failure(topology, observation)
     topology = _with_cluster(topology, observation)
@@ -196,7 +212,11 @@ def updated(topology: Topology, observation: Observation) -> Topology:
 
 
 def _with_round_trip(topology: Topology, took_s: float | None) -> Topology:
-    """Note a longer round trip at once, and a shorter one when it is half as long."""
+    """Return the topology with its round-trip time updated by an answer that took ``took_s``.
+
+    A longer time is adopted at once. A shorter time is adopted only if it is less than half of the
+    known time, so that normal variation does not shorten the timeouts.
+    """
     known_s = topology.round_trip_s
     if took_s is None or known_s / 2 <= took_s <= max(known_s, SHORT_ROUND_TRIP_S):
         return topology
@@ -226,7 +246,12 @@ def _with_batch(topology: Topology, batch: BatchSize) -> Topology:
 
 
 def _with_cluster(topology: Topology, answer: NodeAnswered) -> Topology:
-    """Adopt the first cluster id; another replaces it when two nodes report it, or the only one."""
+    """Return the topology updated by the cluster id in an answer.
+
+    The first id that the client sees is adopted. Another id replaces it once two nodes report it,
+    or the only node does, and the master and the terms are then forgotten. So one wrong entry of
+    SERVERNAME cannot make the client leave its triad.
+    """
     cluster = answer.sender.cluster
     if topology.cluster is None:
         return replace(topology, cluster=cluster)
@@ -255,10 +280,13 @@ def _with_node(topology: Topology, answer: NodeAnswered) -> Topology:
 
 
 def _with_master(topology: Topology, answer: NodeAnswered) -> Topology:
-    """Decide who is thought to be master: the node that served in the highest term."""
+    """Return the topology with master and term updated by an answer.
+
+    The master is the node that has answered as master in the highest term.
+    """
     node, term = answer.node, answer.sender.term
     if answer.serves is False and node == topology.master and term <= topology.term:
-        # In a lower term: it was restarted and has lost its state.
+        # The master says that it is not master. A lower term means that it has lost its state.
         return replace(topology, master=None)
     if term < topology.term or term == topology.disputed_term:
         return topology
@@ -276,9 +304,9 @@ def _with_master(topology: Topology, answer: NodeAnswered) -> Topology:
 
 
 def _is_same_server(topology: Topology, one: int | None, other: int) -> bool:
-    """Return whether two entries of SERVERNAME lead to one server: a triad has one for each role.
+    """Return whether two entries of SERVERNAME lead to one server, since they report one role.
 
-    Both have answered.
+    Both entries must have answered before.
     """
     role = topology.nodes[other].role
     return one is not None and role is not None and topology.nodes[one].role is role
@@ -286,13 +314,15 @@ def _is_same_server(topology: Topology, one: int | None, other: int) -> bool:
 
 def _with_changed(topology: Topology, index: int, **changes: object) -> Topology:
     nodes = list(topology.nodes)
-    # Replace() checks the names.
     nodes[index] = replace(nodes[index], **changes)
     return replace(topology, nodes=tuple(nodes))
 
 
 class Knowledge:
-    """The current topology of a client: flows read ``topology`` and report by ``learn``.
+    """Holds a client's current `Topology`, and calls listeners when it changes.
+
+    The client's flows share it. They read ``topology``, and report each answer or failure to
+    `learn`.
 
     Args:
         topology: What is known at first.

@@ -1,8 +1,11 @@
-"""Check that leases outlast a failover of their triad.
+"""Check that the ttl of a client's leases is long enough to outlast a failover of its triad.
 
-A renewal goes out when at most a third of the ttl is over. What is left, by a clock that is 2 %
-slow, must suffice for the failover itself, for the attempt at the master that fails, for two probes
-of the other nodes, and for the renewals of all clients to spread.
+A renewal is sent after a third of the ttl at the latest. If the master has just failed, the rest of
+the ttl must cover the failover, one unanswered attempt at the old master, two requests to the other
+nodes, and the time that the new master needs for the renewals of all clients.
+
+With a ttl of 60 s, 38.8 s are left, allowing for a slow clock. The attempt takes 5 s and the other
+two steps 1 s each, so the failover may take up to 31.8 s.
 """
 
 from __future__ import annotations
@@ -20,7 +23,8 @@ from palclient.core.server_selection import RequestContext, Served
 
 # 0.98 of the ttl, less the third after which a renewal goes out at the latest.
 SHARE = 0.646
-# Two probes, and the spread of renewals: a twelfth of the ttl each, and at most this many seconds.
+# The time for two requests to the other nodes, and the time until all clients have renewed. Each is
+# a twelfth of the ttl, and at most this many seconds.
 PROBES_S = SPREAD_S = 1.0
 # The timeout of the status request.
 ASK_S = 2.0
@@ -28,7 +32,7 @@ ROUNDING_S = 1e-9
 
 
 def estimate_renewal_s(ttl_s: float, failover_s: float) -> float:
-    """Return how long a renewal may take whose master has just failed, in seconds."""
+    """Return how many seconds a renewal may take if it is sent just as the master fails."""
     twelfth_s = ttl_s / 12
     return failover_s + usual_attempt_s(ttl_s) + min(PROBES_S, twelfth_s) + min(SPREAD_S, twelfth_s)
 
@@ -41,7 +45,7 @@ def outlasts(ttl_s: float, failover_s: float) -> bool:
 def least_ttl_s(failover_s: float) -> float:
     """Return the shortest ttl that outlasts a failover, both in seconds."""
     low, high = 0.0, (failover_s + LONGEST_ATTEMPT_S + PROBES_S + SPREAD_S) / SHARE
-    # Each round halves the distance; 60 are more than a float can tell apart.
+    # Bisection: after 60 halvings the interval is smaller than a float can show.
     for _ in range(60):
         middle = (low + high) / 2
         low, high = (low, middle) if outlasts(middle, failover_s) else (middle, high)
@@ -55,10 +59,11 @@ def check_fit(
     *,
     now: float,
 ) -> Flow[None]:
-    """Compare the ttl of the leases with the triad's failover time, once.
+    """Call ``on_too_short`` if the leases' ttl is too short to outlast a failover. Checks once.
 
-    The master is asked after it has served for a third of a ttl: a process that ends earlier saves
-    the request, and a new master has more urgent ones.
+    The failover time comes from the master's status. That is requested only after the same master
+    has served for a third of a ttl: a short-lived process saves the request, and a new master has
+    more urgent work.
 
     Args:
         leases: The leases of the client.
