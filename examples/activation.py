@@ -14,12 +14,12 @@ SHOP = "https://shop.example/activate"
 
 
 def activate(key: str, computer_id: str, url: str = SHOP) -> str:
-    """Return the license for a key. The dialog checks its signature, and installs it."""
+    """Return the license for a key. palclient checks its signature, and installs it."""
     return _ask(url, key, computer_id)["license"]
 
 
 def deactivate(key: str, computer_id: str, url: str = SHOP) -> None:
-    """Free the place of this computer. The dialog then removes the key and its license."""
+    """Free the place of this computer. palclient then removes the key and its license."""
     if not _ask(urljoin(url, "deactivate"), key, computer_id).get("deactivated"):
         raise ValueError("The shop has not confirmed the deactivation.")
 

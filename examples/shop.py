@@ -210,7 +210,7 @@ class Shop:
         if sale["is_blocked"]:
             raise Refused("This key is no longer valid. Please write to our support.")
         if last_day < _today():
-            raise Refused(f"This key ended on {sale['last_day']}. Please renew it in our shop.")
+            raise Refused(f"This key ended on {last_day}. Please renew it in our shop.")
         if len({*sale["in_use_on"], computer_id}) > sale["computers"]:
             raise Refused(
                 "This key is in use on as many computers as it allows. Deactivate it on one of"

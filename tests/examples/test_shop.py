@@ -185,14 +185,14 @@ def test_a_subscription_gets_30_days_and_at_most_14_after_the_paid_time(shop, pa
 
 @pytest.mark.parametrize("activate", [example.Shop.activate_online, example.Shop.activate])
 def test_the_days_of_grace_reach_who_first_asks_in_them(shop, pass_days, activate):
-    key, paid = subscribe(shop, 60), example._today() + timedelta(60)
+    key, end = subscribe(shop, 60), example._today() + timedelta(74)
     pass_days(63)
     # The first answer may have been lost.
     assert [days_left(activate(shop, key, A)) for _ in range(2)] == [11, 11]
     pass_days(11)
     assert days_left(activate(shop, key, A)) == 0
     pass_days(1)
-    with pytest.raises(example.Refused, match=f"ended on {paid}"):
+    with pytest.raises(example.Refused, match=f"ended on {end}"):
         activate(shop, key, A)
 
 

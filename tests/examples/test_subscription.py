@@ -1,4 +1,4 @@
-"""A subscriber's life, through the dialog's states and with the example shop over HTTP."""
+"""A subscriber's life with the example shop: through the dialog's states, and without windows."""
 # ruff: noqa: D102, F811 - helpers of the tests, and fixtures
 
 import json
@@ -12,7 +12,15 @@ import pytest
 
 from examples import activation
 from examples import shop as example
-from palclient import Product, computer_id
+from palclient import (
+    ActivationRefused,
+    ConfigError,
+    Product,
+    activate_license,
+    checkout,
+    computer_id,
+    renew_license,
+)
 from palclient.client.local.license import read_today
 from palclient.dialog.states import Acquisition, Action, State
 from palclient.keys import renewer
@@ -159,7 +167,7 @@ def test_a_refund_is_told_in_the_last_days_and_at_the_end(user, shop):
 
 
 def test_a_cancelled_subscription_is_told_in_the_last_days_and_at_the_end(user):
-    words = f"This key ended on {day(60)}."
+    words = f"This key ended on {day(74)}."
     assert user.notices_nothing(after_days=60) == day(14)
     assert user.notices_nothing(after_days=1) == day(13)
     user.is_reminded(7, "days")
@@ -200,3 +208,58 @@ def test_support_frees_a_place_at_once_and_the_laptop_does_not_take_it_back(user
     user.laptop = "new"
     with user.works(user.types_the_key()) as lease:
         assert lease.license_expires == day(30)
+
+
+class Service:
+    """A program without windows, which calls the shop's functions in this process."""
+
+    def __init__(self, shop, local_license):
+        self._local = local_license
+        self._product = Product("Sketch", activate=self._ask, renews=True)
+        self._shop = shop
+        self._files = local_license.arguments
+
+    def _ask(self, key, computer):
+        try:
+            return self._shop.activate_online(key, computer)
+        except example.Refused as refusal:
+            raise ActivationRefused(str(refusal)) from None
+
+    def activates(self, key):
+        activate_license(key, product=self._product, **self._files)
+
+    def runs_until(self, after_days, version="1"):
+        """Renew, and return the last day of the license; None if there is none."""
+        self._local.move_clock(days=after_days)
+        renew_license(product=self._product, **self._files)
+        try:
+            with checkout("SKETCH", version=version, **self._files) as lease:
+                return lease.license_expires
+        except ConfigError:
+            return None
+
+
+@pytest.fixture
+def service(shop, local_license, monkeypatch):
+    monkeypatch.setattr(example, "_today", read_today)
+    return Service(shop, local_license)
+
+
+def test_a_program_without_windows_through_a_failed_card_a_release_and_a_refund(service, shop):
+    service.activates(key := shop.subscribe("17", "Example Ltd", 1, day(30)))
+    assert service.runs_until(after_days=35) == day(9)
+    assert service.runs_until(after_days=9) == day(0)
+    assert service.runs_until(after_days=1) is None
+    shop.renew(key, day(365))
+    assert service.runs_until(after_days=1 / 24, version="2") == day(30)
+    shop.block(key)
+    assert service.runs_until(after_days=30) == day(0)
+    assert service.runs_until(after_days=1) is None
+    assert json.loads(shop.show(key))["last_asked"] == {computer_id(): str(day(0))}
+
+
+def test_the_upgrade_of_a_bought_key_arrives_by_itself(service, shop):
+    service.activates(key := shop.sell("17", "Example Ltd"))
+    assert service.runs_until(after_days=1, version="2") is None
+    shop.upgrade(key, "2")
+    assert service.runs_until(after_days=1, version="2") == day(363)
