@@ -76,13 +76,13 @@ class BorrowRequest(Value):
     replaces: str = ""
 
     def http(self) -> tuple[str, str, Mapping[str, object]]:
-        """See ``Request``."""
+        """Return the HTTP method, path and JSON body of this request to borrow."""
         _, _, body = self.checkout.http()
         more = {"for_s": self.for_s} | ({"replaces": self.replaces} if self.replaces else {})
         return "PUT", f"/v1/borrows/{self.checkout.id}", {**body, **more}
 
     def reply(self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered) -> Borrowed | None:
-        """See ``Request``."""
+        """Parse the master's answer that it has lent the seats; None for any other HTTP status."""
         reply = self.checkout.reply(sender, body, answer)
         if not isinstance(reply, Granted):
             return None
@@ -122,14 +122,14 @@ class TakeBackRequest(Value):
     replaces: str
 
     def http(self) -> tuple[str, str, Mapping[str, object]]:
-        """See ``Request``."""
+        """Return the HTTP method, path and JSON body: a checkout that also names the loan."""
         method, target, body = self.checkout.http()
         return method, target, {**body, "replaces": self.replaces}
 
     def reply(
         self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered
     ) -> TakenBack | None:
-        """See ``Request``."""
+        """Parse the master's answer that it has granted the seats; None for any other status."""
         reply = self.checkout.reply(sender, body, answer)
         if not isinstance(reply, Granted):
             return None
@@ -240,7 +240,7 @@ class SeatFile(Value):
         return _digest(*[f"{name}={getattr(holder, name)}" for name in names])
 
     def return_request(self) -> ReturnRequest:
-        """Return the request to return the seat before its end."""
+        """Build the request that gives this borrowed seat back before the loan ends."""
         return ReturnRequest(ids=(self.id,), features={self.id: self.feature})
 
     def is_from(self, sender: NodeInfo | Grant) -> bool:

@@ -65,7 +65,10 @@ def valid_until(sent_at: float, ttl_s: float, waited_s: float) -> float:
 
 
 def renewal_due_at(confirmed_at: float, ttl_s: float, spread: float) -> float:
-    """Return when to renew; ``spread`` is 0 for as early as possible, 1 for as late."""
+    """Return when to renew a lease: 0.9 to 1.0 of a third of its ttl after ``confirmed_at``.
+
+    ``spread``, from 0 to 1, chooses the point in that range.
+    """
     return confirmed_at + ttl_s / 3 * (EARLY + (1 - EARLY) * spread)
 
 

@@ -84,7 +84,10 @@ class Granted(Value):
 
 
 class Queued(Value):
-    """The request is in the queue at ``position`` (from 1) of ``of``; ask again in ``poll_s``."""
+    """The master's reply that a checkout waits in the queue, at ``position`` (from 1) of ``of``.
+
+    The client must ask again in ``poll_s`` seconds.
+    """
 
     sender: NodeInfo
     position: int
@@ -181,7 +184,7 @@ class Request(Protocol):
 
 
 def format_id(digits: str) -> str:
-    """Return 32 random hexadecimal digits as a UUID (RFC 9562, version 4), without ``uuid``."""
+    """Format 32 random hexadecimal digits as a checkout id, a UUID of version 4 (RFC 9562)."""
     variant = "89ab"[int(digits[16], 16) % 4]
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:32]}"
 
@@ -209,7 +212,7 @@ class CheckoutRequest(Value):
     reclaim: Grant | None = None
 
     def http(self) -> tuple[str, str, Mapping[str, object]]:
-        """See ``Request``."""
+        """Return the HTTP method, path and JSON body of this checkout."""
         holder = self.holder
         body: dict[str, object] = {
             "feature": self.feature,
@@ -240,7 +243,7 @@ class CheckoutRequest(Value):
     def reply(
         self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered
     ) -> Granted | Queued | None:
-        """See ``Request``."""
+        """Parse the master's answer, a grant or a place in the queue; None for another status."""
         if answer.status in (200, 201):
             return Granted(sender=sender, grant=self._read_grant(sender, body, answer))
         if answer.status != 202:
@@ -317,18 +320,18 @@ def _read_waited_s(body: Mapping[str, Any], answer: Answered) -> float:
 
 
 class RenewRequest(Value):
-    """Renew these leases, at most ``MAX_IDS``."""
+    """The request to renew the leases with these checkout ids, at most ``MAX_IDS`` of them."""
 
     name: ClassVar[str] = "renewal"
     ids: tuple[str, ...]
     features: Mapping[str, str] = NO_FEATURES
 
     def http(self) -> tuple[str, str, Mapping[str, object]]:
-        """See ``Request``."""
+        """Return the HTTP method, path and JSON body of this renewal."""
         return "POST", "/v1/renewals", {"ids": self.ids}
 
     def reply(self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered) -> Renewed | None:
-        """See ``Request``."""
+        """Parse the master's result for each lease; None if the HTTP status is not 200."""
         if answer.status != 200:
             return None
         results = {key: _read_renewal(value) for key, value in read_object(body, "results").items()}
@@ -355,7 +358,7 @@ class ReturnRequest(Value):
     idle: frozenset[str] = frozenset()
 
     def http(self) -> tuple[str, str, Mapping[str, object] | None]:
-        """See ``Request``."""
+        """Return the HTTP method, path and JSON body. A single id is normally sent as DELETE."""
         if idle := [each for each in self.ids if each in self.idle]:
             return "POST", "/v1/returns", {"ids": self.ids, "idle": idle}
         if len(self.ids) == 1:
@@ -365,7 +368,7 @@ class ReturnRequest(Value):
     def reply(
         self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered
     ) -> ReturnReply | None:
-        """See ``Request``."""
+        """Parse which of the returned ids had seats; None if the HTTP status is not 200."""
         if answer.status != 200:
             return None
         if "returned" in body:

@@ -81,7 +81,7 @@ class StatusReply(Value):
 
     @property
     def serves(self) -> bool:
-        """See ``Reply``."""
+        """Whether the node reports that it is master and has a quorum."""
         return self.state == "master" and self.quorum
 
 
@@ -93,13 +93,13 @@ class StatusRequest(Value):
     features: ClassVar[Mapping[str, str]] = NO_FEATURES
 
     def http(self) -> tuple[str, str, None]:
-        """See ``Request``."""
+        """Return the HTTP method and path of the status request, which has no body."""
         return "GET", "/v1/status", None
 
     def reply(
         self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered
     ) -> StatusReply | None:
-        """See ``Request``."""
+        """Parse a node's report about itself; None if the HTTP status is not 200."""
         if answer.status != 200:
             return None
         return StatusReply(
@@ -330,7 +330,10 @@ class UsagePage(Value):
 
 
 class UsageRequest(Value):
-    """Ask who holds which seats; ``after`` says which page."""
+    """The request for one page of the report on who holds which seats.
+
+    ``after`` is 0 for the first page, and otherwise the ``next_after`` of the page before.
+    """
 
     after: int = 0
     name: ClassVar[str] = "usage"
@@ -338,13 +341,13 @@ class UsageRequest(Value):
     features: ClassVar[Mapping[str, str]] = NO_FEATURES
 
     def http(self) -> tuple[str, str, None]:
-        """See ``Request``."""
+        """Return the HTTP method and path that ask for this page of the report, and no body."""
         return "GET", f"/v1/usage?after={self.after}", None
 
     def reply(
         self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered
     ) -> UsageReply | None:
-        """See ``Request``."""
+        """Parse one page of the usage report; None if the HTTP status is not 200."""
         if answer.status != 200:
             return None
         next_after = read_int(body, "next", least=self.after + 1) if "next" in body else None

@@ -357,7 +357,7 @@ class Knowledge:
         self._served: tuple[int, int] | None = None
 
     def learn(self, observation: Observation) -> Topology:
-        """Update the topology and return it."""
+        """Update the topology by a node's answer or failure, call the listeners, and return it."""
         with self._lock:
             before = self.topology
             topology = self.topology = updated(before, observation)

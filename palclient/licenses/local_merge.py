@@ -108,7 +108,10 @@ def omit_lines(read: LicenseFile, unwanted: Collection[FeatureLine]) -> str:
 
 
 def _select(text: str, is_wanted: Callable[[int], bool]) -> list[str]:
-    """Return the comments of a text, and the lines of each record whose first line is wanted."""
+    """Return a license's comment lines, and all lines of the wanted records.
+
+    ``is_wanted`` gets the number of the line on which a record, such as a FEATURE line, begins.
+    """
     starts = {each.tokens[0].line for each in _list_records(text)}
     lines, is_in_wanted = [], False
     for number, line in enumerate(split_lines(text), start=1):

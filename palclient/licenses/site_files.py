@@ -23,7 +23,9 @@ TOTAL_LIMIT_BYTES = 4 * SIZE_LIMIT_BYTES  # their joined text, without copies, h
 
 
 def read_licenses(paths: Iterable[str | os.PathLike[str]]) -> list[LicenseFile]:
-    """Read each file once. A folder stands for its ``*.dat`` and ``*.lic`` files, by name.
+    """Read the license files at these paths, each once.
+
+    A folder stands for its ``*.dat`` and ``*.lic`` files, in the order of their names.
 
     Raises:
         LicenseFileError: A file cannot be read, a folder has no license file, or the files

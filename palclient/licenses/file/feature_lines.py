@@ -79,7 +79,7 @@ class FeatureLine:
 
     @property
     def has_own_signature(self) -> bool:
-        """Whether ``SIGN=`` has the form of ``palclient license new``."""
+        """Whether ``SIGN=`` is in palclient's own form, ``ed25519:...``, valid or not."""
         return _has_own_signature(self.attributes)
 
     @property
@@ -137,7 +137,7 @@ class PackageLine:
 
     @property
     def has_own_signature(self) -> bool:
-        """Whether ``SIGN=`` has the form of ``palclient license new``."""
+        """Whether ``SIGN=`` is in palclient's own form, ``ed25519:...``, valid or not."""
         return _has_own_signature(self.attributes)
 
     def attribute(self, keyword: str) -> str | None:

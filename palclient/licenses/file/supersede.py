@@ -28,7 +28,10 @@ def mark_superseded(features: Iterable[FeatureLine]) -> Iterator[FeatureLine]:
 
 
 def find_successors(features: Iterable[FeatureLine]) -> dict[FeatureLine, FeatureLine]:
-    """Return for each superseded line the line that replaces it first: from its START on."""
+    """Map each superseded line to the SUPERSEDE line that replaces it.
+
+    If several do, that is the line with the earliest START. The old line serves until that day.
+    """
     successors: dict[FeatureLine, FeatureLine] = {}
     earliest: dict[tuple[str, str], FeatureLine] = {}
     for _, group in groupby(sorted(features, key=_date_of, reverse=True), key=_date_of):
