@@ -16,20 +16,24 @@ from palclient.errors import ConfigError, PalError
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.platforms.loops import new_server_loop
 from palclient.platforms.owners import explain_unwritable
+from palserver import clock
 from palserver.model.addresses import is_loopback, named
 from palserver.model.alerts import Alert
 from palserver.serving.administration import Administration
 from palserver.serving.audit import recording
+from palserver.serving.folder_traces import recall_servers
 from palserver.serving.node import Node
 from palserver.site import late_addresses, machine
 from palserver.site.etcd_choice import note_choice
 from palserver.site.license_lock import LicenseLock
 from palserver.site.loaded_files import Files, read_files, with_defaults
+from palserver.site.server_memory import ServerMemory
 from palserver.site.settings import Settings
 from palserver.site.wording import fitting_errors, name_keys
 from palserver.state.admin_channel import Execute, accept_commands
 from palserver.state.debug_log import DebugLog
 from palserver.state.state_folder import claim_folder
+from palserver.store.deferred import DeferredStore
 from palserver.store.sqlite import SqliteStore
 from palserver.triad.growth import shrink
 from palserver.web.listener import WebServer, raise_descriptor_limit
@@ -103,6 +107,8 @@ class Server:
                 if self._stop.is_set():
                     return
             sockets = list(map(stack.enter_context, machine.listen(files.server, settings.listen)))
+            # Before the member of etcd rewrites its configuration, which names the old partners.
+            servers = recall_servers(settings.state_dir, files, clock.wall_s())
             member_alerts: list[Alert] = []
             member = None
             if settings.with_etcd:
@@ -115,7 +121,9 @@ class Server:
             # Unwound after the store, so that a handover waits for no client.
             last = await stack.enter_async_context(AsyncExitStack())
             port = sockets[0].getsockname()[1]
-            node, admin = _open_node(settings, files, debug_log, lock, port, member=member)
+            node, admin = _open_node(
+                settings, files, debug_log, lock, port, servers=servers, member=member
+            )
             addresses = [each.getsockname()[0] for each in sockets]
             node.addresses = addresses
             node.notices["listen"] = machine.listen_alerts(files.server, settings.listen, addresses)
@@ -138,18 +146,27 @@ class Server:
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(node.run())
-                if not node.files.license.is_triad:
+                is_single = not node.files.license.is_triad
+                # A server that asks its former servers answers meanwhile: they may be asking too.
+                if is_single and not node.hold_cause:
                     await node.has_served.wait()
+                    await admin.judge_start()
                 chores = (web.serve(sockets), node.tick_forever(), self._reread_on_demand(execute))
                 upkeep = (node.events.keep(), admin.follow_others(), admin.watch_files())
                 tasks = [group.create_task(chore) for chore in (*chores, *upkeep)]
+                tasks.append(group.create_task(admin.former.watch()))
                 tasks.append(group.create_task(node.share_condition()))
                 tasks.append(group.create_task(admin.follow_keys()))
                 tasks.append(group.create_task(_listen_on_late_addresses(node, web, sockets)))
+                if is_single:
+                    await admin.former.has_asked.wait()
+                    if not node.hold_cause:
+                        await node.has_served.wait()
                 _announce(node, sockets)
                 self._on_ready()
                 await self._stop.wait()
                 log.info("Stopping. Held seats are kept.")
+                admin.change_warnings.note_stop()
                 node.stop()
                 for task in tasks:
                     task.cancel()
@@ -189,18 +206,26 @@ def _open_node(
     lock: LicenseLock,
     port: int,
     *,
+    servers: ServerMemory | None = None,
     member: OwnMember | None = None,
 ) -> tuple[Node, Administration]:
+    servers = servers or recall_servers(settings.state_dir, files, clock.wall_s())
+    if not files.license.is_triad and servers.former:
+        store = DeferredStore(settings.state_dir, servers.cluster, shrink)
+        single = Node(settings, files, store, debug_log, port=port)
+        admin = Administration(single, lock, servers)
+        store.seen_term = lambda: admin.former.memory.term
+        return single, admin
     if not files.license.is_triad:
         shrink(settings.state_dir)
         single = Node(settings, files, SqliteStore(settings.state_dir), debug_log, port=port)
-        return single, Administration(single, lock)
+        return single, Administration(single, lock, servers)
     # A single server needs no HTTP client.
     from palserver.triad.administration import TriadAdministration
     from palserver.triad.node import TriadNode, open_store
 
     node = TriadNode(settings, files, open_store(settings, files), debug_log, port=port)
-    return node, TriadAdministration(node, lock, member)
+    return node, TriadAdministration(node, lock, servers, member)
 
 
 async def _listen_on_late_addresses(

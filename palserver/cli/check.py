@@ -7,13 +7,19 @@ import json
 from copy import copy
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import reread, run
+from palserver.model.alerts import Alert
 from palserver.state.admin_channel import send_command
 from palserver.state.state_folder import is_unused, try_folder
+
+if TYPE_CHECKING:
+    from palserver.site.judgment import Judgment
+    from palserver.site.loaded_files import Files
+    from palserver.site.settings import Settings
 
 SUMMARY = "say what `palserver run` with these flags would serve, and what is wrong; start nothing"
 
@@ -25,11 +31,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Print the result. Raises ConfigError if a start would fail, or a reread be refused."""
+    """Print the result. Raises ConfigError if a start would not serve, or a reread be refused."""
     from palserver.site.changes import FORCE
 
     folder = reread.find_state_dir(arguments)
     result = _ask_server(arguments, folder) or _check_here(arguments, folder)
+    if hold := result.get("hold"):
+        what = "\n".join([*result["problems"], "With these files, no seat would be granted."])
+        raise ConfigError(what, advice=hold)
     if result["problems"]:
         refusal = f"The server that runs with {folder} would refuse these files."
         raise ConfigError("\n".join(result["problems"]), advice=f"{refusal} {FORCE}")
@@ -68,13 +77,14 @@ def _ask_server(arguments: argparse.Namespace, folder: Path) -> dict[str, Any] |
 
 def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     from palserver.licensing.address_families import family_alerts
-    from palserver.model.alerts import Alert
     from palserver.process import read_site
     from palserver.serving.administration import describe_files
+    from palserver.serving.former_watch import ask_before_start
     from palserver.serving.reread_warnings import read_confirmed, signer_alerts
     from palserver.site import machine
     from palserver.site.access_keys import key_alerts
-    from palserver.site.changes import Comparison, Held, Served, compare
+    from palserver.site.changes import Held, Served
+    from palserver.site.judgment import Use, judge_change
     from palserver.site.license_lock import is_served
     from palserver.site.loaded_files import refusal_alerts, with_defaults
     from palserver.site.options_memory import OptionsMemory
@@ -97,7 +107,8 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     try:
         running: dict[str, Any] = send_command(folder, "served")
     except PalError:
-        changes, harms = Comparison([], [])
+        judged, standing = _judge_start(files, settings)
+        alerts += standing
         # The default folder is this user's, and a service would have another one.
         if "state_dir" in run.named_values(arguments):
             alerts += try_folder(folder)
@@ -107,9 +118,10 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
             files = read_site(replace(settings, server_key=Path(running["key"])))
         if files.refusal:
             raise files.refusal
-        held = list(map(Held._make, running["held"]))
+        use = Use(list(map(Held._make, running["held"])))
+        others = ask_before_start(folder, files, is_running=True)
         old = Served.from_json(running["served"])
-        changes, harms = compare(old, Served.of(files), held, clock.wall_s())
+        judged = judge_change(old, Served.of(files), use, others, clock.wall_s())
     is_new = reread.is_named_by_file(arguments) and is_unused(folder)
     if is_new and is_served(files.license, files.server):
         text = (
@@ -117,4 +129,21 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
             f" A start with that folder would begin without its seats and history. {reread.MOVED}"
         )
         alerts.append(Alert(kind="files", text=text))
-    return describe_files(files, changes, harms, alerts)
+    return describe_files(files, judged, alerts)
+
+
+def _judge_start(files: Files, settings: Settings) -> tuple[Judgment, list[Alert]]:
+    """Return what a start with these files would find, and the warnings that would then stand."""
+    from palserver.serving.former_watch import ask_before_start
+    from palserver.site.changes import Served
+    from palserver.site.judgment import Use, judge_change
+    from palserver.site.served_memory import ServedMemory
+
+    wall_s = clock.wall_s()
+    memory = ServedMemory(settings.state_dir)
+    last = memory.last and memory.last._replace(until_s=wall_s)
+    served = Served.of(files)
+    others = ask_before_start(settings.state_dir, files, is_running=False)
+    judged = judge_change(last and last.served, served, Use(), others, wall_s)
+    # A start does not refuse harmful files. It warns of them.
+    return judged._replace(harms=[]), memory.alerts(last, served, settings, wall_s)

@@ -82,7 +82,7 @@ class Overview:
         return request.page(
             "overview",
             health=_health(node, servers),
-            cause=node.store.view().cause,
+            cause=node.hold_cause or node.store.view().cause,
             servers=servers,
             warnings=_warnings(servers),
             may_see=may_see,
@@ -107,7 +107,9 @@ def _urgency(feature: Mapping[str, Any]) -> tuple[bool, float]:
 def _health(node: Node, servers: Sequence[Mapping[str, Any]]) -> str:
     """Return whether seats are served. For a standby, that depends on its master."""
     master = next((each for each in servers if each["state"] == "master"), None)
-    return str(master["fault"] or "master") if master else node.health()
+    if master:
+        return str(master["fault"] or "master")
+    return "holding_back" if node.hold_cause else node.health()
 
 
 def _warnings(servers: Sequence[Mapping[str, Any]]) -> dict[str, str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Iterable
 
 DEFAULT_PORTS = range(27000, 27010)
 """Where a server listens whose SERVER line names no port (T13)."""
@@ -12,6 +13,20 @@ def named(address: tuple[str, int]) -> str:
     """Return an address as a SERVERNAME entry: ``27000@host``, or ``@host`` for port 0."""
     host, port = address
     return f"{port or ''}@[{host}]" if ":" in host else f"{port or ''}@{host}"
+
+
+def is_among(name: str, names: Iterable[str]) -> bool:
+    """Whether a ``port@host`` is one of these. Either side may leave out the port or the domain.
+
+    >>> [is_among("27000@lic1", [each]) for each in ("@LIC1", "27000@lic1.example", "27001@lic1")]
+    [True, True, False]
+    """
+    port, _, host = name.lower().partition("@")
+    for other_port, _, other in (each.lower().partition("@") for each in names):
+        is_same_host = host in {other, other.partition(".")[0]} or other == host.partition(".")[0]
+        if is_same_host and (port == other_port or not port or not other_port):
+            return True
+    return False
 
 
 def is_loopback(host: str) -> bool:

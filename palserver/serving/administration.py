@@ -15,16 +15,20 @@ from palserver.events.event import Query
 from palserver.licensing.address_families import family_alerts
 from palserver.model.alerts import Alert
 from palserver.model.license_lines import count_seats, describe_seats, valid_spans
+from palserver.serving.change_warnings import ChangeWarnings
 from palserver.serving.disk_watch import DiskWatch
+from palserver.serving.former_watch import FormerWatch
 from palserver.serving.master import UNSTORED, Pending
 from palserver.serving.node import Node
 from palserver.serving.reread_warnings import RereadWarnings
 from palserver.site.access_keys import key_alerts
-from palserver.site.changes import FORCE, Comparison, Served, compare, count_held
+from palserver.site.changes import FORCE, Comparison, Served, count_held
+from palserver.site.judgment import Judgment, Use, judge_change
 from palserver.site.license_lock import LicenseLock
 from palserver.site.loaded_files import Files, read_files
 from palserver.site.machine import check_next_place, find_addresses
 from palserver.site.reread_plan import Plan, Read
+from palserver.site.server_memory import ServerMemory
 from palserver.site.wording import fitting_errors, name_keys
 from palserver.state.password import Password, decode_password, last_password, write_password
 from palserver.state.state_folder import try_folder
@@ -40,13 +44,17 @@ log = logging.getLogger("palserver")
 class Administration:
     """Runs the administrator's commands on one server. The caller has checked who asks."""
 
-    def __init__(self, node: Node, lock: LicenseLock, read: Read = read_files) -> None:
+    def __init__(
+        self, node: Node, lock: LicenseLock, servers: ServerMemory, read: Read = read_files
+    ) -> None:
         self._node = node
         self._lock = lock
         self._port = int(node.name.partition("@")[0])
         self.disk = DiskWatch(node, read)
+        self.former = FormerWatch(node, servers)
+        self.change_warnings = ChangeWarnings(node)
         self._reread_warnings = RereadWarnings(node)
-        self._reread_warnings.refresh(self.disk.served.signers)
+        self._publish_warnings()
         self._rereading = asyncio.Lock()
         self._setting_password = asyncio.Lock()
 
@@ -84,12 +92,16 @@ class Administration:
         """Say what the server keys of new files change for etcd. A single server has no etcd."""
         return Comparison([], [])
 
-    async def _compare(self, plan: Plan, found: Served) -> Comparison:
+    async def _judge(self, plan: Plan, found: Served, *, asks_again: bool = False) -> Judgment:
         """Say what a reread by this plan, which has ``found`` these files, would do."""
-        keys = await self._compare_keys(plan.reread)
-        held = count_held(self._node.held())
-        changes, harms = compare(self.disk.served, found, held, clock.wall_s())
-        return Comparison([*changes, *keys.changes, *_list_settings(plan)], [*harms, *keys.harms])
+        keys, others = await asyncio.gather(
+            self._compare_keys(plan.reread),
+            self.former.try_files(plan.reread, asks_again=asks_again),
+        )
+        use = Use(count_held(self._node.held()))
+        judged = judge_change(self.disk.served, found, use, others, clock.wall_s())
+        changes = [*judged.changes, *keys.changes, *_list_settings(plan)]
+        return judged._replace(changes=changes, harms=[*judged.harms, *keys.harms])
 
     async def _keep_password(self, password: Password) -> Mapping[str, object]:
         folder = self._node.settings.state_dir
@@ -111,16 +123,16 @@ class Administration:
             node.debug_log.reopen()
             try:
                 files = await self.disk.read()
-                changes, harms = await self._compare(self.disk.plan, self.disk.found)
+                judged = await self._judge(self.disk.plan, self.disk.found)
                 denied = await self._reread_warnings.find_denied(files)
                 if preview:
                     late = self._reread_warnings.for_result(denied, self.disk.found.signers)
                     late += await self._foresee(self.disk.plan)
                     late += family_alerts(files.one_family, node.addresses)
                     alerts = [*late, *self.disk.notes, *files.alerts_at(clock.wall_s())]
-                    return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
-                if harms and not force:
-                    raise ConfigError("\n".join(harms), advice=FORCE)
+                    return describe_files(files, judged, alerts, self.disk.plan.waiting)
+                if judged.harms and not force:
+                    raise ConfigError("\n".join(judged.harms), advice=FORCE)
                 self._lock.hold(files.license, files.server)
             except PalError as error:
                 if preview:
@@ -130,18 +142,25 @@ class Administration:
                 log.error("%s\n%s", error, kept)  # noqa: TRY400 - not a defect
                 raise ConfigError(error.message, advice=f"{error.advice} {kept}".strip()) from error
             log.info("Reread %s", ", ".join(files.license_paths))
-            for change in changes:
+            for change in judged.changes:
                 log.info("Changed: %s", change)
-            for harm in harms:
+            for harm in judged.harms:
                 log.warning("Forced: %s", harm)
+            for warning in judged.warnings if force else ():
+                log.warning("Forced: %s", warning)
+            before = self.disk.served
             self.disk.adopt(files, is_forced=force)
             node.settings = files.settings
             node.configure(files)
             self._reread_warnings.adopt(files, denied, is_forced=force)
-            self._reread_warnings.refresh(self.disk.served.signers)
+            self.former.adopt(files, is_forced=force)
+            self.change_warnings.adopt(before, self.disk.served, is_forced=force)
+            self._publish_warnings()
+        if force and not node.hold_cause:
+            judged = judged._replace(hold="")
         late = self._reread_warnings.for_result(denied, {})
         alerts = [*late, *node.alerts(), *await self._foresee(self.disk.plan)]
-        return describe_files(files, changes, harms, alerts, self.disk.plan.waiting)
+        return describe_files(files, judged, alerts, self.disk.plan.waiting)
 
     async def check(self, flags: Sequence[str], read: Read) -> Mapping[str, object]:
         """Judge a reread and the next start, with ``flags`` that outrank this server's own.
@@ -150,7 +169,7 @@ class Administration:
         """
         wall_s = clock.wall_s()
         plan, found, notes = await self.disk.try_flags(flags, read)
-        changes, harms = await self._compare(plan, found)
+        judged = await self._judge(plan, found, asks_again=True)
         files = plan.restart
         settings = plan.restart.settings
         notes += await self._foresee(plan)
@@ -164,7 +183,7 @@ class Administration:
             await self._reread_warnings.find_denied(files), found.signers
         )
         alerts = [*late, *key_alerts(settings), *files.alerts_at(wall_s), *notes]
-        return describe_files(files, changes, harms, alerts, plan.waiting)
+        return describe_files(files, judged, alerts, plan.waiting)
 
     async def _foresee(self, plan: Plan) -> list[Alert]:
         """Warn of a restart that would lock clients out, or fail for its state folder."""
@@ -186,8 +205,18 @@ class Administration:
         async with self._rereading:
             self._node.debug_log.reopen()
             await self.disk.look()
-            await self._reread_warnings.resume()
-            self._reread_warnings.refresh(self.disk.served.signers)
+            await self.judge_start()
+
+    async def judge_start(self) -> None:
+        """Warn of the files of this start as a reread would, once the held seats are known."""
+        self._publish_warnings()
+        await self._reread_warnings.resume()
+        self._reread_warnings.refresh(self.disk.served.signers)
+
+    def _publish_warnings(self) -> None:
+        if self.change_warnings.refresh(self.disk.served):
+            self._reread_warnings.doubt_all()
+        self._reread_warnings.refresh(self.disk.served.signers)
 
     async def remove(
         self, *, feature: str, user: str, host: str | None, force: bool
@@ -253,24 +282,27 @@ def _list_settings(plan: Plan) -> list[str]:
 
 def describe_files(
     files: Files,
-    changes: Sequence[str],
-    harms: Sequence[str],
+    judged: Judgment,
     alerts: Iterable[Alert],
     waiting: Mapping[str, str] | None = None,
 ) -> dict[str, object]:
     """Return the result of ``reread`` and ``check``. The settings in ``waiting`` need a restart."""
     pools = files.lines.items()
     wall_s = clock.wall_s()
-    warnings = dict.fromkeys(name_keys(alert.text, files.settings) for alert in alerts)
+    texts = [alert.text for alert in alerts]
+    # A warning that stands is among the alerts too, with a further sentence.
+    texts += [new for new in (judged.hold, *judged.warnings) if not any(new in e for e in texts)]
+    warnings = dict.fromkeys(name_keys(text, files.settings) for text in texts if text)
     return {
         "license": files.license.path,
         "licenses": files.license_paths,
         "options": files.options and files.options.path,
         "features": {name: count_seats(valid_spans(each, wall_s)) for name, each in pools},
         "summary": [f"{name}: {describe_seats(each, wall_s)}" for name, each in pools],
-        "changes": changes,
+        "changes": judged.changes,
         "after_restart": dict(waiting or {}),
-        "problems": harms,
-        "needs_force": bool(harms),
+        "problems": judged.harms,
+        "needs_force": bool(judged.harms),
+        "hold": judged.hold,
         "warnings": [*files.remarks, *files.settings.remarks, *warnings],
     }

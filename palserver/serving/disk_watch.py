@@ -12,8 +12,10 @@ from palserver import clock
 from palserver.model.alerts import Alert, some_of
 from palserver.model.timing import NEVER
 from palserver.serving.node import Node
-from palserver.site.changes import Served, all_held, compare, list_shrunk
+from palserver.site.changes import Served, all_held, list_shrunk
 from palserver.site.fingerprint import fingerprint
+from palserver.site.former_servers import Others
+from palserver.site.judgment import Use, judge_change
 from palserver.site.license_memory import note_served
 from palserver.site.loaded_files import Files, public_cause, refusal_alerts
 from palserver.site.machine import find_addresses, find_place, place_of
@@ -107,7 +109,8 @@ class DiskWatch:
             raise
         self._retry_at = NEVER
         self.notes = self._list_notes(self.plan)
-        changes, harms = compare(self.served, self.found, all_held(self.served), clock.wall_s())
+        use = Use(all_held(self.served))
+        changes, harms, *_ = judge_change(self.served, self.found, use, Others(), clock.wall_s())
         if shrunk := list_shrunk(self.served, self.found, clock.wall_s()):
             harms.append(f"They have fewer seats of {some_of(shrunk)}.")
         causes = [without_folders(each, node.settings) for each in harms[:1]]
@@ -234,7 +237,7 @@ def _check_place(old: Files, new: Files) -> None:
     if old.license.is_triad != new.license.is_triad or (has_moved and old.role != new.role):
         raise ConfigError(
             f"{new.license.path} changes the number of servers, or the line of this one.",
-            advice="Restart the server for that.",
+            advice="Restart the server for that. Before, see what `palserver check` says.",
         )
     if old.etcd_keys and not new.etcd_keys:
         raise ConfigError(

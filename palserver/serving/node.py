@@ -70,6 +70,8 @@ class Node:
         addresses: The IP addresses on which the server listens.
         notices: Alerts from outside the node, by what has found them.
         denials: Since the start, by feature and problem. Unknown features have an empty name.
+        hold_cause: Why this server must grant no seat, whatever its store says; see `hold_back`.
+        gives_way_to: The servers for which it would hold back, for the status reply.
     """
 
     storing_s = 0.0
@@ -98,10 +100,14 @@ class Node:
         self._leading: asyncio.Task[Term] | None = None
         self.has_served = asyncio.Event()
         self._is_stopping = False
+        self.hold_cause = ""
+        self.gives_way_to: Sequence[str] = ()
+        self._may_lead = asyncio.Event()
+        self._may_lead.set()
         self._parked = ParkedRequests()
         self._answers: dict[int, Pending] = {}
         self._numbers = count(1)
-        self._incarnation = int(clock.wall_s() * 1000)
+        self.incarnation = int(clock.wall_s() * 1000)
         self._warned_at: dict[tuple[str, str], float] = {}
         self._settled_at = LONG_AGO
         store.on_change = self._follow_store
@@ -110,7 +116,8 @@ class Node:
     @property
     def master(self) -> Master | None:
         """The present term, while this server may decide."""
-        return self._master if self._master and self._master.is_serving else None
+        master = self._master
+        return master if master and master.is_serving and not self.hold_cause else None
 
     def configure(self, files: Files) -> None:
         """Put these files in force."""
@@ -146,10 +153,25 @@ class Node:
     async def run(self) -> None:
         """Serve each term that the store hands out, until `stop`."""
         while not self._is_stopping:
-            self._leading = asyncio.create_task(self.store.lead(self.config.features))
+            self._leading = asyncio.create_task(self._lead())
             await asyncio.wait([self._leading])
-            if not self._is_stopping:
+            if not self._is_stopping and not self._leading.cancelled():
                 await self._serve_term(self._leading.result())
+
+    async def _lead(self) -> Term:
+        await self._may_lead.wait()
+        return await self.store.lead(self.config.features)
+
+    def hold_back(self, cause: str) -> None:
+        """End the term, and begin no other until this is called with an empty ``cause``."""
+        was_held, self.hold_cause = self.hold_cause, cause
+        if not cause:
+            self._may_lead.set()
+        elif not was_held:
+            self._may_lead.clear()
+            if self._leading:
+                self._leading.cancel()
+            self._follow_store()
 
     def stop(self) -> None:
         """Let `run` return when all decided requests are answered."""
@@ -251,9 +273,9 @@ class Node:
         return MasterHint(
             master=other,
             master_term=view.term,
-            quorum=view.quorum,
+            quorum=view.quorum and (self.files.license.is_triad or not self.hold_cause),
             retry_s=RETRY_S,
-            cause=view.cause,
+            cause=self.hold_cause or view.cause,
         )
 
     # --- what it reports --------------------------------------------------------------------------
@@ -319,9 +341,9 @@ class Node:
         master = self.files.role if self.master else self._hint().master
         return {
             "state": self.state(),
-            "quorum": view.quorum,
+            "quorum": self._hint().quorum,
             "master": master.value if master else None,
-            "incarnation": self._incarnation,
+            "incarnation": self.incarnation,
             "seq": next(self._numbers),
             "triad": list(self.config.triad),
             "primary_is_master": self.config.primary_is_master,
@@ -334,6 +356,7 @@ class Node:
             "hears": [role.value for role in view.hears],
             "warnings": [asdict(alert) for alert in self.alerts()],
             **({"advice": list(view.advice)} if view.advice else {}),
+            **({"gives_way_to": list(self.gives_way_to)} if self.gives_way_to else {}),
         }
 
     def _publish(self, changes: Sequence[Change], events: Sequence[UsageEvent]) -> None:

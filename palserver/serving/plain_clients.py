@@ -29,6 +29,11 @@ class PlainClients:
         self._logged: set[str] = set()
         self._none_since_s = clock.wall_s()
 
+    @property
+    def has_any(self) -> bool:
+        """Whether a client without TLS is connected."""
+        return bool(self._connections)
+
     def add(self, connection: Hashable, address: str) -> None:
         """Note a request. Its address goes into the log, since every client sees the warning."""
         self._connections.add(connection)

@@ -20,6 +20,7 @@ from palserver.model.seats import grant_of
 from palserver.serving.node import Node
 from palserver.site.changes import signers_by_feature
 from palserver.site.loaded_files import Files
+from palserver.site.served_memory import CONFIRM
 from palserver.state.json_file import read_json, write_json
 
 NAME = "signers.json"
@@ -28,8 +29,6 @@ VERSION = 1
 
 Signers = Mapping[str, Sequence[str]]
 """The public keys behind each feature, as in `Served`."""
-
-_CONFIRM = "If this is meant, `palserver reread --force` ends this warning."
 
 
 class RereadWarnings:
@@ -50,6 +49,7 @@ class RereadWarnings:
         # Checkouts that were warned of, and wait for `resume` until this server knows the seats.
         self._waiting_ids = set(self._stored_ids)
         self._confirmed = read_confirmed(node.settings.state_dir)
+        self._held_count = 0
 
     async def find_denied(self, files: Files) -> dict[str, Denial]:
         """Return the holders whom these files would deny, although the files in force do not.
@@ -78,10 +78,17 @@ class RereadWarnings:
     def adopt(self, files: Files, denied: Mapping[str, Denial], *, is_forced: bool) -> None:
         """Note that a reread has put these files in force. Call `refresh` next."""
         if is_forced or self._knows_seats():
-            self._warn_of({} if is_forced else denied)
+            # The result of the reread names the holders who would only find the pool full. They get
+            # no standing warning: no rule is at fault, and that ends when enough seats are back.
+            lasting = {key: each for key, each in denied.items() if each.reason != "seats-taken"}
+            self._warn_of({} if is_forced else lasting)
         if is_forced:
             # All lines count, so the keys of a renewal that has not started are confirmed too.
             self._confirm(signers_by_feature(files.sources.joined))
+
+    def doubt_all(self) -> None:
+        """Let `resume` try all present holders, after a start with another license or options."""
+        self._waiting_ids.update(grant_of(seat).id for seat in self._node.held())
 
     async def resume(self) -> None:
         """Warn again of the holders that were warned of before a restart. Call `refresh` next.
@@ -95,8 +102,11 @@ class RereadWarnings:
         """Bring the standing warnings up to date; ``signers`` are those of the served lines."""
         if self._denied:
             held = {grant_of(seat).id for seat in self._node.held()}
-            if not held:
+            # After a return, the pool may have room for the holders who would have found it full.
+            is_full = any(each.reason == "seats-taken" for each in self._denied.values())
+            if not held or (is_full and len(held) < self._held_count):
                 self._waiting_ids.update(self._denied)
+            self._held_count = len(held)
             self._denied = {key: each for key, each in self._denied.items() if key in held}
         # No application can have relied on a key for a feature that is new, or was unsigned.
         self._confirm({f: k for f, k in signers.items() if not all(self._confirmed.get(f, [""]))})
@@ -108,9 +118,7 @@ class RereadWarnings:
         return any(True for _ in self._node.held())
 
     def _warn_of(self, denied: Mapping[str, Denial]) -> None:
-        # Holders who would only find the pool full get no standing warning: no rule is at fault,
-        # and that ends when enough seats are returned.
-        self._denied = {key: each for key, each in denied.items() if each.reason != "seats-taken"}
+        self._denied = dict(denied)
         self._waiting_ids.clear()
         if self._stored_ids != self._denied.keys():
             self._stored_ids = set(self._denied)
@@ -141,7 +149,7 @@ def signer_alerts(confirmed: Signers, signers: Signers) -> Iterator[Alert]:
         text = (
             f"The license of {some_of(changed)} is not signed with the publisher's key that it"
             " had before, so applications that know only that key get no seat. Ask the"
-            f" publisher whether your applications know the new one. {_CONFIRM}"
+            f" publisher whether your applications know the new one. {CONFIRM}"
         )
         yield Alert(kind="key", text=text)
 
@@ -160,5 +168,5 @@ def _describe(denied: Mapping[str, Denial], *, names: bool) -> Iterator[Alert]:
             text += f": {some_of(who)}. Held seats are kept."
             text = printable(f"{text} {who[0]} would be told: {denials[0].detail}")
         else:
-            text += f", by the files of the last reread. `palserver check` names them. {_CONFIRM}"
+            text += f", by the new files. `palserver check` names them. {CONFIRM}"
         yield Alert(kind="options", text=text)

@@ -63,6 +63,7 @@ class Served:
         terms: All that the lines say. None from a server before 0.4.0.
         unserved: Why a feature has no pool, although the files have a line for it.
         has_foreign_certificate: Whether the TLS certificate is for none of the server's names.
+        allows_plain: Whether ``--allow-plain`` is set.
     """
 
     pools: Mapping[str, Sequence[Seats]]
@@ -78,6 +79,7 @@ class Served:
     terms: Terms | None = None
     unserved: Mapping[str, str] = field(default_factory=dict)
     has_foreign_certificate: bool = False
+    allows_plain: bool = False
 
     @classmethod
     def of(cls, files: Files) -> Served:
@@ -112,6 +114,7 @@ class Served:
                 if line.line in reasons and line.name not in files.lines and not line.superseded_by
             },
             has_foreign_certificate=files.has_foreign_certificate,
+            allows_plain=files.settings.allow_plain,
         )
 
     @classmethod
@@ -131,6 +134,7 @@ class Served:
             terms=members.get("terms"),
             unserved=members.get("unserved", {}),
             has_foreign_certificate=members.get("has_foreign_certificate", False),
+            allows_plain=members.get("allows_plain", False),
         )
 
     def valid(self, feature: str, wall_s: float) -> list[Seats]:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import ssl
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -23,14 +22,7 @@ from palclient.licenses.file.server_lines import ServerLine
 from palclient.text.excerpt import printable
 from palserver.model.addresses import DEFAULT_PORTS
 from palserver.site.machine import host_of
-from palserver.wire.guard import CLIENT_HEADER
-
-ANSWER_S = 5.0
-ANSWER_LIMIT_BYTES = 8_000_000
-
-# With `CLIENT_HEADER`, a server answers under any host name.
-_HEADERS = {CLIENT_HEADER: b"1", b"accept-encoding": b"identity"}
-_NO_ANSWER = (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError, LookupError, TypeError)
+from palserver.site.status_request import ANSWER_S, NO_ANSWER, get, get_status
 
 
 class AbsentServers:
@@ -57,22 +49,21 @@ class AbsentServers:
         self.with_table: set[str] = set()
         self.answers: dict[str, str] = {}
         self.has_asked = False
-        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._tls.check_hostname = False
-        self._tls.verify_mode = ssl.CERT_NONE
 
     async def ask(self, servers: Sequence[str]) -> None:
         """Ask these servers once."""
         singles: set[str] = set()
 
         async def ask_one(server: str, line: ServerLine, port: int) -> None:
-            with suppress(*_NO_ANSWER):
+            with suppress(*NO_ANSWER):
                 async with asyncio.timeout(ANSWER_S):
                     url, status = await self._status(line, port)
                 if status["term"] > 0:
                     self.with_table.add(server)
                     self.answers[server] = _describe(url, status)
-                    singles.update([server] if len(status["triad"]) == 1 else [])
+                    # A single server that holds back for this triad has no quorum.
+                    if len(status["triad"]) == 1 and status["quorum"]:
+                        singles.add(server)
 
         async with asyncio.TaskGroup() as group:
             for server, line in self.lines.items():
@@ -84,12 +75,7 @@ class AbsentServers:
 
     async def _status(self, line: ServerLine, port: int) -> tuple[httpx.URL, Any]:
         """Return the URL that has answered, with or without TLS, and its status reply."""
-        url = httpx.URL(scheme="https" if self.has_tls else "http", host=host_of(line), port=port)
-        try:
-            status = await self._get(url, "/v1/status")
-        except _NO_ANSWER:
-            url = url.copy_with(scheme="http" if self.has_tls else "https", port=port)
-            status = await self._get(url, "/v1/status")
+        url, status = await get_status(host_of(line), port, has_tls=self.has_tls)
         # The default ports are shared with the servers of other vendors.
         if not line.port and (await self._list_features(url)).isdisjoint(self.features):
             raise LookupError("it serves other features")
@@ -97,28 +83,13 @@ class AbsentServers:
 
     async def _list_features(self, url: httpx.URL) -> set[str]:
         try:
-            return {pool["feature"] for pool in (await self._get(url, "/v1/usage"))["features"]}
+            return {pool["feature"] for pool in json.loads(await get(url, "/v1/usage"))["features"]}
         except httpx.HTTPStatusError as error:
             if error.response.status_code != httpx.codes.UNAUTHORIZED:
                 raise
         # No access key goes to a server that may be a stranger's. Its metrics need none.
-        families = text_string_to_metric_families((await self._read(url, "/metrics")).decode())
+        families = text_string_to_metric_families((await get(url, "/metrics")).decode())
         return {each.labels.get("feature", "") for family in families for each in family.samples}
-
-    async def _get(self, url: httpx.URL, path: str) -> Any:
-        return json.loads(await self._read(url, path))
-
-    async def _read(self, url: httpx.URL, path: str) -> bytearray:
-        async with (
-            httpx.AsyncClient(verify=self._tls, trust_env=False, timeout=ANSWER_S) as http,
-            http.stream("GET", url.join(path), headers=_HEADERS) as response,
-        ):
-            content = bytearray()
-            async for part in response.raise_for_status().aiter_raw():
-                content += part
-                if len(content) > ANSWER_LIMIT_BYTES:
-                    raise ValueError("the answer is too long")
-        return content
 
 
 def _describe(url: httpx.URL, status: Any) -> str:

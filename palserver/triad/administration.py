@@ -18,6 +18,7 @@ from palserver.serving.administration import Administration
 from palserver.site.changes import Comparison
 from palserver.site.license_lock import LicenseLock
 from palserver.site.loaded_files import Files
+from palserver.site.server_memory import ServerMemory
 from palserver.state.admin_channel import result_of
 from palserver.triad.configuration import read_triad_files
 from palserver.triad.key_changes import compare_keys, follow_keys, wait_for_restart
@@ -36,8 +37,10 @@ class TriadAdministration(Administration):
 
     _node: TriadNode
 
-    def __init__(self, node: TriadNode, lock: LicenseLock, member: OwnMember | None) -> None:
-        super().__init__(node, lock, read_triad_files)
+    def __init__(
+        self, node: TriadNode, lock: LicenseLock, servers: ServerMemory, member: OwnMember | None
+    ) -> None:
+        super().__init__(node, lock, servers, read_triad_files)
         self._member = member
         self._rereads = 0
         self._relay = Relay(node.store, self._execute_for_peer)

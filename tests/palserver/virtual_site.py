@@ -9,13 +9,11 @@ from datetime import UTC, datetime
 from palserver import clock
 from palserver.history.file import read_rows
 from palserver.model.requests import Checkout, ClientCall, Renew, Return, Status
-from palserver.serving.administration import Administration
-from palserver.serving.node import Node
+from palserver.process import _open_node
 from palserver.site.license_lock import LicenseLock
 from palserver.site.loaded_files import read_files
 from palserver.site.settings import Settings
 from palserver.state.debug_log import DebugLog
-from palserver.store.sqlite import SqliteStore
 
 HOUR_S, DAY_S = 3600.0, 86_400.0
 START_S = datetime(2030, 3, 1, 12, tzinfo=UTC).timestamp()
@@ -73,10 +71,13 @@ class Site:
         self._log, self._lock = DebugLog(folder, self.vendor), LicenseLock()
         self._installed = self._log.installed()
         self._installed.__enter__()
-        self.node = Node(self.settings, files, SqliteStore(folder), self._log, port=27000)
-        self.admin = Administration(self.node, self._lock)
+        port = files.server.port
+        self.node, self.admin = _open_node(self.settings, files, self._log, self._lock, port)
         self._serving = asyncio.create_task(self.node.run())
-        await self.node.has_served.wait()
+        await self.admin.former.look()
+        if not self.node.hold_cause:
+            await self.node.has_served.wait()
+        await self.admin.judge_start()
         await self.node.tick()
 
     def stop(self):
@@ -87,6 +88,7 @@ class Site:
     async def _stop(self):
         node, self.node = self.node, None
         with closing(self._lock), closing(node.history), closing(node.events):
+            self.admin.change_warnings.note_stop()
             node.stop()
             await self._serving
             await node.history.flush()

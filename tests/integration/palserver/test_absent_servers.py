@@ -6,6 +6,7 @@ import pytest
 import trustme
 
 from palclient.licenses.file.server_lines import ServerLine
+from palserver.site import status_request
 from palserver.triad import absent_servers
 from palserver.triad.alerts import waiting_cause
 from palserver.triad.roster import Presence, Roster
@@ -24,6 +25,7 @@ def asked(port, *, features=("F",), has_tls=False):
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
     monkeypatch.setattr(absent_servers, "ANSWER_S", 30)
+    monkeypatch.setattr(status_request, "ANSWER_S", 30)
 
 
 @pytest.mark.parametrize("had_tls", [False, True])

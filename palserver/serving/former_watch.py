@@ -1,0 +1,168 @@
+"""Keep asking the former servers of a state folder, and hold this server back while they serve.
+
+`site.former_servers` has the rules, and `site.server_memory` says which servers are asked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from palserver import clock
+from palserver.model.alerts import Alert, some_of
+from palserver.model.timing import HOUR_S
+from palserver.serving.folder_traces import recall_servers
+from palserver.serving.node import Node
+from palserver.site.changes import Served
+from palserver.site.former_servers import Hold, Others, Status, names_this_server, sort_answers
+from palserver.site.judgment import Use, explain_hold, judge_change
+from palserver.site.loaded_files import Files
+from palserver.site.server_memory import Line, ServerMemory, list_lines, read_memory, write_memory
+from palserver.store.seat_file import CLOCK_TERMS_LIMIT
+
+ASK_S = 1.0
+ASK_RARELY_S = 10.0
+"""The pause between two questions once no former server has been seen for an hour."""
+
+log = logging.getLogger("palserver")
+
+
+class FormerWatch:
+    """Holds a server back from its start until its former servers, if it has any, were asked.
+
+    Attributes:
+        memory: What the state folder remembers.
+        others: The latest answers.
+        has_asked: Set when it is known whether the server may begin.
+    """
+
+    def __init__(self, node: Node, memory: ServerMemory) -> None:
+        self._node = node
+        self._hold = Hold(clock.elapsed_s())
+        self._seen_at = clock.elapsed_s()
+        self._answers: Sequence[Status] = ()
+        self.memory = read_memory(node.settings.state_dir)
+        self.others = Others()
+        self.has_asked = asyncio.Event()
+        self._remember(memory)
+        if memory.former:
+            names = some_of([*memory.former])
+            node.hold_back(f"This server first asks whether its seats are still served by {names}.")
+        else:
+            self.has_asked.set()
+
+    async def watch(self) -> None:
+        """Ask again and again, until cancelled."""
+        while True:
+            await self.look()
+            is_quiet = self.memory.former and clock.elapsed_s() > self._seen_at + HOUR_S
+            await asyncio.sleep(ASK_RARELY_S if is_quiet else ASK_S)
+
+    async def look(self) -> None:
+        """Ask once, and act on the answers."""
+        if self.memory.former:
+            self._follow(await _ask_former(self.memory, self._node.files))
+
+    async def try_files(self, files: Files, *, asks_again: bool) -> Others:
+        """Return what the former servers would mean for this server with other files.
+
+        Unless it ``asks_again``, the latest answers are used if the same servers would be asked.
+        """
+        memory = self._with_files(files)
+        is_known = memory.former.keys() == self.memory.former.keys() and not asks_again
+        answers = self._answers if is_known else await _ask_former(memory, files)
+        return sort_answers(self._own_status(files), memory, answers)
+
+    def adopt(self, files: Files, *, is_forced: bool) -> None:
+        """Note that a reread has put these files in force.
+
+        With ``is_forced``, the administrator says that the servers for which this one holds back
+        have licenses of their own. That cannot be true of a triad whose license names this server.
+        """
+        memory = self._with_files(files)
+        if memory.lines != self.memory.lines:
+            self._seen_at = clock.elapsed_s()
+        if is_forced and (held := self._hold.waits_for):
+            own = [each for each in held if not names_this_server(memory, each)]
+            for each in own:
+                log.warning("Forced: %s counts as a server with a license of its own.", each.node)
+            memory = memory.without([each.address for each in own])
+        self._remember(memory)
+        if self.has_asked.is_set():
+            self._follow(self._answers)
+
+    def _with_files(self, files: Files) -> ServerMemory:
+        lines = list_lines(files.license.servers, files.server)
+        memory = self.memory.with_lines(lines, clock.wall_s())
+        view = self._node.store.view()
+        has_changed = memory is not self.memory
+        return replace(memory, cluster=view.cluster) if has_changed and view.term else memory
+
+    def _own_status(self, files: Files) -> Status:
+        node = self._node
+        return replace(
+            _status_of(files),
+            node=node.name.lower(),
+            incarnation=node.incarnation,
+            cluster=node.store.view().cluster,
+            master=node.name.lower() if node.master else "",
+        )
+
+    def _follow(self, answers: Sequence[Status]) -> None:
+        node = self._node
+        # A reread may have changed the former servers while they were asked.
+        self._answers = [each for each in answers if each.address in self.memory.former]
+        self.others = sort_answers(self._own_status(node.files), self.memory, self._answers)
+        running = self.others.running
+        memory = self.memory.without([each.address for each in self.others.returned])
+        memory = memory.after_asking([each.address for each in running], clock.wall_s())
+        terms = [each.term for each in running if each.term <= 2 * CLOCK_TERMS_LIMIT]
+        self._remember(replace(memory, term=max([memory.term, *terms])))
+        if running:
+            self._seen_at = clock.elapsed_s()
+        self._hold.update(self.others, clock.elapsed_s())
+        self._hold.keep_only(memory.former)
+        cause = explain_hold(self._hold.waits_for)
+        texts = [cause] if cause else []
+        if running and not cause:
+            served = Served.of(node.files)
+            texts = judge_change(None, served, Use(), self.others, clock.wall_s()).warnings
+        node.notices["former"] = [Alert(kind="triad", text=text) for text in texts]
+        node.hold_back(cause)
+        self.has_asked.set()
+
+    def _remember(self, memory: ServerMemory) -> None:
+        if memory != self.memory:
+            self.memory = memory
+            write_memory(self._node.settings.state_dir, memory)
+        names = [*memory.former, *(each.node for each in self.others.running)]
+        self._node.gives_way_to = sorted({*names}) if memory.former else []
+
+
+def ask_before_start(folder: Path, files: Files, *, is_running: bool) -> Others:
+    """Return what a start with these files would hear from the former servers. Blocks.
+
+    If a server ``is_running`` with this folder, its own answer does not count: it stops first.
+    """
+    memory = recall_servers(folder, files, clock.wall_s())
+    asked = memory.without(read_memory(folder).own_addresses[-1:] if is_running else ())
+    return sort_answers(_status_of(files), memory, asyncio.run(_ask_former(asked, files)))
+
+
+def _status_of(files: Files) -> Status:
+    """Return the status of a server that would start with these files."""
+    triad = [Line.of(each).address for each in files.license.servers]
+    return Status(node=Line.of(files.server).address, triad=triad, features=files.features.keys())
+
+
+async def _ask_former(memory: ServerMemory, files: Files) -> list[Status]:
+    """Return the answers of the former servers."""
+    if not memory.former:
+        return []
+    # Most single servers have no former servers, and need not load an HTTP client.
+    from palserver.site.status_request import ask_servers
+
+    return await ask_servers(memory.former, has_tls=files.tls is not None)

@@ -1,0 +1,185 @@
+"""Decide from the answers of former servers whether this server may grant seats. No I/O.
+
+`server_memory` says which servers are former ones. Example: lic1 has served in a triad with lic2
+and lic3, and starts with a license for one server. While lic2 answers as master, lic1 *holds back*:
+it grants nothing. When lic2 is stopped, lic3 answers that it has no quorum, and lic1 begins. If
+lic2 comes back later, lic1 holds back again.
+
+Two servers never wait for each other for ever. A server that holds back does not answer as master,
+and only a master holds up another server for longer than a failover takes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from palserver.model.addresses import is_among
+from palserver.model.timing import LONG_AGO
+from palserver.site.server_memory import ServerMemory
+
+LINGER_S = 3.0
+"""How long a server still holds back after a master's last answer; that one may be restarting."""
+
+ELECTION_S = 10.0
+"""How long beyond their failover time former servers are given to elect a master."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Status:
+    """What a server says of itself in its status reply. Names are ``port@host`` in lower case.
+
+    Attributes:
+        address: Where it was asked, as `ServerMemory.former` has it.
+        node: Its name for itself. With ``incarnation``, it tells one process from all others.
+        triad: The servers of its license; one name for a single server.
+        master: The name of the master that it knows, which may be its own; or empty.
+        gives_way_to: Its own former servers.
+        features: The features of which it has valid seats; None if it has not told them.
+    """
+
+    address: str = ""
+    node: str
+    incarnation: int = 0
+    triad: Sequence[str]
+    cluster: str = ""
+    term: int = 0
+    master: str = ""
+    quorum: bool = False
+    failover_s: float = 0.0
+    gives_way_to: Collection[str] = ()
+    features: Collection[str] | None = None
+
+    @property
+    def is_master(self) -> bool:
+        """Whether this server itself grants seats."""
+        return self.master == self.node
+
+
+class Others(NamedTuple):
+    """The former servers that have answered, by what they mean for this server.
+
+    Attributes:
+        serving: They serve the same seats, or follow a master that does.
+        starting: They have no master, but may have one in a moment.
+        idle: They run with the same seats, but cannot serve them beside this server.
+        returned: They are this very process or its present partners, and so no former servers.
+    """
+
+    serving: Sequence[Status] = ()
+    starting: Sequence[Status] = ()
+    idle: Sequence[Status] = ()
+    returned: Sequence[Status] = ()
+
+    @property
+    def running(self) -> list[Status]:
+        """All former servers that run with the same seats."""
+        return [*self.serving, *self.starting, *self.idle]
+
+
+def sort_answers(own: Status, memory: ServerMemory, answers: Sequence[Status]) -> Others:
+    """Say what the answers of former servers mean for the server with the status ``own``."""
+    returned = [each for each in answers if _is_self_or_partner(own, each)]
+    running = [e for e in answers if e not in returned and _has_same_seats(own, memory, e)]
+    serving, starting, idle = [], [], []
+    for each in running:
+        # Two triads with two servers in common are one triad in which a machine is being replaced.
+        # Its etcd allows one master.
+        if _count_common(own, each) > 1:
+            idle.append(each)
+        elif _serves(own, each, running):
+            serving.append(each)
+        elif _may_start(own, each, running):
+            starting.append(each)
+        else:
+            idle.append(each)
+    return Others(serving, starting, idle, returned)
+
+
+def names_this_server(memory: ServerMemory, other: Status) -> bool:
+    """Return whether the other server belongs to a triad whose license names this server."""
+    return len(other.triad) > 1 and any(is_among(e, other.triad) for e in memory.own_addresses)
+
+
+def _is_self_or_partner(own: Status, other: Status) -> bool:
+    is_self = (other.node, other.incarnation) == (own.node, own.incarnation)
+    return is_self or _count_common(own, other) == 3
+
+
+def _count_common(own: Status, other: Status) -> int:
+    """Count the servers that both licenses name."""
+    counts = [
+        sum(is_among(name, b.triad) for name in a.triad) for a, b in ((own, other), (other, own))
+    ]
+    # Lines without a port can match several names, so the lower count is the right one.
+    return min(counts)
+
+
+def _has_same_seats(own: Status, memory: ServerMemory, other: Status) -> bool:
+    """Whether it is still the server of that time, and has valid seats of one of our features.
+
+    Another product's server may have its address by now, or its license may have ended.
+    """
+    if other.features is not None and {*other.features}.isdisjoint(own.features or ()):
+        return False
+    is_same_cluster = bool(other.cluster) and other.cluster in {own.cluster, memory.cluster}
+    counts_alone = other.address not in memory.only_as_triad
+    return names_this_server(memory, other) or (is_same_cluster and counts_alone)
+
+
+def _serves(own: Status, other: Status, running: Sequence[Status]) -> bool:
+    if other.is_master:
+        # If two masters both gave way, both would stop, then both begin again, and so on.
+        return not (own.is_master and own.node in other.gives_way_to and _goes_first(own, other))
+    # A standby names its master also while that one holds back, so the master's own answer counts.
+    if masters := [each for each in running if each.node == other.master]:
+        return masters[0].is_master and _serves(own, masters[0], running)
+    return bool(other.master) and not (len(own.triad) > 1 and is_among(other.master, own.triad))
+
+
+def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
+    """Whether a server without a master is about to have one."""
+    if len(other.triad) == 1:
+        # Two single servers that start at the same time would each find the other not serving.
+        return own.node in other.gives_way_to and _goes_first(other, own)
+    # Just after a machine has stopped, the other two may lack their quorum for a few seconds.
+    return other.quorum or any(
+        e.node != other.node and is_among(e.node, other.triad) for e in running
+    )
+
+
+def _goes_first(one: Status, other: Status) -> bool:
+    """Of two servers that give way to each other, a triad goes first, and else the lower name."""
+    return (len(one.triad) == 1, sorted(one.triad)) < (len(other.triad) == 1, sorted(other.triad))
+
+
+class Hold:
+    """Says for how long a server holds back. Times are elapsed seconds.
+
+    Attributes:
+        waits_for: The servers for which it holds back; empty if it may grant seats.
+    """
+
+    def __init__(self, started_at: float) -> None:
+        self.waits_for: Sequence[Status] = ()
+        self._started_at = started_at
+        self._served_at = LONG_AGO
+        self._is_free = False
+
+    def update(self, others: Others, now: float) -> None:
+        """Take the latest answers into account."""
+        if others.serving:
+            self._served_at = now
+            self.waits_for = others.serving
+        elif now >= self._served_at + LINGER_S:
+            # Servers whose etcd is gone for good never elect a master, so this wait must end. And a
+            # server that has begun stops only for a master.
+            since = max(self._started_at, self._served_at)
+            awaited = [e for e in others.starting if now < since + e.failover_s + ELECTION_S]
+            self.waits_for = () if self._is_free else awaited
+        self._is_free = not self.waits_for
+
+    def keep_only(self, former: Collection[str]) -> None:
+        """Stop waiting for a server that is no longer among these addresses."""
+        self.waits_for = [each for each in self.waits_for if each.address in former]

@@ -1,0 +1,114 @@
+"""Say what new files do to seats and to clients, for ``check``, ``reread`` and a start. No I/O.
+
+All three call `judge_change`, and differ only in what they do with its result:
+
+    result     reread                  start                     check
+    changes    prints and logs them    logs them                 prints them
+    harms      refuses, unless forced  serves, and warns         as the reread, or else the start
+    warnings   warns                   warns                     warns
+    hold       grants no seat          grants no seat            exits with 2
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from palserver.model.addresses import is_among
+from palserver.model.alerts import some_of
+from palserver.site.changes import Comparison, Held, Served, compare
+from palserver.site.former_servers import Others, Status
+
+
+class Use(NamedTuple):
+    """The checkouts that are held, and whether some clients of a server with TLS lack TLS."""
+
+    held: Sequence[Held] = ()
+    has_plain_clients: bool = False
+
+
+class Judgment(NamedTuple):
+    """What new files do, in sentences for the administrator.
+
+    Attributes:
+        changes: How they differ from the files that were served before.
+        harms: How they take seats from running programs, or lock all clients out.
+        warnings: What else the administrator must do, such as redirect the clients.
+        hold: Why no seat is granted with them for now; empty if seats are granted.
+    """
+
+    changes: list[str]
+    harms: list[str]
+    warnings: list[str]
+    hold: str = ""
+
+
+def judge_change(
+    before: Served | None, after: Served, use: Use, others: Others, wall_s: float
+) -> Judgment:
+    """Compare new files with what the state folder last served, and with its former servers.
+
+    ``before`` is None if the folder has no note of what it served. ``others`` are the answers that
+    the former servers give now.
+    """
+    changes, harms = compare(before, after, use.held, wall_s) if before else Comparison([], [])
+    warnings = [*_new_names(before, after), *_new_transport(before, after, use)] if before else []
+    warnings += [
+        f"{each.node} has had the same seats as this server, and still runs with another license."
+        " Stop it for good: run `palserver service --uninstall` there."
+        for each in (*others.starting, *others.idle)
+    ]
+    return Judgment(changes, harms, warnings, explain_hold(others.serving))
+
+
+def explain_hold(servers: Sequence[Status]) -> str:
+    """Say why a server grants no seat while these former servers run; empty if there are none."""
+    if not servers:
+        return ""
+    names = some_of(sorted({each.node for each in servers}))
+    serves = "still serves" if any(each.master for each in servers) else "is about to serve"
+    is_triad = len(servers[0].triad) > 1
+    who = f"The triad of {names}" if is_triad else names
+    other = "that triad" if is_triad else "that server"
+    text = (
+        f"{who} {serves} the seats of this state folder. This server grants none meanwhile, since"
+        " each would be granted twice. If this server has the wrong license, put the right one"
+        f" back, and restart it. Otherwise stop {other}; this server then begins by itself."
+    )
+    both = " If you have bought both licenses, `palserver reread --force` ends the wait."
+    return text if is_triad else text + both
+
+
+def _new_names(before: Served, after: Served) -> Iterator[str]:
+    """Warn of a server that can become master under a name that running programs do not know."""
+    old = before.servers.split(",")
+    new = after.servers.split(",")
+    # A single server that grows to three needs a new name as its secondary.
+    for role, name in zip(("primary", "secondary")[: len(old)], new, strict=False):
+        if is_among(name, old):
+            continue
+        if len(new) == 1:
+            yield (
+                f"{name} is a new name. Programs that know only {before.servers} lose their seats."
+                f" They must be redirected first: `palclient redirect --to {name}`."
+            )
+        else:
+            yield (
+                f"{name} is a new name, and is the {role}. Programs that know only {before.servers}"
+                " lose their seats as soon as it is master. Redirect the clients first:"
+                f" `palclient redirect --to {after.servers}`. Or make that machine the tertiary,"
+                " which is never master."
+            )
+
+
+def _new_transport(before: Served, after: Served, use: Use) -> Iterator[str]:
+    """Warn if the clients with TLS, or the clients without it, can no longer connect."""
+    had_tls = "TLS" in before.certificates
+    has_tls = "TLS" in after.certificates
+    if had_tls and not has_tls:
+        yield "TLS is off now: clients with TLS=yes cannot connect, and lose their seats."
+    elif has_tls and not after.allows_plain and (use.has_plain_clients or not had_tls):
+        yield (
+            "Clients without TLS cannot connect any more, and lose their seats. Have allow-plain"
+            " set until all clients have TLS=yes."
+        )

@@ -1,0 +1,126 @@
+"""``served.json``: what a state folder last served, so that a start can judge its new files.
+
+The file also keeps what was served before a change that is still warned of. Otherwise a second
+restart would find no change, and end the warning.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from palserver.model.alerts import Alert
+from palserver.model.timing import HOUR_S
+from palserver.site.changes import Held, Served
+from palserver.site.former_servers import Others
+from palserver.site.judgment import Use, judge_change
+from palserver.site.settings import Settings, without_folders
+from palserver.state.json_file import read_json, write_json
+
+NAME = "served.json"
+VERSION = 1
+
+WARNED_S = 24 * HOUR_S
+"""How long a warning about the clients stands. The server cannot see whether they were changed."""
+
+UNCONFIRMED_LIMIT = 3
+
+CONFIRM = "If this is meant, `palserver reread --force` ends this warning."
+
+_DAMAGE = (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError)
+
+
+class Earlier(NamedTuple):
+    """What a server has served until the time ``until_s``, and how it was used then."""
+
+    served: Served
+    use: Use
+    until_s: float = 0.0
+
+
+class ServedMemory:
+    """The content of the file. Calls block.
+
+    Attributes:
+        last: What was served last; None in a new folder, or in a folder of 0.5.0.
+        unconfirmed: What was served before each change that is still warned of.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / NAME
+        self._stored = ""
+        self.last: Earlier | None = None
+        self.unconfirmed: list[Earlier] = []
+        with suppress(*_DAMAGE):
+            stored = read_json(self._path)
+            self.last = _read_earlier(stored["last"])
+            self.unconfirmed = list(map(_read_earlier, stored["unconfirmed"]))
+            self._stored = json.dumps(stored)
+
+    def alerts(
+        self, change: Earlier | None, served: Served, settings: Settings, wall_s: float
+    ) -> list[Alert]:
+        """Return the standing warnings for ``served``, which has replaced the files of ``change``.
+
+        Every client can read them, so they name neither holders nor folders.
+        """
+        texts = [
+            f"{without_folders(text, settings)} {CONFIRM}"
+            for each in self._with(change, served, wall_s)
+            for text in _list_warnings(each, served, wall_s)
+        ]
+        return [Alert(kind="files", text=text) for text in dict.fromkeys(texts)]
+
+    def note(self, change: Earlier | None, served: Served, use: Use, wall_s: float) -> None:
+        """Store that ``served`` is in force; after a ``change``, also what it has replaced."""
+        earlier = self._with(change, served, wall_s)
+        warned = [each for each in earlier if _list_warnings(each, served, wall_s)]
+        self.unconfirmed = warned[-UNCONFIRMED_LIMIT:]
+        self.last = Earlier(served, use)
+        members = {
+            "version": VERSION,
+            "last": _as_json(self.last),
+            "unconfirmed": list(map(_as_json, self.unconfirmed)),
+        }
+        if (text := json.dumps(members)) != self._stored:
+            with suppress(OSError):
+                write_json(self._path, members)
+                self._stored = text
+
+    def _with(self, change: Earlier | None, served: Served, wall_s: float) -> list[Earlier]:
+        """Return the unconfirmed changes, with this one."""
+        if change is None:
+            return self.unconfirmed
+        recent = [each for each in self.unconfirmed if wall_s < each.until_s + WARNED_S]
+        if any(_is_same(each.served, served, wall_s) for each in recent):
+            # The administrator has put the earlier files back. The clients still fit those.
+            change = change._replace(until_s=0.0)
+        return [*self.unconfirmed, change]
+
+
+def _is_same(one: Served, other: Served, wall_s: float) -> bool:
+    return not any(judge_change(one, other, Use(), Others(), wall_s))
+
+
+def _list_warnings(earlier: Earlier, served: Served, wall_s: float) -> list[str]:
+    nameless = [Held(each.feature, each.version) for each in earlier.use.held]
+    use = earlier.use._replace(held=nameless)
+    found = judge_change(earlier.served, served, use, Others(), wall_s)
+    texts = [f"A reread would refuse the files of this start. {harm}" for harm in found.harms]
+    return texts + (found.warnings if wall_s < earlier.until_s + WARNED_S else [])
+
+
+def _as_json(earlier: Earlier) -> dict[str, object]:
+    return {"served": asdict(earlier.served), **earlier.use._asdict(), "until_s": earlier.until_s}
+
+
+def _read_earlier(members: Mapping[str, Any]) -> Earlier:
+    served = Served.from_json(members["served"])
+    use = Use(list(map(Held._make, members["held"])), bool(members["has_plain_clients"]))
+    # A value of a wrong type must raise here, where it cannot keep the server from starting.
+    judge_change(served, served, use, Others(), 0.0)
+    return Earlier(served, use, float(members["until_s"]))

@@ -1,0 +1,134 @@
+"""``servers.json``: the servers with which a state folder has served, also under earlier licenses.
+
+A *former server* is one that an earlier license named and the present one does not: the two
+partners after a step from three servers to one, a replaced machine, or the machine from which the
+state folder was copied. It may still serve the same seats; see `former_servers`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+from typing import NamedTuple
+
+from palclient.licenses.file.hostid import normalize_hostid
+from palclient.licenses.file.server_lines import ServerLine
+from palserver.model.addresses import named
+from palserver.model.timing import HOUR_S
+from palserver.site.machine import host_of
+from palserver.state.json_file import read_json, write_json
+
+NAME = "servers.json"
+VERSION = 1
+
+DAY_S = 24 * HOUR_S
+FORGET_S = 400 * DAY_S
+"""A former server is forgotten when it has not been seen with these seats for this long."""
+
+FORMER_LIMIT = 30
+OWN_LIMIT = 5
+
+
+class Line(NamedTuple):
+    """A SERVER line: its ``port@host``, and its host ID with its key (empty for a bare ``ANY``)."""
+
+    address: str
+    machine: str = ""
+
+    @classmethod
+    def of(cls, server: ServerLine) -> Line:
+        """Return the parts of a license's line that tell servers apart."""
+        words = [*sorted(map(normalize_hostid, server.hostid.split())), server.key or ""]
+        address = named((host_of(server).lower(), server.port or 0))
+        return cls(address, " ".join(word for word in words if word not in {"", "any"}))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerMemory:
+    """The SERVER lines of the last start or reread, and the former servers. A stored format.
+
+    Attributes:
+        lines: First the line of this server, then the lines of its partners.
+        former: The address of each former server, and when it was last known to have these seats.
+        only_as_triad: Former servers that count only while their license still names this server.
+        own_addresses: The addresses that this server has had, the present one last.
+        cluster: The cluster id of the state folder when the lines last changed.
+        term: The highest term that a former server has shown in that cluster.
+    """
+
+    lines: Sequence[Line] = ()
+    former: Mapping[str, float] = field(default_factory=dict)
+    only_as_triad: Sequence[str] = ()
+    own_addresses: Sequence[str] = ()
+    cluster: str = ""
+    term: int = 0
+
+    def with_lines(self, lines: Sequence[Line], wall_s: float) -> ServerMemory:
+        """Return the memory after a start or a reread with these lines, the own line first."""
+        if [*lines] == [*self.lines]:
+            return self
+        partners = {each.address for each in lines[1:]}
+        former = {name: at_s for name, at_s in self.former.items() if name not in partners}
+        # A partner with the same host ID and key is only spelled in another way.
+        machines = {each.machine for each in lines[1:]} - {"", lines[0].machine}
+        for each in self.lines[1:]:
+            if each.address not in partners and each.machine not in machines:
+                former[each.address] = wall_s
+        # The folder may be a copy, and the original may run on: even under the same name, or
+        # under the name of a new partner.
+        if self.lines and self.lines[0] != lines[0]:
+            former[self.lines[0].address] = wall_s
+        own = [each for each in self.own_addresses if each != lines[0].address]
+        return replace(
+            self,
+            lines=tuple(lines),
+            former=dict(sorted(former.items(), key=lambda item: item[1])[-FORMER_LIMIT:]),
+            only_as_triad=tuple(each for each in self.only_as_triad if each not in partners),
+            own_addresses=(*own, lines[0].address)[-OWN_LIMIT:],
+        )
+
+    def without(self, addresses: Collection[str]) -> ServerMemory:
+        """Return the memory without these former servers."""
+        former = {name: at_s for name, at_s in self.former.items() if name not in addresses}
+        return replace(self, former=former)
+
+    def after_asking(self, seen: Collection[str], wall_s: float) -> ServerMemory:
+        """Note which former servers were ``seen``, and forget others after `FORGET_S`.
+
+        A time is noted at most once a day, so that the file is not written after each question.
+        """
+        former = {
+            name: wall_s if name in seen and wall_s > at_s + DAY_S else at_s
+            for name, at_s in self.former.items()
+            if name in seen or wall_s < at_s + FORGET_S
+        }
+        return replace(self, former=former)
+
+
+def list_lines(servers: Sequence[ServerLine], own: ServerLine) -> list[Line]:
+    """Return the SERVER lines of a license for `ServerMemory.with_lines`."""
+    return [Line.of(own), *(Line.of(each) for each in servers if each != own)]
+
+
+def read_memory(folder: Path) -> ServerMemory:
+    """Return what a state folder remembers; nothing if the file is missing or damaged. Blocks."""
+    try:
+        stored = read_json(folder / NAME)
+        return ServerMemory(
+            lines=tuple(Line(str(address), str(machine)) for address, machine in stored["lines"]),
+            former={name: float(at_s) for name, at_s in stored["former"].items()},
+            only_as_triad=tuple(map(str, stored["only_as_triad"])),
+            own_addresses=tuple(map(str, stored["own_addresses"])),
+            cluster=str(stored["cluster"]),
+            term=int(stored["term"]),
+        )
+    except (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError):
+        return ServerMemory()
+
+
+def write_memory(folder: Path, memory: ServerMemory) -> None:
+    """Store the memory, if the disk allows it. Blocks."""
+    with suppress(OSError):
+        write_json(folder / NAME, {"version": VERSION, **asdict(memory)})

@@ -1,0 +1,121 @@
+"""Ask another server for its status over HTTP. No certificate is checked, and no key is sent."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+import httpx
+from prometheus_client.parser import text_string_to_metric_families
+
+from palclient.text.excerpt import printable
+from palserver import clock
+from palserver.model.addresses import DEFAULT_PORTS
+from palserver.model.roles import ROLES
+from palserver.site.former_servers import Status
+from palserver.wire.guard import CLIENT_HEADER
+
+ANSWER_S = 5.0
+ANSWER_LIMIT_BYTES = 8_000_000
+FAILOVER_LIMIT_S = 600.0
+
+NO_ANSWER = (
+    *(httpx.HTTPError, httpx.InvalidURL, OSError),
+    *(ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError),
+)
+"""What a request raises if nobody answers, or if the answer is not that of a license server."""
+
+# With `CLIENT_HEADER`, a server answers under any host name.
+_HEADERS = {CLIENT_HEADER: b"1", b"accept-encoding": b"identity"}
+
+
+async def ask_servers(addresses: Iterable[str], *, has_tls: bool) -> list[Status]:
+    """Return the answers of the servers at ``port@host``; ``@host`` stands for the default ports.
+
+    All are asked at the same time. A server that is silent for `ANSWER_S` is left out.
+    """
+    async with asyncio.TaskGroup() as group:
+        tasks = [
+            group.create_task(_ask(address, str(port), has_tls=has_tls))
+            for address in addresses
+            for port in (DEFAULT_PORTS if address[:1] == "@" else [address.partition("@")[0]])
+        ]
+    return [status for task in tasks if (status := task.result())]
+
+
+async def _ask(address: str, port: str, *, has_tls: bool) -> Status | None:
+    status = None
+    with suppress(*NO_ANSWER):
+        async with asyncio.timeout(ANSWER_S):
+            host = address.partition("@")[2].strip("[]")
+            url, reply = await get_status(host, int(port), has_tls=has_tls)
+            status = read_status(address, reply)
+            metrics = (await get(url, "/metrics")).decode()
+            status = replace(status, features=read_valid_features(metrics, clock.wall_s()))
+    return status
+
+
+def read_status(address: str, reply: Mapping[str, Any]) -> Status:
+    """Read a status reply of any release. Raises one of `NO_ANSWER` for anything else."""
+
+    def name(text: str) -> str:
+        return printable(text.lower(), limit=300)
+
+    node = name(reply["node"])
+    triad = [name(each) for each in reply["triad"]]
+    master = triad[ROLES.index(reply["master"])] if reply["master"] else ""
+    return Status(
+        address=address,
+        node=node,
+        incarnation=int(reply["incarnation"]),
+        triad=triad,
+        cluster=str(reply["cluster"]),
+        term=int(reply["term"]),
+        master=node if reply["state"] == "master" else master,
+        quorum=bool(reply["quorum"]),
+        failover_s=min(FAILOVER_LIMIT_S, float(reply["failover_s"])),
+        gives_way_to=[name(each) for each in reply.get("gives_way_to", ())],
+    )
+
+
+def read_valid_features(metrics: str, wall_s: float) -> set[str] | None:
+    """Return the features whose license has not ended, by a server's metrics; None if not told."""
+    for family in text_string_to_metric_families(metrics):
+        if family.name == "palserver_license_expiry_timestamp_seconds":
+            return {each.labels["feature"] for each in family.samples if each.value > wall_s}
+    return None
+
+
+async def get_status(host: str, port: int, *, has_tls: bool) -> tuple[httpx.URL, Any]:
+    """Return the URL that has answered, and its status reply. Raises one of `NO_ANSWER`.
+
+    Both HTTP and HTTPS are tried; ``has_tls`` says which comes first.
+    """
+    url = httpx.URL(scheme="https" if has_tls else "http", host=host, port=port)
+    try:
+        return url, json.loads(await get(url, "/v1/status"))
+    except NO_ANSWER:
+        url = url.copy_with(scheme="http" if has_tls else "https", port=port)
+        return url, json.loads(await get(url, "/v1/status"))
+
+
+async def get(url: httpx.URL, path: str) -> bytearray:
+    """Return the body of a successful reply. Raises one of `NO_ANSWER`."""
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname = False
+    tls.verify_mode = ssl.CERT_NONE
+    async with (
+        httpx.AsyncClient(verify=tls, trust_env=False, timeout=ANSWER_S) as http,
+        http.stream("GET", url.join(path), headers=_HEADERS) as response,
+    ):
+        content = bytearray()
+        async for part in response.raise_for_status().aiter_raw():
+            content += part
+            if len(content) > ANSWER_LIMIT_BYTES:
+                raise ValueError("the answer is too long")
+    return content

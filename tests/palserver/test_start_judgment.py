@@ -1,0 +1,221 @@
+"""A start warns of all that a reread of the same files would refuse, or warn of."""
+
+import json
+from dataclasses import replace
+
+import pytest
+import trustme
+
+from palclient import ConfigError
+from palserver import cli
+from palserver.site.changes import Served
+from palserver.site.former_servers import Others
+from palserver.site.judgment import Use, judge_change
+from palserver.site.loaded_files import read_files
+from tests.palserver.virtual_site import DAY_S, Site
+
+LINE = "2.0 permanent 3"
+
+
+@pytest.fixture
+def site(tmp_path):
+    with Site(tmp_path, LINE) as site:
+        yield site
+
+
+def restart(site):
+    site.stop()
+    site.start()
+
+
+def edit(site, old, new):
+    site.license.write_text(site.license.read_text().replace(old, new))
+
+
+def reread(site, **flags):
+    return site.run(site.admin.reread(**flags))
+
+
+@pytest.mark.parametrize(
+    "old, new, words",
+    [
+        ("INCREMENT F", "INCREMENT G", "would lose F: the new files do not license it"),
+        (" 2.0 ", " 1.0 ", "would lose F: the new files have no valid line for version 2.0"),
+        ("permanent", "1-jan-2020", "Nobody would get F: the new license has ended"),
+    ],
+)
+def test_what_a_reread_refuses_is_served_with_a_lasting_warning(site, old, new, words):
+    site.start().take("a", version="2.0")
+    edit(site, old, new)
+    with pytest.raises(ConfigError, match=words):
+        reread(site)
+    for _ in range(2):
+        restart(site)
+        assert words in " ".join(site.warnings("files"))
+        assert "ann" not in " ".join(site.warnings("files"))
+        site.wait(2 * DAY_S)
+    assert "A reread would have refused this: ann@pc would lose F" in site.logged()
+    assert "Changed since the last run: F: from 3 seats" in site.logged()
+    assert words in " ".join(reread(site)["warnings"])
+    assert words not in " ".join(reread(site, force=True)["warnings"])
+    restart(site)
+    assert site.warnings("files") == []
+
+
+@pytest.mark.parametrize("how", [restart, reread])
+def test_the_old_files_end_the_warning(site, how):
+    site.start().take("a", version="2.0")
+    edit(site, " 2.0 ", " 1.0 ")
+    restart(site)
+    edit(site, " 1.0 ", " 2.0 ")
+    how(site)
+    assert site.warnings("files") == []
+
+
+def test_the_holders_count_also_after_a_crash(site):
+    site.start().take("a", version="2.0")
+    site.admin.change_warnings.note_stop = lambda: None
+    edit(site, " 2.0 ", " 1.0 ")
+    restart(site)
+    assert "would lose F" in site.warnings("files")[0]
+
+
+def test_what_a_reread_accepts_without_a_word_gets_no_warning(site):
+    site.start()
+    edit(site, "INCREMENT F", "INCREMENT G")
+    assert reread(site, preview=True)["problems"] == []
+    restart(site)
+    assert site.warnings("files") == []
+
+
+def test_a_start_compares_with_the_last_reread(site):
+    site.start().take("a", version="2.0")
+    edit(site, " 2.0 ", " 3.0 ")
+    reread(site)
+    site.take("b", version="3.0")
+    edit(site, " 3.0 ", " 2.0 ")
+    restart(site)
+    assert "no valid line for version 3.0" in site.warnings("files")[0]
+
+
+def test_new_rules_that_deny_a_holder_are_warned_of(site):
+    site.start().take("a")
+    site.options.write_text("EXCLUDE F USER ann\n")
+    for _ in range(2):
+        restart(site)
+        assert "1 present holder of F would be denied" in site.warnings("options")[0]
+    reread(site, force=True)
+    restart(site)
+    assert site.warnings("options") == []
+
+
+def test_fewer_seats_are_warned_of_until_enough_are_back(site):
+    assert [site.start().take("a"), site.take("b"), site.take("c")] == [201] * 3
+    site.write_license("2.0 permanent 2")
+    restart(site)
+    assert "1 present holder of F would be denied" in site.warnings("options")[0]
+    site.give("a")
+    site.run(site.admin.refresh_warnings())
+    assert site.warnings("options") == []
+
+
+def test_check_says_it_while_the_server_is_stopped(site, capsys):
+    """It exits with 0, since the start would serve."""
+    site.start().take("a", version="2.0")
+    site.stop()
+    edit(site, " 2.0 ", " 1.0 ")
+    flags = "--license", str(site.license), "--state-dir", str(site.settings.state_dir)
+    capsys.readouterr()
+    assert cli.main(["check", *flags]) == 0
+    said = capsys.readouterr()
+    assert "Would change: F: from 3 seats (version 2.0" in said.out
+    assert "Programs would lose F" in said.err
+
+
+@pytest.mark.parametrize("damage", ["", "[]", {"pools": {"F": [["a", 1, None, None]]}}])
+def test_a_damaged_note_does_not_stop_the_start(site, damage):
+    site.start().stop()
+    path = site.settings.state_dir / "served.json"
+    if isinstance(damage, dict):
+        stored = json.loads(path.read_text())
+        stored["last"]["served"] |= damage
+        damage = json.dumps(stored)
+    path.write_text(damage)
+    assert (site.start().take("a"), site.warnings("files")) == (201, [])
+
+
+@pytest.fixture
+def _nobody_answers(monkeypatch):
+    async def ask(_addresses, **_):
+        return []
+
+    monkeypatch.setattr("palserver.site.status_request.ask_servers", ask)
+
+
+@pytest.mark.usefixtures("_nobody_answers")
+@pytest.mark.parametrize("how", [restart, reread])
+def test_a_new_name_is_warned_of_for_a_day(site, how):
+    site.start()
+    edit(site, "27000", "27001")
+    how(site)
+    restart(site)
+    assert "redirect --to 27001@127.0.0.1" in site.warnings("files")[0]
+    site.wait(DAY_S)
+    site.run(site.admin.refresh_warnings())
+    assert site.warnings("files") == []
+
+
+@pytest.mark.usefixtures("_nobody_answers")
+def test_the_way_back_to_the_old_name_is_not_warned_of(site):
+    site.start()
+    for ports in ("27000", "27001"), ("27001", "27000"):
+        edit(site, *ports)
+        restart(site)
+    assert site.warnings("files") == []
+
+
+@pytest.mark.parametrize(
+    "before, after, role",
+    [
+        ("1@a,1@b,1@c", "1@d,1@b,1@c", "primary"),
+        ("1@a,1@b,1@c", "1@a,1@d,1@c", "secondary"),
+        ("1@a,1@b,1@c", "2@a,1@b,1@c", "primary"),
+        ("1@a", "1@b,1@a,1@c", "primary"),
+        ("1@a,1@b,1@c", "1@b,1@c,1@d", ""),
+        ("1@a,1@b,1@c", "@A,1@b.example.com,1@c", ""),
+        ("1@a", "1@a,1@b,1@c", ""),
+        ("1@a,1@b,1@c", "1@b", ""),
+    ],
+)
+def test_a_new_name_that_can_be_master_needs_a_redirect_first(site, before, after, role):
+    served = Served.of(read_files(site.settings))
+    old, new = (replace(served, servers=each) for each in (before, after))
+    judged = judge_change(old, new, Use(), Others(), site.wall_s())
+    assert (judged.harms, len(judged.warnings)) == ([], bool(role))
+    for warning in judged.warnings:
+        assert f"is the {role}" in warning
+        assert f"first: `palclient redirect --to {after}`. Or make that machine the ter" in warning
+
+
+@pytest.mark.parametrize(
+    "before, after, has_plain_clients, words",
+    [
+        ("plain", "tls", False, "Clients without TLS cannot connect"),
+        ("both", "tls", True, "Clients without TLS cannot connect"),
+        ("tls", "plain", False, "clients with TLS=yes cannot connect"),
+        ("both", "tls", False, ""),
+        ("plain", "both", False, ""),
+    ],
+)
+def test_a_start_that_locks_clients_out_by_tls_warns(site, before, after, has_plain_clients, words):
+    pem = site.license.with_name("tls.pem")
+    trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
+    site.true_s = read_files(replace(site.settings, tls_cert=pem)).certificate_until_s - 99 * DAY_S
+    for mode in before, after:
+        site.stop()
+        cert = None if mode == "plain" else pem
+        site.settings = replace(site.settings, tls_cert=cert, allow_plain=mode == "both")
+        site.start()
+        if has_plain_clients:
+            site.node.plain_clients.add("connection", "192.0.2.7")
+    assert [words in each for each in site.warnings("files")] == [True] * bool(words)
