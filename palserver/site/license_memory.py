@@ -21,7 +21,7 @@ VERSION = 1
 
 def note_served(folder: Path, paths: Collection[str]) -> None:
     """Store the paths in a state folder, if the disk allows it."""
-    if {*paths} != _read(folder):
+    if {*paths} != read_served(folder):
         with suppress(OSError):
             write_json(folder / NAME, {"version": VERSION, "licenses": sorted(paths)})
 
@@ -31,7 +31,7 @@ def find_served(settings: Settings) -> list[Path]:
 
     New files in a folder make no difference. Raises ConfigError.
     """
-    served = _read(settings.state_dir)
+    served = read_served(settings.state_dir)
     found = []
     for path in map(str, settings.licenses):
         is_folder = os.path.isdir(path)  # noqa: PTH112 - that of Path may raise
@@ -39,7 +39,8 @@ def find_served(settings: Settings) -> list[Path]:
     return list(map(Path, found)) if served == {*found} else []
 
 
-def _read(folder: Path) -> set[str]:
+def read_served(folder: Path) -> set[str]:
+    """Return the stored paths; none if the file is missing or damaged."""
     with suppress(OSError, ValueError, LookupError, TypeError):
         return set(read_json(folder / NAME)["licenses"])
     return set()

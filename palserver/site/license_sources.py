@@ -10,13 +10,16 @@ from pathlib import Path
 
 from palclient.errors import ConfigError, LicenseFileError
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.file.several_files import join_licenses
+from palclient.licenses.file.several_files import OTHER_SERVERS, join_licenses
 from palclient.licenses.judgment import RESTORE, Finding, Judgment, judge_files
 from palclient.licenses.lines_of_day import choose_as_0_3
 from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palclient.licenses.site_files import find_main, find_options, find_passed_over, read_licenses
 from palserver.licensing.license_check import BAD_SIGNATURE, objection
+from palserver.model.alerts import some_of
+from palserver.site.license_memory import read_served
 from palserver.site.machine import find_addresses, own_hostids
+from palserver.site.replaced_license import choose_kept
 from palserver.site.settings import Settings
 
 ERRORS_SHOWN = 10
@@ -67,7 +70,7 @@ def read_sources(
     a file of an earlier flag that cannot be served with it is left out.
     """
     paths = settings.licenses
-    read = partial(_read, options=settings.options, wall_s=wall_s)
+    read = partial(_read, settings=settings, wall_s=wall_s)
     try:
         return read(paths, only=only)
     except ConfigError:
@@ -98,10 +101,10 @@ def read_servers(paths: Sequence[Path]) -> LicenseFile:
 
 
 def _read(
-    paths: Sequence[Path], options: Path | None, wall_s: float, only: Sequence[Path] = ()
+    paths: Sequence[Path], settings: Settings, wall_s: float, only: Sequence[Path] = ()
 ) -> tuple[Sources, Judgment]:
     licenses = read_licenses(only or paths)
-    options_path = options or find_options(licenses)
+    options_path = settings.options or find_options(licenses)
     sources = Sources(
         licenses=licenses,
         options=read_options_file(options_path) if options_path else None,
@@ -110,9 +113,9 @@ def _read(
     )
     judgment = sources.judge(wall_s)
     if judgment.errors and judgment.license.parts and sources.main is None:
-        # Of two files for different servers, the one for this machine is not the one to take away.
-        own = (e for e in licenses if e.servers and e.features and not objection(e, own_hostids(e)))
-        _refuse_errors(replace(sources, main=next(own, None)).judge(wall_s).errors)
+        # Of two files for different servers, the error must name the one that has to go.
+        kept = choose_kept(licenses, read_served(settings.state_dir))
+        _refuse_errors(replace(sources, main=kept).judge(wall_s).errors)
     _refuse_errors(judgment.errors)
     return sources, judgment
 
@@ -120,7 +123,7 @@ def _read(
 def _last_serves_alone(settings: Settings, wall_s: float) -> bool:
     """Whether the last ``--license`` by itself is one with which this machine could start."""
     try:
-        main = _read(settings.licenses[-1:], settings.options, wall_s)[0].main
+        main = _read(settings.licenses[-1:], settings, wall_s)[0].main
         if main is None or objection(main, own_hostids(main)):
             return False
         return main.is_triad or bool(find_addresses(main.servers[0], settings.listen))
@@ -148,8 +151,11 @@ def _refuse_errors(errors: Sequence[Finding]) -> None:
         where = f"{first.path}, line {first.problem.line}"
         what = f"{where}: {first.problem.message} ({BAD_SIGNATURE})"
         raise LicenseFileError(what, path=first.path, advice=RESTORE)
+    advice = "Correct the file; `palclient license lint` checks it."
+    if others := [Path(e.path or "").name for e in errors if e.problem.advice == OTHER_SERVERS]:
+        advice = f"Take {some_of(others)} away, unless those are the servers that you want."
     raise LicenseFileError(
         "\n".join(f"{each.path}, {each.problem}" for each in errors[:ERRORS_SHOWN]),
         path=first.path,
-        advice="Correct the file; `palclient license lint` checks it.",
+        advice=advice,
     )

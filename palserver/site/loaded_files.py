@@ -228,9 +228,10 @@ def refusal_alerts(files: Files, settings: Settings) -> list[Alert]:
     """Warn of the ``refusal`` of these files."""
     if files.refusal is None:
         return []
+    name = Path(getattr(files.refusal, "path", None) or "").name or "that file"
     text = (
         f"New files in the license folder are not served. {public_cause(files.refusal, settings)}"
-        " Correct or remove that file, and run `palserver reread`."
+        f" Correct or remove {name}, and run `palserver reread`."
     )
     return [Alert(kind="files", text=text)]
 

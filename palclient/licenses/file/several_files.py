@@ -28,7 +28,7 @@ LARGEST_SHOWN = 5
 # It ends any line that the file before it has left open.
 _BETWEEN = ("", "# Another file")
 
-_OTHER_SERVERS = (
+OTHER_SERVERS = (
     "Take this file away, or serve it with a palserver of its own. If it is meant for these"
     " servers, ask the publisher to issue it for their host IDs and keys."
 )
@@ -117,7 +117,7 @@ def _check_part(file: LicenseFile, head: LicenseFile, offset: int, log: Diagnost
         return
     at, own = Token(line=offset + file.servers[0].line), head.servers[0].line
     if sorted(map(_identify_machine, file.servers)) != sorted(map(_identify_machine, head.servers)):
-        log.error(at, f"This file is for other servers than line {own}.", _OTHER_SERVERS)
+        log.error(at, f"This file is for other servers than line {own}.", OTHER_SERVERS)
     elif [replace(s, line=0) for s in file.servers] != [replace(s, line=0) for s in head.servers]:
         what = f"The SERVER lines differ from those at line {own}, which count."
         advice = (

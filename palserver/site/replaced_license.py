@@ -1,0 +1,57 @@
+"""Of license files for different servers, find the one that should stay. All calls block."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from datetime import date
+from pathlib import Path
+
+from palclient.errors import ConfigError
+from palclient.licenses.file.hostid import is_hostid_of
+from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.signing import read_key
+from palserver.licensing.license_check import objection
+from palserver.site.machine import host_of, own_addresses, own_hostids
+from palserver.site.settings import KEY_FILE
+
+
+def choose_kept(licenses: Sequence[LicenseFile], served: Collection[str]) -> LicenseFile | None:
+    """Return the license for this machine; if there are several, the one that replaces the others.
+
+    ``served`` has the paths of the files that were last in force. The first difference decides:
+
+    1. The license fits this machine better: by the key in ``server.pem``, or by a host name.
+    2. It was issued later.
+    3. It ends later. So last year's license does not count as a replacement.
+    4. It has not been in force yet.
+    5. Its file was written later.
+    """
+
+    def rank(file: LicenseFile) -> tuple[object, ...]:
+        issued = max(line.issued or date.min for line in file.features)
+        end = max(line.expiry or date.max for line in file.features)
+        return _fit(file), issued if all_dated else None, end, file.path not in served, _time(file)
+
+    own = [e for e in licenses if e.servers and e.features and not objection(e, own_hostids(e))]
+    all_dated = all(any(line.issued for line in each.features) for each in own)
+    return max(own, key=rank, default=None)
+
+
+def _fit(file: LicenseFile) -> tuple[bool, bool]:
+    """Return whether the file accepts this machine's key, and whether it names one of its hosts."""
+    hostids = own_hostids(file)
+    lines = [each for each in file.servers if is_hostid_of(each.hostid, hostids)]
+    has_key = True
+    with suppress(ConfigError):
+        key = read_key(str(Path(file.path or "").with_name(KEY_FILE))).public.hex()
+        has_key = any(each.key in {None, key} for each in lines)
+    # ANY fits every machine, so only the host tells whether such a line is for this one.
+    is_here = any(e.hostid.upper() != "ANY" or own_addresses(host_of(e)) for e in lines)
+    return has_key, is_here
+
+
+def _time(file: LicenseFile) -> float:
+    with suppress(OSError):
+        return Path(file.path or "").stat().st_mtime
+    return 0.0
