@@ -32,16 +32,16 @@ def spell_address(address: str) -> tuple[str, ...]:
 
 
 def spell_pattern(pattern: str) -> list[str]:
-    """Return the forms of an IPv6 pattern, without ``::``; any other name as it is.
+    """Return a name of a rule as it is, and then, for an IPv6 pattern, its forms without ``::``.
 
-    A client matches the pattern if one of these forms matches one of `spell_address`. Each form
-    comes with and without leading zeros, since a group such as ``0a*`` matches only with them.
+    A client matches the pattern if one of these matches a form from `spell_address`. Each form
+    comes without and with leading zeros, since a group such as ``0a*`` matches only with them.
 
     A ``*`` can stand for several groups, so ``::`` may be any run of zeros that leaves room for the
     written groups. As in the short form, the run has at least two groups, unless seven are written.
     Otherwise ``2001:db8::*`` would also match the next subnet, ``2001:db8:0:1::``.
 
-    >>> spell_pattern("1:02:3:4::*")[::2]
+    >>> spell_pattern("1:02:3:4::*")[1::2]
     ['1:2:3:4:0:0:*', '1:2:3:4:0:0:0:*']
     """
     start, gap, end = pattern.partition("::")
@@ -52,11 +52,8 @@ def spell_pattern(pattern: str) -> list[str]:
     if "*" not in pattern or ":" not in pattern or not is_valid:
         return [pattern]
     runs = range(min(2, room), room + 1) if gap else [0]
-    return [
-        _join([*before, *["0"] * zeros, *after], digits=digits)
-        for zeros in runs
-        for digits in (1, 4)
-    ]
+    forms = [[*before, *["0"] * zeros, *after] for zeros in runs]
+    return [pattern, *(_join(groups, digits=digits) for groups in forms for digits in (1, 4))]
 
 
 def _join(groups: list[str], *, digits: int) -> str:
