@@ -14,7 +14,7 @@ from palserver import clock
 from palserver.licensing.lingering import is_lingering
 from palserver.licensing.queue import QUEUE_POOL_PREFIX, is_place
 from palserver.licensing.removal import REMOVED_POOL
-from palserver.licensing.sharing import feature_of, is_guest
+from palserver.licensing.sharing import feature_of, is_sharer
 from palserver.licensing.usage_report import PAGE_LIMIT
 from palserver.model.requests import ADDRESS_MEMBER
 from palserver.model.seats import SeatRecord, grant_of
@@ -154,7 +154,7 @@ def _holding(seat: SeatRecord) -> Holding:
     elif grant.borrowed_until:
         state = "borrowed"
     else:
-        state = "shared" if is_guest(seat) else "lingering" if is_lingering(grant) else "held"
+        state = "shared" if is_sharer(seat) else "lingering" if is_lingering(grant) else "held"
     user, host, app = holder.get("user", ""), holder.get("host", ""), holder.get("app", "")
     words = f"{user}@{host} {app}".casefold()
     times = grant.granted_at, grant.borrowed_until

@@ -13,15 +13,15 @@ The way of one checkout::
     eligibility      which seats could it ever take?            None: denied.
        |                 asks option_rules (INCLUDE, EXCLUDE) and borrowing
     allocation       may it take any now?                       No: denied, or put into the queue.
-       |                 asks sharing (DUP_GROUP), seat_counts (MAX),
-       |                 free_seats (how many are left by RESERVE and the queue)
+       |                 asks sharing (DUP_GROUP), seat_counts (MAX), queue,
+       |                 free_seats (how many are left by reservations and the queue)
        |                 and seat_choice (which numbers, and who moves to make way)
     write_planner    the records that give it these seats
        |
     decision         the reply (from grant_reply), the records, and the events for usage_log
 
-Queued checkouts, the guests of a group and removed ids are records of the same table, in pools of
-their own. So they are stored, and outlast a failover, as seats do.
+Queued checkouts, checkouts that share the seats of another, and removed ids are records of the same
+table, in pools of their own. So they are stored, and outlast a failover, as seats do.
 
 Nothing here writes to the seat table. ``serving.master`` applies a decision's records before it
 asks for the next one, stores them, and only then sends the reply. The store refuses the writes of a
@@ -37,6 +37,7 @@ The other modules work outside a checkout:
 - `license_check` refuses a license file that is altered or for another machine.
 - `served_lines` turns a license file into the lines behind each pool.
 - `lockout` and `rehearsal` tell whom new files would shut out.
+- `address_families` finds rules that name only IPv4 or only IPv6.
 - `usage_report` lists the holders.
 
 docs/reference/licensing-rules.md has the rules as users see them. Citations such as G3 or B7 refer

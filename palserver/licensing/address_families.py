@@ -19,10 +19,11 @@ from palserver.model.license_lines import LicensedLine
 def find_one_family(
     options: OptionsFile | None, pools: Mapping[str, Sequence[LicensedLine]]
 ) -> dict[Family, list[int]]:
-    """Return, for each family, the numbers of the lines that lack a rule for the other family.
+    """Return the numbers of the rule lines that name only IPv4, and those that name only IPv6.
 
     The rules of one feature and one keyword are judged together, INCLUDEALL with INCLUDE and
-    EXCLUDEALL with EXCLUDE. So an IPv6 address in a rule for DRAW does not hide the gap for MESH.
+    EXCLUDEALL with EXCLUDE. So an IPv6 address in a rule for DRAW does not hide that the rules for
+    MESH lack one.
     """
     if options is None:
         return {}
@@ -49,9 +50,10 @@ def find_one_family(
 def family_alerts(
     one_family: Mapping[Family, Sequence[int]], addresses: Sequence[str]
 ) -> Iterator[Alert]:
-    """Warn of the lines of `find_one_family`, if the server listens on both families.
+    """Yield warnings of rules that name only IPv4 or only IPv6, if the server listens on both.
 
-    ``addresses`` are those on which it listens. A socket on ``::`` takes IPv4 clients too.
+    ``one_family`` is the result of `find_one_family`. ``addresses`` are the IP addresses on which
+    the server listens. A socket on ``::`` takes IPv4 clients too.
     """
     if "::" not in addresses and len({":" in each for each in addresses}) < 2:
         return

@@ -1,7 +1,9 @@
-"""Decide whether a checkout gets seats now, and which ones. Changes nothing.
+"""Decide whether a checkout gets seats now, and which seats. Changes nothing.
 
-`eligibility` has said which seats fit. Here the present holders count: a checkout joins its group
-(DUP_GROUP), or it must pass MAX, BORROW_LOWWATER, RESERVE and those ahead of it in the queue.
+`eligibility` has said which seats the checkout could take in an empty pool. This module adds the
+present holders. A checkout shares the seats of its group (DUP_GROUP) if it can. Otherwise it must
+pass MAX, BORROW_LOWWATER and RESERVE, and leave enough seats for the checkouts ahead of it in the
+queue.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from palserver.licensing.queue import QUEUED_PREFIX, WaitQueue
 from palserver.licensing.seat_choice import Move, SeatChoice, serves, shortfall_s
 from palserver.licensing.seat_counts import SeatCounts
 from palserver.licensing.sharing import (
-    FOLLOWERS_LIMIT,
+    REGROUP_LIMIT,
     SUITE_PREFIX,
     Groups,
     feature_of,
@@ -50,16 +52,21 @@ from palserver.model.seats import Grant, SeatRecord, Table, grant_of
 
 @fast_dataclass
 class Allocation:
-    """The seats that a checkout gets in one pool. A component of a suite has two of these.
+    """The seats that a checkout gets in one pool, and what changes for other holders.
+
+    The checkout of a suite's component has two allocations: in the component's pool, and in the
+    suite's pool.
 
     Attributes:
-        indexes: The seats that it takes; none if its group has enough.
-        group: Its group (DUP_GROUP), or empty.
-        owner: The first seat that this group holds already.
-        left: The seats that a group gives up for some of ``indexes``, since they do not fit.
-        moves: The holders who leave some of these seats for others.
-        followers: The checkouts that become its guests, since they shared seats with the one that
-            it replaces; or the guests of ``owner``, if the group gets other seats or another name.
+        indexes: The numbers of the seats that it newly takes; none if its group holds enough.
+        group: The name of the group in which it shares seats (DUP_GROUP), or empty.
+        owner: The record of the first seat that this group holds already, if it holds any.
+        left: The seats that the group gives up, because they do not fit the new checkout. Some of
+            ``indexes`` take their place.
+        moves: The holders who make way, so that ``indexes`` become free.
+        regrouped: The records of other checkouts that must be rewritten as sharers in ``group``.
+            They shared seats with the checkout that this one replaces, or their group gets other
+            seats or another name.
     """
 
     request: Checkout
@@ -68,19 +75,20 @@ class Allocation:
     owner: SeatRecord | None = None
     left: Sequence[int] = ()
     moves: Sequence[Move] = ()
-    followers: Sequence[SeatRecord] = ()
+    regrouped: Sequence[SeatRecord] = ()
 
     @property
     def added(self) -> int:
-        """How many more seats are held for this checkout than its group had."""
+        """By how many seats this allocation raises the number that the checkout's group holds."""
         return len(self.indexes) - (len(self.left) if self.owner else 0)
 
 
 @fast_dataclass
 class Allocator:
-    """Finds the seats for a checkout, given what is held and queued at ``wall_s``.
+    """Finds the seats for a checkout, given the holders and the queue at the time ``wall_s``.
 
-    ``counts`` is None if no rule of the options file depends on who holds what.
+    ``counts`` is None unless the options file has a MAX, RESERVE or LINGER rule, for which it
+    matters who holds which seats.
     """
 
     config: NodeConfig
@@ -94,11 +102,17 @@ class Allocator:
     def plan(
         self, request: Checkout, eligible: Mapping[str, list[Span]]
     ) -> list[Allocation] | Outcome:
-        """Return the allocation in the feature's pool, then any in its suite's; or the refusal.
+        """Return the seats that a new checkout gets now, or the refusal.
 
-        Each entry of ``eligible`` is one *way* to get the feature: through a suite, or without one.
-        The first way that adds the fewest seats is taken. A way that only the rivals of a FEATURE
-        line offer, or that fills one of their seats, comes after all others.
+        The list has the allocation in the feature's pool, and for a component of a suite also the
+        allocation in the suite's pool.
+
+        A feature may be licensed by itself and as a component of suites. Each entry of ``eligible``
+        is one such *way* to get it. The way that takes the fewest further seats wins. For example,
+        if the user already shares a seat of the suite, the suite's way takes 1 seat. It ties with a
+        seat of the feature alone, and the earlier entry wins. Otherwise the suite's way takes 2
+        seats, and loses. A way that needs a seat of a rival of the winning order comes after all
+        other ways.
         """
         ways = [self._plan_way(request, suite, spans) for suite, spans in eligible.items()]
         if len(ways) == 1:
@@ -119,19 +133,26 @@ class Allocator:
         return max(refusals, key=lambda refusal: refusal.status)
 
     def _fills_rival(self, allocation: Allocation) -> bool:
-        """Whether the checkout, or a holder who makes way for it, gets the seat of a rival."""
+        """Whether the allocation uses a seat of a rival order other than the winner.
+
+        The seat may go to the checkout, or to a holder who makes way for it.
+        """
         filled = [*allocation.indexes, *(index for seat, index in allocation.moves if seat.grant)]
         return has_rivals(lines_at(self._licensed(allocation.request.feature), sorted(filled)))
 
     def plan_conversion(
         self, request: Checkout, eligible: Mapping[str, list[Span]]
     ) -> list[Allocation] | Outcome | None:
-        """Return the allocations of a checkout that takes over from ``request.replaces`` (B7).
+        """Plan how a checkout takes over the seats of the checkout ``request.replaces`` (B7).
 
-        So a lease becomes a loan, or a loan a lease, also in a full pool, and nobody can take the
-        seats in between. None if the checkout cannot take that place, is a lease whose group has
-        enough seats already, or is a loan that lasts longer on seats of its own than on shared
-        ones: `plan` then treats it like any other.
+        In this way a lease becomes a loan, or a loan becomes a lease. It works in a full pool, and
+        nobody else can take the seats in between.
+
+        Returns:
+            The allocations as `plan` does, or the refusal. None means that the caller should use
+            `plan`. That is so if the old seats cannot be taken over, if the new lease can share
+            seats that its group already holds, or if the old seats are shared and other seats would
+            give a longer loan.
         """
         if not request.for_s:
             usual = self.plan(request, eligible)
@@ -150,14 +171,14 @@ class Allocator:
             if not isinstance(allocation, Allocation):
                 return allocation
             allocations.append(allocation)
-        if request.for_s and any(allocation.followers for allocation in allocations):
+        if request.for_s and any(allocation.regrouped for allocation in allocations):
             usual = self.plan(request, eligible)
             if isinstance(usual, list) and self._loan_end(usual) > self._loan_end(allocations):
                 return None
         return allocations
 
     def _loan_end(self, allocations: list[Allocation]) -> float:
-        """Return when a loan of these seats would end."""
+        """Return when a loan of these seats would end, in seconds since 1970."""
         ends = []
         for each in allocations:
             lines = lines_at(self._licensed(each.request.feature), each.indexes)
@@ -167,7 +188,12 @@ class Allocator:
     def _convert(
         self, request: Checkout, spans: list[Span], held: list[SeatRecord]
     ) -> Allocation | Outcome | None:
-        """Keep the held seats that fit the request, and exchange the others for free ones."""
+        """Plan, for one pool, how a request takes over the ``held`` seats of another checkout.
+
+        Held seats that do not fit the request, such as seats without BORROW for a loan, are
+        exchanged for free seats. Returns None if the request cannot take over, and a refusal if MAX
+        or BORROW_LOWWATER forbids it.
+        """
         feature = request.feature
         if not held or feature_of(held[0]) != feature:
             return None
@@ -177,7 +203,7 @@ class Allocator:
         licensed = self._licensed(feature)
         if not self._may_keep_count(request, grant, licensed):
             return None
-        # No seat is added to those in use, so MAX refuses only a holder who is already over it.
+        # No further seat is taken, so MAX refuses only a holder who is already above its limit.
         if refused := self._refuse_by_counts(replace(request, count=0)):
             return refused
         lent = 0 if grant.borrowed_until else request.count
@@ -202,16 +228,17 @@ class Allocator:
         return Allocation(request=request, indexes=found[0], moves=found[1], group=group)
 
     def _may_keep_count(self, request: Checkout, replaced: Grant, licensed: list[Span]) -> bool:
-        """Whether the lines have seats for a checkout in the place of the one that it replaces.
+        """Whether the license would have seats for ``request`` if ``replaced`` were returned.
 
-        They have none if the license has shrunk below its use, or lends no further seat. A held
-        number proves nothing, since a new license may have given it to another line.
+        It has none if it has shrunk below its use, or if all seats with BORROW are lent. That
+        ``replaced`` holds seat numbers proves nothing, since a new license may have given these
+        numbers to another line.
         """
         owner = self.groups.owner(replaced.group)
         grant = grant_of(owner) if owner else replaced
-        # The guests that stay on these seats may run a higher version.
+        # The sharers that stay on these seats may run a higher version.
         versions = [version for version, _ in self.groups.uses_of(grant)]
-        if self.groups.count_guests(replaced.group):
+        if self.groups.count_sharers(replaced.group):
             request = replace(request, version=max(request.version, *versions, key=version_key))
         free_seats = FreeSeats(self.table, self.groups, request.feature, licensed, None)
         free_seats.release(grant)
@@ -220,17 +247,19 @@ class Allocator:
     def _convert_shared(
         self, request: Checkout, spans: list[Span], replaced: Grant
     ) -> Allocation | None:
-        """Take over all seats of a group, whose other members go on using them.
+        """Plan how a request takes over seats that ``replaced`` shares with other checkouts.
 
-        They must be of the same user and host: a borrowed seat is on one computer only.
+        The other checkouts go on using the seats. They must be leases of the same user and host,
+        because a borrowed seat is on one computer only. Returns None if the request cannot take
+        over.
         """
         owner = self.groups.owner(replaced.group)
-        followers = self.groups.others(replaced)
+        others = self.groups.others(replaced)
         if owner is None or grant_of(owner).count != request.count:
             return None
-        if len(followers) > FOLLOWERS_LIMIT:
+        if len(others) > REGROUP_LIMIT:
             return None
-        for other in map(grant_of, followers):
+        for other in map(grant_of, others):
             if other.borrowed_until or not is_same_user_and_host(request, other):
                 return None
         licensed = self._licensed(request.feature)
@@ -239,9 +268,9 @@ class Allocator:
             former = lines_at(licensed, unfit)
             spans = [
                 span
-                for span in self._list_successors(spans, former, followers)
+                for span in self._list_seats_for_group(spans, former, others)
                 if all(span.line.shared_by == line.shared_by for line in former)
-                and all(covers(span.line, grant_of(each).version) for each in followers)
+                and all(covers(span.line, grant_of(each).version) for each in others)
             ]
         choice = self._offer_choice(request, licensed, spans, held, grant_of(owner))
         found = spans and choice.complete(chain(choice.own_in(spans), choice.free()), request.count)
@@ -249,7 +278,7 @@ class Allocator:
             return None
         indexes, moves = found
         # A loan serves any display of its user's computer. A program on a second display could use
-        # it while the followers use the same seat, for which this line demands two seats.
+        # it while the sharers use the same seat, for which this line demands two seats.
         if any("display" in (line.shared_by or ()) for line in lines_at(spans, indexes)):
             return None
         may_share = request.may_share and not request.for_s
@@ -260,13 +289,17 @@ class Allocator:
             group=group or loan_group_name(request.id),
             left=sorted({*held} - {*indexes}),
             moves=moves,
-            followers=followers,
+            regrouped=others,
         )
 
     def _list_parts(
         self, request: Checkout, suite: str, spans: list[Span]
     ) -> list[tuple[Checkout, list[Span]]] | Outcome:
-        """Return the request with its seats, and the same for its suite if it needs one."""
+        """Return what to allocate: a request and the seats that it may take, for each pool.
+
+        The first pair is for the feature. If ``suite`` is not empty, a second pair asks for as many
+        seats of that suite. Returns the refusal if the client may not use the suite.
+        """
         parts = [(request, spans)]
         if suite:
             whole = replace(request, id=SUITE_PREFIX + request.id, feature=suite, version="0")
@@ -280,7 +313,7 @@ class Allocator:
     def _plan_way(
         self, request: Checkout, suite: str, spans: list[Span]
     ) -> list[Allocation] | Outcome:
-        """Allocate in the feature's pool and in that of ``suite``: in both, or in neither."""
+        """Plan the seats of the feature, and of ``suite`` if one is named: both, or a refusal."""
         parts = self._list_parts(request, suite, spans)
         if isinstance(parts, Outcome):
             return parts
@@ -293,12 +326,16 @@ class Allocator:
         return allocations
 
     def _allocate(self, request: Checkout, spans: list[Span]) -> Allocation | Outcome:
-        """Join a group that holds seats, or else take seats of its own."""
+        """Plan the seats of a checkout in one pool, or return the refusal.
+
+        The checkout shares the seats of its group (DUP_GROUP) if possible, and otherwise takes
+        seats of its own.
+        """
         sharing: dict[tuple[str, ...], list[Span]] = {}
         for span in spans if request.may_share and not request.for_s else ():
             if span.line.shared_by is not None:
                 sharing.setdefault(span.line.shared_by, []).append(span)
-        # Seats that its group holds do not lift a checkout over its own MAX.
+        # A checkout of 3 seats under a MAX of 2 is refused even if its group already holds 3.
         if sharing and (alone := self._over_max(request, None)):
             return alone
         pool = self.config.lines.get(request.feature, ())
@@ -325,7 +362,11 @@ class Allocator:
         return allocation
 
     def _has_enough(self, request: Checkout, owner: SeatRecord, spans: list[Span]) -> bool:
-        """Whether a group counts for the seats of a checkout already, so that it takes nothing."""
+        """Whether a checkout can share the seats of ``owner`` without any further seat.
+
+        The group must already be counted for as many seats of the checkout's version. A group that
+        runs 1.0 on a seat for 2.0 is counted for 1.0, so a checkout of 2.0 needs `_join`.
+        """
         grant = grant_of(owner)
         others = [span.line for span in self._licensed(request.feature) if span not in spans]
         if request.id.startswith(SUITE_PREFIX) and others:
@@ -342,10 +383,12 @@ class Allocator:
     def _join(
         self, request: Checkout, owner: SeatRecord, spans: list[Span]
     ) -> Allocation | Outcome | None:
-        """Join a group that needs more seats for this checkout, or seats of a higher version.
+        """Plan how a checkout joins a group that has too few seats, or seats of too low a version.
 
-        The group exchanges the seats that do not fit. So the order in which a user opens two
-        versions makes no difference. None if no line can take the group over.
+        The group exchanges the seats that do not fit. For example, a user runs 1.0 on a seat for
+        1.0, and opens 2.0. Both programs then share one seat for 2.0, as they would if 2.0 had been
+        opened first. Returns a refusal if no such seat is free, and None if no license line suits
+        all checkouts of the group.
         """
         grant = grant_of(owner)
         licensed = self._licensed(request.feature)
@@ -356,11 +399,12 @@ class Allocator:
 
         held = sorted((e.index for e in self.table.seats_of(grant.id)), key=rank, reverse=True)
         offered = held[: request.count]
-        # A larger group, as under DUP_GROUP=SITE, keeps its name, and its guests keep their ends.
-        is_small = self.groups.count_guests(grant.group) <= FOLLOWERS_LIMIT
-        guests = self.groups.guests(grant.group) if is_small else []
+        # The records of a very large group, as under DUP_GROUP=SITE, do not fit into one write. So
+        # that group keeps its name, and its sharers keep their stored end dates.
+        is_small = self.groups.count_sharers(grant.group) <= REGROUP_LIMIT
+        sharers = self.groups.sharers(grant.group) if is_small else []
         if unfit := sorted(index for index in offered if not rank(index)[0]):
-            spans = self._list_successors(spans, lines_at(licensed, unfit), [owner, *guests])
+            spans = self._list_seats_for_group(spans, lines_at(licensed, unfit), [owner, *sharers])
             if not spans:
                 return None
         taken = self._take(request, spans, grant, offered)
@@ -375,15 +419,16 @@ class Allocator:
             group=group,
             owner=owner,
             left=left,
-            followers=guests if left or group != grant.group else (),
+            regrouped=sharers if left or group != grant.group else (),
         )
 
-    def _list_successors(
+    def _list_seats_for_group(
         self, spans: list[Span], former: list[LicensedLine], members: list[SeatRecord]
     ) -> list[Span]:
-        """Return the seats to which the members of a group can go from their ``former`` lines.
+        """Return the ``spans`` to which a group can move from its ``former`` license lines.
 
-        Their programs go on with the VENDOR_STRING that they were told, and with their components.
+        The programs of the ``members`` keep running. So the new line must have the VENDOR_STRING
+        that they were told, and for a suite it must cover the components that they use.
         """
         of_suite = [e for e in map(grant_of, members) if e.id.startswith(SUITE_PREFIX)]
         return [
@@ -394,7 +439,11 @@ class Allocator:
         ]
 
     def _new_group(self, request: Checkout, spans: list[Span], indexes: list[int]) -> str:
-        """Return the group that may share these seats: all their lines must allow it."""
+        """Return the name of a new group in which later checkouts can share the seats ``indexes``.
+
+        The name is empty if the license lines of these seats have no DUP_GROUP or differ in it, or
+        if a group of that name exists.
+        """
         lines = lines_at(spans, indexes)
         lowest = min(lines, key=lambda line: version_key(line.version))
         group = group_name(request.feature, lowest, request.holder)
@@ -408,13 +457,16 @@ class Allocator:
         owner: Grant | None = None,
         offered: Sequence[int] = (),
     ) -> Allocation | Outcome:
-        """Choose the seats of a checkout: those of its group, those that linger, then free ones.
+        """Choose the seats of a checkout, or refuse it for MAX, RESERVE or a full pool.
+
+        It takes the seats of its group first, then seats that linger for its holder, and then free
+        seats.
 
         Args:
             request: The checkout.
             spans: The seats that it may take.
-            owner: The owner of the group that it joins.
-            offered: The seats of that group which it keeps if they fit, and else exchanges.
+            owner: The checkout that holds the seats of the group that it joins.
+            offered: Seats of that group. They are kept if they fit, and otherwise exchanged.
         """
         feature = request.feature
         counts = self.counts
@@ -430,13 +482,13 @@ class Allocator:
         offer = free_seats.offer(added)
         if offer.allowed < added.count <= offer.free:
             return self._refuse_as_reserved(added, offer, licensed)
-        # Set seats aside for those who were queued earlier, or a newcomer would take each seat that
-        # is returned between their polls. A long queue means a full pool, so this loop is usually
-        # short.
+        # Set seats aside for the checkouts that were queued earlier. Otherwise a newcomer would
+        # take each seat that is returned between their polls. A long queue means a full pool, in
+        # which this loop does not run.
         is_open = offer.free > 0 and offer.allowed >= added.count
         for other in self._queued_ahead(request) if is_open else ():
             theirs = free_seats.offer(other)
-            # One that RESERVE holds back does not block those behind it.
+            # A queued checkout that RESERVE holds back does not block the checkouts behind it.
             if theirs.allowed > 0 and not theirs.allowed < other.count <= theirs.free:
                 free_seats.promise(other, min(other.count, theirs.allowed))
                 if (offer := free_seats.offer(added)).allowed < added.count:
@@ -476,7 +528,7 @@ class Allocator:
         return licensed_spans(feature, self.config, self.rules, self.wall_s)
 
     def _refuse_as_taken(self, request: Checkout, choice: SeatChoice) -> Outcome:
-        """Refuse for lack of seats. The numbers in the reply are of the seats that fit."""
+        """Return the refusal for a full pool. Its numbers count only seats that fit the request."""
         feature = request.feature
         fitting = ""
         total = count_seats(choice.licensed)
@@ -511,9 +563,11 @@ class Allocator:
         return self._refuse_for_now("reserved", detail, feature=feature, in_use=in_use, total=total)
 
     def _queued_ahead(self, request: Checkout) -> Iterator[Checkout]:
-        """Yield what the checkouts that were queued earlier ask of this pool, also as their suite.
+        """Yield the queued checkouts that are ahead of ``request`` and need seats of its pool.
 
-        One that the options file holds back does not block those behind it.
+        If the pool is a suite, a checkout that waits for a component is yielded as a request for
+        the suite. A checkout that MAX or RESERVE holds back is skipped, so that it does not block
+        the checkouts behind it.
         """
         if not self.queue.by_feature:
             return
@@ -534,7 +588,12 @@ class Allocator:
         return place.seq if place else inf
 
     def _is_blocked(self, request: Checkout, suites: list[str]) -> bool:
-        """Whether the options file holds a request back, in its pool or in each of ``suites``."""
+        """Whether MAX or RESERVE keeps a queued checkout from getting its seats now.
+
+        That is so if a rule holds it back in its own pool, or in every one of the ``suites``
+        through which it could get the feature. An empty name in ``suites`` stands for a license
+        line that needs no suite.
+        """
         if self._is_held_back(request):
             return True
         return bool(suites) and all(
@@ -543,7 +602,10 @@ class Allocator:
         )
 
     def _refuse_by_counts(self, request: Checkout) -> Outcome | None:
-        """Refuse what MAX does not allow."""
+        """Return a refusal if a MAX rule forbids the checkout; otherwise None.
+
+        A new master also refuses for a moment, until it has counted who holds which seats.
+        """
         counts = self.counts
         if counts is None:
             return None
@@ -572,7 +634,11 @@ class Allocator:
         return offer.allowed < request.count <= offer.free
 
     def _over_max(self, request: Checkout, counts: SeatCounts | None) -> Outcome | None:
-        """Refuse what a MAX does not allow beside the held seats; without ``counts``, alone."""
+        """Return a refusal if the checkout would exceed a MAX rule; otherwise None.
+
+        ``counts`` has the seats that are already held under each rule. If it is None, only the
+        requested seats are compared with the limit.
+        """
         feature = request.feature
         rules = self.rules
         client = request.client

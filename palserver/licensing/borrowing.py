@@ -20,7 +20,7 @@ DEFAULT_BORROW_S = 168 * HOUR_S
 """One week, as in FLEXnet: for ``BORROW`` without a number, and pools without license lines."""
 
 LONGEST_LOAN_S = 3650 * 24 * HOUR_S
-"""The most that a request can ask for."""
+"""The longest loan that a request can ask for: ten years."""
 
 
 def borrow_refusal(
@@ -44,9 +44,10 @@ def borrow_refusal(
 def borrowed_until(
     request: Checkout, lines: Iterable[LicensedLine], rules: OptionRules | None, wall_s: float
 ) -> float:
-    """When a seat that is borrowed now ends, in seconds since 1970.
+    """Return when a loan that begins at ``wall_s`` ends, in seconds since 1970.
 
-    The requested time is limited by MAX_BORROW_HOURS, and by BORROW and the end of its ``lines``.
+    The loan lasts for the requested time, but no longer than MAX_BORROW_HOURS of the options file,
+    and than BORROW and the end date of each license line in ``lines``.
     """
     lines = [line for line in lines if line.borrow_s and line.is_valid_at(wall_s)]
     longest_s = min((line.borrow_s for line in lines), default=DEFAULT_BORROW_S)
@@ -75,10 +76,11 @@ def borrow_limit_s(
 def loan_shared_by(
     request: Checkout, line: LicensedLine | None, config: NodeConfig
 ) -> list[str] | None:
-    """Return the members of the holder in which programs must agree to share a loan (DUP_GROUP).
+    """Return the fields, such as user and host, in which programs must agree to share a loan.
 
-    None if they never share it. Several seats may be of several lines, and a component also takes
-    seats of its suite: all of these lines must allow it.
+    The fields come from DUP_GROUP. None means that programs never share the loan. A loan of several
+    seats may have them from several license lines, and a component also takes seats of its suite.
+    All of these lines must allow sharing.
     """
     if line is None:
         return None
@@ -90,7 +92,12 @@ def loan_shared_by(
 
 
 def may_take_over(request: Checkout, held: Grant) -> bool:
-    """Whether a request may have the seats of the checkout that it names in ``replaces`` (B7)."""
+    """Whether a request may take over the seats of ``held``, the checkout that it replaces (B7).
+
+    A lease can be replaced only by a loan with the same holder and number of seats. A loan can be
+    replaced by any program of the same user and host: by a loan of as many seats, or by a lease of
+    at most as many.
+    """
     if not held.borrowed_until:
         return bool(request.for_s) and (held.count, held.holder) == (request.count, request.holder)
     # A loan outlasts the process that asked for it, and its lease may need only some of its seats.
@@ -106,7 +113,10 @@ def is_same_user_and_host(request: Checkout, held: Grant) -> bool:
 def below_lowwater(
     request: Checkout, total: int, borrowed: int, rules: OptionRules
 ) -> Outcome | None:
-    """Refuse to borrow the seats that BORROW_LOWWATER keeps for the network."""
+    """Return a refusal if a loan would leave fewer unborrowed seats than BORROW_LOWWATER demands.
+
+    With a ``total`` of 10 seats and a BORROW_LOWWATER of 3, at most 7 can be borrowed.
+    """
     rule = rules.borrow_lowwater(request.feature)
     if rule is None or not (kept := rule.count) or borrowed + request.count <= total - kept:
         return None

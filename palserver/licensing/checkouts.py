@@ -28,13 +28,17 @@ NOW_A_LEASE = "NOW A LEASE"
 
 
 class Checkouts:
-    """Decides the checkouts of one term. It keeps nothing beyond ``state``."""
+    """Decides the checkouts that reach the master in one term. All its data is in ``state``."""
 
     def __init__(self, state: TermState) -> None:
         self._state = state
 
     def decide(self, request: Checkout, waited_s: float, now: float) -> Decision:
-        """Refuse an id that has ended, repeat the grant of a held id, or decide on a new one."""
+        """Decide on a checkout, depending on what is known of its id.
+
+        An id that was returned or removed is refused. An id that holds seats gets the same grant
+        again. Any other checkout is granted, queued or denied.
+        """
         state = self._state
         # A checkout can arrive after its own return. If it were granted, its seats would stay taken
         # for a ttl by a client that no longer wants them.
@@ -69,7 +73,8 @@ class Checkouts:
             ttl_s = timing.lease_ttl_s(request.ttl_s, ttl_s=ttl_s, failover_s=state.failover_s)
         lent_until = 0.0
         if former := state.table.holding(replaced):
-            # A client that misses the answer goes on for as long as the former grant allows.
+            # A client that misses the answer goes on for the ttl of the replaced checkout, so the
+            # new checkout must keep the seats at least as long.
             ttl_s = max(ttl_s, min(grant_of(former).ttl_s, request.ttl_s or timing.NEVER))
             lent_until = grant_of(former).borrowed_until
         records, usage, line = state.planner(now).granted(
@@ -91,10 +96,11 @@ class Checkouts:
         return state.decision(reply, (*records, *left, *dead), (*dequeued, *usage))
 
     def _bar_replaced(self, request: Checkout) -> tuple[DeadId, ...]:
-        """Return the record that ends the id of the loan which this lease replaces (B9).
+        """Return the record that marks a loan's id as returned, when a lease replaces it (B9).
 
-        The request for that loan may still be on its way. Without the record it would be granted,
-        and take the seats of the lease.
+        A delayed request for that loan may still be on its way. Without the record it would be
+        granted, and take the seats of the lease. The result is empty if ``request`` is itself for a
+        loan.
         """
         if request.for_s:
             return ()
@@ -103,7 +109,8 @@ class Checkouts:
     def _plan(self, request: Checkout, now: float) -> tuple[list[Allocation], str] | Decision:
         """Return the seats for a new checkout, or the decision that denies or queues it.
 
-        The seats come with the id of the checkout that they replace, or with an empty one.
+        The seats come with the id of the checkout from which they are taken over. That id is empty
+        for an ordinary checkout.
         """
         state = self._state
         wall_s = state.config.wall_epoch_s + now
@@ -136,7 +143,10 @@ class Checkouts:
         return eligible_seats(request, self._state.config, self._state.rules, wall_s)
 
     def _refuse(self, request: Checkout, refused: Outcome, now: float) -> Decision:
-        """Queue a checkout that may wait for what it lacks, and deny any other."""
+        """Decide what follows when a checkout gets no seats now: a place in the queue, or a denial.
+
+        It is queued if the client has asked for that, and a returned seat could help.
+        """
         # A busy server has denied nothing: the client asks again.
         if refused.status == BUSY.status:
             return Decision(reply=refused)
@@ -144,10 +154,10 @@ class Checkouts:
         return self._enqueue(request, refused, now) if may_wait else deny(request, refused)
 
     def _repeat(self, request: Checkout, held: SeatRecord, waited_s: float, now: float) -> Decision:
-        """Answer a repeated checkout with the seats that it holds, and renew them (G3).
+        """Answer a repeated checkout with the seats that its id already holds, and renew them (G3).
 
-        The client counts its ttl from this request, so without the renewal the seats would be freed
-        while it uses them. The reply waits for the first grant, which may not be stored yet.
+        The client counts its ttl from this request. Without the renewal, the seats would be freed
+        while the client still uses them. The reply is not sent before the first grant is stored.
         """
         state = self._state
         grant = grant_of(held)
@@ -217,7 +227,7 @@ def refuse_expired(feature: str) -> Outcome:
 def _is_same(
     request: Checkout, feature: str, version: str, count: int, holder: Mapping[str, object]
 ) -> bool:
-    """Whether a repeated request equals the one that is known under its id."""
+    """Whether a repeated request has the same feature, version, count and holder as before."""
     known = feature, version, count, holder
     return (request.feature, request.version, request.count, request.holder) == known
 

@@ -14,21 +14,22 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import Record, Version
 
 BACKLOG_LIMIT = SEATS_LIMIT // 2
-"""While so many records wait to be stored, only single seats are granted and returned.
+"""The number of unstored records at which the master stops taking large requests.
 
-Otherwise a few requests for thousands of seats could occupy the master for seconds, and its peers
-would take it for lost.
+Until fewer records wait, it grants and takes back only checkouts of one seat. Otherwise a few
+requests for thousands of seats could occupy the master for seconds, and the other servers would
+think that it had failed.
 """
 
 BUSY = problem("overloaded", "Thousands of seats wait to be stored.", retry_after_s=0.05)
 
 
 class WriteLog(Protocol):
-    """How far the master has got with storing the decisions of its term.
+    """Tells the licensing rules how far the master has got with storing its decisions.
 
     Attributes:
         next_version: The version for the records of the next decision. Each decision with records
-            is one *operation*, and `Version.op` counts them.
+            is one *operation*, and `Version.op` counts the operations of a term.
     """
 
     term: int
@@ -58,7 +59,7 @@ class Decision:
 
 
 def deny(request: Checkout, refused: Outcome) -> Decision:
-    """Return the decision that refuses a checkout for good, with its event for the log."""
+    """Return the decision that denies a checkout instead of queuing it, and logs the denial."""
     body = {**refused.body, "detail": f"{refused.body['detail']} {describe_seen(request)}"}
     refused = replace(refused, body=body)
     reason = str(body["title"])

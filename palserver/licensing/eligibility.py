@@ -1,7 +1,8 @@
-"""Which seats a checkout could take if all were free.
+"""Find the seats that a checkout could take if all were free.
 
 That depends on the license lines, on INCLUDE and EXCLUDE (G7), and on the rules for borrowing, but
-not on the present holders. So a refusal from here is final, and its checkout is never queued.
+not on the present holders. So no returned seat can cure a refusal from this module, and the
+checkout is denied instead of queued.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from palserver.model.problems import Outcome, problem
 from palserver.model.requests import Checkout
 
 _NO_LINE = LicensedLine(version="0", seats=0)
-"""Stands in for the line of a pool that has only a size, and no license file."""
+"""A stand-in license line for a pool that has only a number of seats, as in the fake triad."""
 
 _SEE_LOG = "the server's log says why."
 
@@ -25,7 +26,7 @@ _SEE_LOG = "the server's log says why."
 def licensed_spans(
     feature: str, config: NodeConfig, rules: OptionRules | None, wall_s: float
 ) -> list[Span]:
-    """The seats of a pool that are valid now, for any version."""
+    """Return the license lines of a pool that are valid at ``wall_s``, with their seat numbers."""
     lines = config.lines.get(feature)
     if not lines:
         return [Span(_NO_LINE, range(config.features.get(feature, 0)))]
@@ -35,7 +36,7 @@ def licensed_spans(
 def eligible_seats(
     request: Checkout, config: NodeConfig, rules: OptionRules | None, wall_s: float
 ) -> dict[str, list[Span]] | Outcome:
-    """The seats that this checkout may take as soon as they are free.
+    """Return the seats that this checkout may take as soon as they are free.
 
     Args:
         request: The checkout.
@@ -44,8 +45,9 @@ def eligible_seats(
         wall_s: Wall clock, in seconds since 1970.
 
     Returns:
-        The seats by the suite that they need, empty for none; a checkout takes all of its own from
-        one entry. Or, when no return of a seat could ever help, the refusal.
+        The seats in the order of use, by the name of the suite of which they also need a seat. The
+        name is empty for seats that need no suite. A checkout takes all its seats from one entry.
+        If the checkout could not be served even in an empty pool, the result is the refusal.
     """
     feature = request.feature
     lines = config.lines.get(request.feature)
@@ -76,7 +78,7 @@ def eligible_seats(
 
 
 def _refuse_feature(feature: str, config: NodeConfig) -> Outcome:
-    if feature in config.unserved:
+    if feature in config.with_unused_lines:
         detail = f"The license has a line for {feature!r} that the server does not serve; "
         return problem("not-served", detail + _SEE_LOG, feature=feature)
     return problem("feature-unknown", f"No license names the feature {feature!r}.", feature=feature)
@@ -85,7 +87,7 @@ def _refuse_feature(feature: str, config: NodeConfig) -> Outcome:
 def _refuse_lines(request: Checkout, config: NodeConfig, wall_s: float) -> Outcome | None:
     feature = request.feature
     refused = license_lines.refusal(feature, config.lines[feature], request.version, wall_s)
-    if refused is None or feature not in config.unserved:
+    if refused is None or feature not in config.with_unused_lines:
         return refused
     detail = f"{refused.body['detail']} Another line of it is not served; {_SEE_LOG}"
     return Outcome(status=refused.status, body={**refused.body, "detail": detail})
@@ -97,5 +99,8 @@ def _is_usable(line: LicensedLine, request: Checkout) -> bool:
 
 
 def describe_fitting(request: Checkout) -> str:
-    """Return the words after a number of seats, if others of the pool do not fit a checkout."""
+    """Return words such as `` for version 2.0``, to follow a number of seats in a refusal.
+
+    They are needed when that number counts only the part of the pool that fits the request.
+    """
     return f" for version {request.version}" + (" that may be borrowed" if request.for_s else "")

@@ -8,14 +8,15 @@ from heapq import heapify, heappop, heappush, heapreplace
 from palserver.model.timing import NEVER
 
 STEPS_LIMIT = 1_000
-"""Entries that one call looks at: about a millisecond, for which no request is served."""
+"""The most leases that one call handles, so that requests wait about a millisecond at most."""
 
 
 class EndTimes:
-    """The end of each lease, in seconds on the master's clock, by checkout id.
+    """The time at which each lease expires, in seconds on the master's clock, by checkout id.
 
-    Nearly all leases are renewed long before they end. So a renewal changes only a dictionary, and
-    the heap still has the earlier end, which is corrected when it is reached.
+    A dictionary has the true times, and a heap finds the earliest. Nearly all leases are renewed
+    long before they expire, so a renewal changes only the dictionary. The heap keeps the old time
+    until that entry comes to the top, and is corrected then.
 
     Attributes:
         next_check_at: When to call `take_ended` again: no lease ends earlier.
@@ -50,9 +51,10 @@ class EndTimes:
         self._ends.pop(checkout_id, None)
 
     def take_ended(self, now: float) -> Iterator[str]:
-        """Remove leases that have ended, earliest first. The next call yields the rest.
+        """Yield and forget the ids of the leases that have expired by ``now``, the earliest first.
 
-        The caller may stop early: `next_check_at` then remains due.
+        One call looks at `STEPS_LIMIT` entries at most, and the caller may stop early. In both
+        cases `next_check_at` stays due, and the next call yields the rest.
         """
         for _ in range(STEPS_LIMIT):
             if not self._heap:

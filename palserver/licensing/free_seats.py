@@ -1,13 +1,13 @@
 """Count how many seats of a pool a checkout may take, given the license, RESERVE and the queue.
 
-A free seat number is not enough for a grant. After a line has expired or shrunk, or a new license
-has renumbered the seats, holders keep numbers of lines that do not fit them. The free numbers of
-their own lines would then let use exceed the license. So this module counts, and `seat_choice`
-picks the numbers afterwards.
+A free seat number is not enough for a grant. Suppose that a new license renumbers the seats, and
+two users of version 2.0 now hold numbers of a line for 1.0. The two numbers of the line for 2.0
+look free, but granting them would let four users run 2.0. So this module counts holders by what
+they use, and `seat_choice` picks the numbers afterwards.
 
-There is one count (`FreeSeats._spare`): the holders that can use only certain lines must not
-outnumber the seats of those lines. A holder is kept from a line by its version, and a loan also by
-a lack of BORROW.
+All counts follow one rule (`FreeSeats._spare`): the holders who can use only certain license lines
+must not outnumber the seats of those lines. A holder cannot use a line of a lower version than it
+runs, and a loan cannot use a line without BORROW.
 """
 
 from __future__ import annotations
@@ -34,8 +34,9 @@ class Offer(NamedTuple):
     """How many seats a pool has for one checkout.
 
     Attributes:
-        free: The free seats for its version; for a loan, those that may be borrowed.
-        allowed: How many of the free seats are not reserved for others.
+        free: The free seats for the checkout's version; for a loan, only seats with BORROW.
+        allowed: How many of the free seats the checkout may take, given the reservations for
+            others. It may be cut off at the number that was requested.
         kept: How many seats of the highest versions must stay free for reservations.
     """
 
@@ -45,10 +46,10 @@ class Offer(NamedTuple):
 
 
 class FreeSeats:
-    """A tally of the free seats of one pool, made for one decision.
+    """Counts the free seats of one pool while one checkout is decided. Changes no record.
 
     Args:
-        licensed: The seats that are valid now.
+        licensed: The seats of the pool that are valid now.
         own: Held seats that count as free, since they linger for the client that asks.
     """
 
@@ -79,23 +80,30 @@ class FreeSeats:
             self._count({grant.use: 1}, self._lines_of(grant.client), -1)
 
     def promise(self, request: Checkout, seats: int) -> None:
-        """Count seats as held that a checkout further ahead in the queue will take."""
+        """Count ``seats`` as held from now on, because a checkout ahead in the queue gets them."""
         use = request.version, bool(request.for_s)
         self._count({use: seats}, self._lines_of(request.client), 1)
 
     def release(self, owner: Grant) -> None:
-        """Count the seats of a checkout and its guests as free: the next offer takes them over."""
+        """Count the seats of ``owner`` as free from now on: a new checkout takes them over."""
         self._count(self._groups.uses_of(owner), (), -1)
 
     def fits_version(self, request: Checkout, kept: int) -> bool:
-        """Whether the lines for a checkout's version have its seats, beside ``kept`` ones."""
+        """Whether enough seats are free for a checkout's version and, for a loan, with BORROW.
+
+        ``kept`` seats of the highest versions are not available, since they are reserved.
+        """
         of_version = self._free_for(request.version)
         if of_version is not None and of_version - kept < request.count:
             return False
         return self._free_beside_loans(request) >= request.count
 
     def offer(self, request: Checkout) -> Offer:
-        """Count the seats for a checkout. A reservation keeps a seat of the highest version."""
+        """Count the free seats that fit a checkout, and how many of them RESERVE leaves to it.
+
+        An unused reservation keeps a seat of the highest version, because the version that its user
+        will ask for is not known.
+        """
         of_version = self._free_for(request.version)
         counts = self._counts
         free = self._free_beside_loans(request)
@@ -107,8 +115,8 @@ class FreeSeats:
         count = request.count
         lines = self._lines_of(request.client)
         if len(self._versions) == 1 and not self._pending:
-            # A shortcut: if the seats suffice however the reservations are dealt out, they need not
-            # be dealt out, which takes longer with more holders.
+            # Placing each holder on a RESERVE line takes longer with more holders. Skip that if the
+            # seats suffice however the holders are placed.
             is_spare = free - reservations.total >= count
             if is_spare or reservations.surely_has(lines, count):
                 return Offer(free, min(free, count))
@@ -120,11 +128,14 @@ class FreeSeats:
         return Offer(free, min(free, max(own, spare)), highest)
 
     def _free_for(self, version: str) -> int | None:
-        """Count the free seats of the lines that cover a version; None if all lines cover it.
+        """Count the seats that are left for a version; None if all license lines cover it.
 
-        A holder whose version is above that of a line can only use higher lines. So for each line
-        that is too old, the seats above it are counted against the holders above it, and the least
-        result holds. Holders of older versions are left out, since they can make way.
+        Holders of older versions are not counted, since they can make way. For example, a pool has
+        5 seats for 1.0 and 2 for 2.0. One user runs 2.0, and another runs 1.0 on the second seat
+        for 2.0. The result for 2.0 is 1.
+
+        With several lines that are too old, the seats above each of them are counted against the
+        holders above it, and the smallest result is returned.
         """
         # A pool that has only a size is for every version. Its stand-in line has no seats.
         if not any(span.line.seats for span in self._licensed):
@@ -133,10 +144,11 @@ class FreeSeats:
         return min((self._spare(old, old) for old in self._versions if old < asked), default=None)
 
     def _free_beside_loans(self, request: Checkout) -> int:
-        """Count the free seats, given that loans need lines with BORROW.
+        """Count the seats that are left for a checkout, given that a loan needs a line with BORROW.
 
-        A loan of an old version cannot make way to a line without BORROW. So it also counts
-        against the higher lines, unless older lines can lend its seat.
+        For example, a pool has 5 seats for 1.0 without BORROW, and 2 seats for 2.0 with it. Two
+        loans of 1.0 take both seats for 2.0, and cannot make way. So the result for a checkout of
+        2.0 is 0, although 5 seats are free.
         """
         if not self._lends_in_part or not (request.for_s or any(lent for _, lent in self._uses)):
             return self._free
@@ -150,14 +162,18 @@ class FreeSeats:
             for loans in lending
             if loans < leases and asked > (loans if request.for_s else leases)
         ]
-        # Loans that a new license could not lend must not keep leases from the higher versions.
+        # After a new license there may be more loans than seats with BORROW. These excess loans
+        # must not keep leases from the seats of the higher versions.
         excess = 0 if request.for_s else max(0, *(-self._spare(None, loans) for loans in lending))
         return min([self._free, *(seats + excess for seats in found)])
 
     def _spare(self, leases: _Version | None, loans: _Version) -> int:
-        """Count the seats that the leases and the loans above these versions leave of their lines.
+        """Return the seats of the higher license lines, minus the holders who need those lines.
 
-        With None, no leases are counted. The result is negative if the holders exceed their lines.
+        The holders are the leases of a version above ``leases``, and the loans of a version above
+        ``loans``. The lines are those above ``leases`` without BORROW, and those above ``loans``
+        with BORROW. If ``leases`` is None, only loans and lines with BORROW count. The result is
+        negative if there are more holders than seats.
         """
 
         def is_above(version: str, *, is_loan: bool) -> bool:
@@ -171,7 +187,11 @@ class FreeSeats:
         return count_seats(spans, self._licensed) - held
 
     def _count(self, uses: Mapping[Use, int], lines: ReserveLines, sign: int) -> None:
-        """Count further seats as held, or as free if ``sign`` is negative."""
+        """Count seats as held if ``sign`` is 1, or as free if it is -1.
+
+        ``uses`` has their number by version, and by whether they are borrowed. ``lines`` are the
+        RESERVE lines that apply to their holder.
+        """
         for use, seats in uses.items():
             self._free -= sign * seats
             self._uses[use] += sign * seats

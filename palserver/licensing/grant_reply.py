@@ -23,7 +23,11 @@ def grant_body(
     waited_s: float,
     now: float,
 ) -> dict[str, object]:
-    """Return the body of a grant, with what the client must know to borrow and to idle."""
+    """Return the body of the reply that grants a checkout.
+
+    Besides the lease it has the longest loan that this client could get, and the time after which
+    an idle program must return its seat.
+    """
     body = _lease_body(seat, line, waited_s)
     wall_s = state.config.wall_epoch_s + now
     body["borrow_limit_s"] = borrow_limit_s(request, state.config, state.rules, wall_s)
@@ -37,7 +41,7 @@ def grant_body(
 
 
 def _lease_body(seat: SeatRecord, line: LicensedLine | None, waited_s: float) -> dict[str, object]:
-    """Return the members that every grant has in the protocol."""
+    """Return the part of a grant's reply that describes the lease: its id, seats, ttl and dates."""
     grant = grant_of(seat)
     more = {"borrowed_until": utc_text(grant.borrowed_until)} if grant.borrowed_until else {}
     if line is not None and line.shows_terms:

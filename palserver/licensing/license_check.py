@@ -43,11 +43,13 @@ class Objection:
 
 
 def objection(license_file: LicenseFile, own_hostids: Collection[str]) -> Objection | None:
-    """Object to a file that is not for a machine with ``own_hostids``, or was altered (T12).
+    """Return why a machine with ``own_hostids`` may not serve a license file, or None (T12).
 
-    Errors on other lines are tolerated: such a line licenses nothing. Signatures are verified
-    when they have the form of ``palclient license new`` and the extra ``signing`` is installed. If
-    one line has such a signature, each FEATURE and PACKAGE line needs one.
+    The reasons are an error on a SERVER line, no SERVER line for this machine, and a line that was
+    changed after it was signed. Errors on other lines are tolerated: such a line licenses nothing.
+    Signatures are verified if they have the form that ``palclient license new`` writes, and the
+    extra ``signing`` is installed. If one line has such a signature, each FEATURE and PACKAGE line
+    needs one.
     """
     if license_file.server_errors:
         return _server_error(license_file)
@@ -65,7 +67,7 @@ def objection(license_file: LicenseFile, own_hostids: Collection[str]) -> Object
 
 
 def _server_error(license_file: LicenseFile) -> Objection | None:
-    """The first error on a SERVER line."""
+    """Return an objection for the first error on a SERVER line; None if there is no such error."""
     for error in license_file.server_errors:
         path = license_file.path
         line = error.line
@@ -79,7 +81,11 @@ def _object_to_servers(license_file: LicenseFile, code: int, reason: str) -> Obj
 
 
 def altered_lines(license_file: LicenseFile) -> list[FeatureLine | PackageLine]:
-    """The lines with a wrong signature, in order; none without the extra ``signing``."""
+    """Return the FEATURE and PACKAGE lines whose signature is wrong or missing.
+
+    The list is empty if no line has a signature of palclient's form, or if the optional dependency
+    ``palclient[signing]`` is not installed.
+    """
     lines: list[FeatureLine | PackageLine] = [*license_file.features, *license_file.packages]
     if not any(read_sign(line.sign or "") for line in lines):
         return []

@@ -1,6 +1,7 @@
-"""LINGER: returned seats stay taken for a while, and only their user on their host gets them.
+"""LINGER: returned seats stay taken for a while, and only the same user and host can get them.
 
-They are held under a changed id, which nobody renews, so they expire like any lease.
+The seats stay in the table under the checkout id with a prefix. No client renews that id, so the
+seats expire like a lease, with the LINGER time as their ttl.
 """
 
 from __future__ import annotations
@@ -16,14 +17,15 @@ LINGER_PREFIX = "lingers:"
 
 
 def lingering_grant(grant: Grant, linger_s: float) -> Grant:
-    """Return what holds the seats of a returned checkout for ``linger_s`` seconds."""
-    # No client counts this time, so the clock margin that every lease gets is taken off.
+    """Return a grant that keeps the seats of a returned checkout for ``linger_s`` seconds."""
+    # The server keeps each lease a little longer than its ttl, in case the client's clock is slow.
+    # No client counts the LINGER time, so that margin is taken off here.
     ttl_s = linger_s / (1 + CLOCK_MARGIN)
     return replace(grant, id=LINGER_PREFIX + grant.id, ttl_s=ttl_s, borrowed_until=0.0)
 
 
 def is_lingering(grant: Grant) -> bool:
-    """Whether this grant holds returned seats."""
+    """Whether this grant only keeps returned seats taken for the LINGER time."""
     return grant.id.startswith(LINGER_PREFIX)
 
 

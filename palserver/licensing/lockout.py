@@ -1,7 +1,8 @@
 """Find the features of which an options file gives a seat to nobody, to warn of such a file.
 
-The rules are tried on made-up clients: on strangers, and on those whom a line names. If that proves
-nothing, for example because a name has a wildcard, the feature counts as open.
+The rules are tried on made-up clients: two whose names no rule has, and a client for each name in
+the rules that admit somebody. If these cannot stand for all clients, for example because a name has
+a wildcard, no warning is given.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from palserver.model.license_lines import LicensedLine, all_spans, count_seats
 from palserver.model.requests import ADDRESS_MEMBER
 
 CLIENTS_LIMIT = 200
-"""Clients that are tried for one feature."""
+"""The most made-up clients that are tried for one feature."""
 
 _ADMITTING = frozenset({"INCLUDE", "INCLUDEALL", "MAX", "RESERVE"})
 _MEMBERS = {"USER": "user", "HOST": "host", "DISPLAY": "display", "INTERNET": ADDRESS_MEMBER}
-# Clients that no line names. They have no part in common, so only a rule for everybody matches
-# both.
+# Two clients that no rule names. Their names and addresses have nothing in common, so only a rule
+# for everybody matches both.
 _STRANGERS = (
     {"user": "q7zk", "host": "q7zk", "display": "", ADDRESS_MEMBER: "192.0.2.77"},
     {"user": "Wx9", "host": "Wx9", "display": "", ADDRESS_MEMBER: "203.5.113.4"},
@@ -34,7 +35,10 @@ _STRANGERS = (
 def find_closed(
     options: OptionsFile | None, pools: Mapping[str, Sequence[LicensedLine]]
 ) -> dict[str, str]:
-    """Return each feature that nobody gets, with a sentence that names a line."""
+    """Return the features that the options file denies to every client, each with the cause.
+
+    The cause is a sentence that names a line of the options file.
+    """
     if options is None:
         return {}
     rules = rules_of(options, pools)
@@ -77,7 +81,7 @@ def _explain_no_seat(rules: OptionRules, feature: str, seats: int, client: Holde
 def _list_names(
     rules: Iterable[OptionRule], groups: Mapping[tuple[str, str], Sequence[str]]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the names in these rules, each with the member of a client that would have it."""
+    """Yield each name in these rules or their groups, as a pair such as ``("user", "ann")``."""
     for rule in rules:
         kind = rule.type or ""
         name = rule.name or ""
@@ -89,7 +93,11 @@ def _list_names(
 
 
 def _make_clients(names: Iterable[tuple[str, str]]) -> list[Holder]:
-    """Return every combination of these names; none if they stand for too many clients."""
+    """Return made-up clients with each combination of these users, hosts, displays and addresses.
+
+    The list is empty if a name has a wildcard, or if there are more than `CLIENTS_LIMIT`
+    combinations.
+    """
     values = {member: [each[member] for each in _STRANGERS] for member in _STRANGERS[0]}
     values["display"] = [""]
     for member, name in islice(names, CLIENTS_LIMIT):

@@ -1,8 +1,9 @@
-"""Give held leases a longer ttl, when the site has grown (``serving.growing_ttl``).
+"""Give held leases a longer ttl, so that a large site has time to reconnect after a failover.
 
-A new master keeps a seat for the ttl in its record. If a client had heard a longer one, its seat
-would be freed, and granted again, while it is in use. So the record is stored before the client
-hears the new ttl. For the same reason no ttl is shortened: the client may never get that answer.
+``serving.growing_ttl`` decides when. A new master keeps a seat for the ttl in the seat's record. If
+the client had been told a longer ttl, its seat would be freed and granted again while still in use.
+So the record is stored before the client is told. For the same reason no ttl is shortened: the
+client might never get that answer.
 """
 
 from __future__ import annotations
@@ -14,15 +15,20 @@ from palserver.model.limits import SEATS_LIMIT
 from palserver.model.seats import SeatRecord, Table, Version, grant_of
 
 LENGTHENED_AT_ONCE = 100
-"""The records of one request must fit into one write. The other leases follow at later renewals."""
+"""The most leases that get a longer ttl in one request, so that their records fit one write.
+
+The other leases get it at later renewals.
+"""
 
 
 def lengthened(
     table: Table, ids: Iterable[str], version: Version, *, usual_s: float, grown_s: float
 ) -> dict[str, tuple[SeatRecord, ...]]:
-    """Return the new records of those leases that get ``grown_s``, or what their client asked for.
+    """Return new records, by checkout id, for the leases whose ttl can grow to ``grown_s``.
 
-    A ttl below ``usual_s`` stays: a server of 0.3.0 has not noted that its client asked for it.
+    A lease never gets a longer ttl than its client asked for. A ttl below the server's ``usual_s``
+    is not changed, because the client must have asked for it: a server of release 0.3.0 did not
+    store such a wish.
     """
     records: dict[str, tuple[SeatRecord, ...]] = {}
     seats = 0

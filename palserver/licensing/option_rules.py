@@ -30,16 +30,17 @@ _MEMBERS = ("user", "host", "display", ADDRESS_MEMBER)
 _line = attrgetter("line")
 
 COUNTING = ("MAX", "RESERVE", "LINGER")
-"""The keywords whose effect depends on who holds which seats."""
+"""The keywords of the rules for which the server must count who holds which seats."""
 
 DEFAULT_ADDRESS = "127.0.0.1"
 """The address of a client for which the server has noted none."""
 
 
 class Limit(NamedTuple):
-    """One limit of a MAX line: the holders that it names may have ``seats`` together.
+    """One limit from a MAX line: the holders that it names may together have ``seats`` seats.
 
-    A line for ALL_USERS or ALL_GROUPS makes a limit for each user or group.
+    ``line`` is the line's number in the options file. A line for ALL_USERS or ALL_GROUPS makes a
+    separate limit for each user or group.
     """
 
     line: int
@@ -49,7 +50,7 @@ class Limit(NamedTuple):
 
 
 class HolderKind(NamedTuple):
-    """The MAX and RESERVE lines that apply to a holder, in the order of the file."""
+    """The MAX limits and the RESERVE lines that apply to a holder, in the order of the file."""
 
     limits: tuple[Limit, ...]
     reserves: ReserveLines
@@ -67,21 +68,27 @@ def rules_of(options: OptionsFile, lines: Mapping[str, Sequence[LicensedLine]]) 
 
 
 def _versions_for_rules(pool: Sequence[LicensedLine]) -> set[str]:
-    """Return the versions by which a rule can name a pool.
+    """Return the versions for which a rule such as ``DRAW:VERSION=2.0`` applies to this pool.
 
-    Such a rule applies to all seats. So the versions of rivals are left out: a rule for the seats
-    of an upgrade would lock out the users of the old version.
+    Such a rule applies to all seats of the pool. So among rival orders only the winner's version
+    counts. Otherwise a rule that is meant for the few seats of an upgrade would lock out the users
+    of the old version.
     """
     return {line.version for line in pool if not line.rival} or {line.version for line in pool}
 
 
 class OptionRules:
-    """The rules of an options file, for one feature and one holder at a time.
+    """Looks up the rules of an options file that apply to a feature and a holder.
 
-    ``versions`` has the versions of each feature's license lines. A rule for one version
-    (``RISK_IND80:VERSION=8.0``) applies to the feature if one of its lines has that version. Rules
-    with another qualifier are not enforced. The rules of a feature's ``packages`` apply to it, too.
-    So does RESERVE of its ``suites``: a seat of a suite is useless without one of the component.
+    Args:
+        options: The options file.
+        versions: The versions of each feature's license lines. A rule for one version
+            (``RISK_IND80:VERSION=8.0``) applies to the whole feature if a line has that version.
+            Rules with another qualifier are not enforced.
+        packages: The packages, other than suites, of which each feature is a component. Their rules
+            apply to the feature too.
+        suites: The suites of which each feature is a component. Their RESERVE lines apply to the
+            feature too, because a seat of a suite is useless without a seat of the component.
     """
 
     def __init__(
@@ -114,13 +121,17 @@ class OptionRules:
         self.reserved_of_any_version = lru_cache(maxsize=10_000)(self._sum_reserved)
 
     def refusal(self, feature: str, holder: Holder) -> Outcome | None:
-        """Refuse a holder whom EXCLUDE or INCLUDE bars, whatever is free; None for others."""
+        """Return a refusal if EXCLUDE or INCLUDE bars this holder from a feature, or else None."""
         return self._barred(feature, holder, ("EXCLUDE", "EXCLUDEALL"), ("INCLUDE", "INCLUDEALL"))
 
     def _barred(
         self, feature: str, holder: Holder, exclude: tuple[str, ...], include: tuple[str, ...]
     ) -> Outcome | None:
-        """Refuse a holder whom a line of ``exclude`` names, or whom an ``include`` list lacks."""
+        """Return a refusal if the rules with these keywords bar a holder; otherwise None.
+
+        A holder is barred if a rule with a keyword in ``exclude`` names it. It is also barred if
+        the feature has rules with a keyword in ``include``, and none of them names it.
+        """
         excluded = self._rules_for(feature, *exclude)
         included = self._rules_for(feature, *include)
         if not (excluded or included):
@@ -150,7 +161,7 @@ class OptionRules:
         return min([rule.count or 0 for rule in rules], default=None)
 
     def borrow_lowwater(self, feature: str) -> OptionRule | None:
-        """The BORROW_LOWWATER that keeps the most seats from being borrowed."""
+        """Return the feature's BORROW_LOWWATER rule with the highest count; None if it has none."""
         rules = self._rules_for(feature, "BORROW_LOWWATER")
         return max(rules, key=lambda rule: rule.count or 0, default=None)
 
@@ -159,25 +170,36 @@ class OptionRules:
         return self._rules_for(feature, "RESERVE")
 
     def _sum_reserved(self, feature: str) -> int:
-        """Count the reserved seats that name no version, and are not those of a suite."""
+        """Count the seats that the RESERVE lines of a feature keep for users of any version.
+
+        Lines with ``VERSION=`` are left out, and so are the lines for a suite of the feature.
+        """
         suites = self._suites.get(feature, ())
         rules = [each for each in self.reservations(feature) if each.feature not in suites]
         return sum(rule.count or 0 for rule in rules if rule.qualifier is None)
 
     def is_counting(self, feature: str) -> bool:
-        """Whether MAX or RESERVE applies, so that it matters who holds what."""
+        """Whether the feature has a MAX or RESERVE rule, so that its holders must be counted."""
         return bool(self._rules_for(feature, "MAX", "RESERVE"))
 
     def needs_counts_of(self, feature: str) -> bool:
-        """Whether any rule for this feature depends on who holds what."""
+        """Whether the feature has a MAX, RESERVE or LINGER rule, which need `SeatCounts`."""
         return bool(self._rules_for(feature, *COUNTING))
 
     def kind(self, feature: str, holder: Holder) -> HolderKind:
-        """Return which rules count the seats of this holder."""
+        """Return the MAX limits and the RESERVE lines of a feature that apply to this holder.
+
+        A MAX for one user or group replaces a MAX for all of them that is further down in the file.
+        With ``MAX 5 DRAW USER ann`` above ``MAX 2 DRAW USER ALL_USERS``, ann may have 5 seats. In
+        the other order both limits apply, and she may have 2.
+        """
         return self._kind(feature, *map(holder.get, _MEMBERS))
 
     def _find_targets(self, *values: object) -> Collection[Target]:
-        """Return all names by which the file knows a client, including its groups."""
+        """Return each type and name in the options file that matches a client, also its groups.
+
+        ``values`` are the client's user, host, display and address.
+        """
         return tuple(self._matcher.find(_describe(dict(zip(_MEMBERS, values, strict=True)))))
 
     def _find_kind(self, feature: str, *values: object) -> HolderKind:
@@ -215,7 +237,11 @@ class OptionRules:
         return float(rules[-1].count or 0) if rules else 0.0
 
     def _scopes(self, feature: str, keyword: str) -> set[str | None]:
-        """Return the names under which a rule for this feature may stand."""
+        """Return the feature names whose rules with this keyword apply to ``feature``.
+
+        These are the feature itself, its packages, and for RESERVE its suites. None stands for
+        rules that name no feature, such as EXCLUDEALL.
+        """
         suites = self._suites.get(feature, ()) if keyword == "RESERVE" else ()
         return {feature, None, *self._packages.get(feature, ()), *suites}
 
@@ -226,7 +252,10 @@ class OptionRules:
     def _matching(
         self, feature: str, keywords: Sequence[str], targets: Collection[Target]
     ) -> Iterator[OptionRule]:
-        """Yield the rules with these keywords that name one of ``targets``."""
+        """Yield the feature's rules with one of these keywords that name one of ``targets``.
+
+        A target is a type and a name, such as ``("USER", "ann")``.
+        """
         for keyword in keywords:
             for name in self._scopes(feature, keyword):
                 for target in targets:
@@ -240,7 +269,7 @@ class OptionRules:
 
 
 def _describe(holder: Holder) -> dict[str, str]:
-    """Return the names by which lines of the file may mean a holder."""
+    """Return a holder's user, host, display and address, as the rules are compared with them."""
     user, host, display, address = (str(holder.get(name) or "") for name in _MEMBERS)
     address = plain_address(address) or DEFAULT_ADDRESS
     # The client chooses its host name, so one that looks like an address proves nothing.
@@ -250,7 +279,7 @@ def _describe(holder: Holder) -> dict[str, str]:
 
 
 def describe_seen(request: Checkout) -> str:
-    """Return a sentence with what the rules were compared with."""
+    """Return a sentence for a denial: the user, host, address and version that the server saw."""
     user, host, display = (str(request.holder.get(name) or "") for name in _MEMBERS[:3])
     shown = f", display {display!r}" if display else ""
     address = plain_address(request.address) or DEFAULT_ADDRESS

@@ -1,12 +1,12 @@
-"""The wait queues in front of full pools: first come, first served.
+"""The queues of checkouts that wait for seats of a full pool: first come, first served.
 
-A checkout keeps its *place* while its client polls, and loses it by a return or by silence. No seat
-is handed to it: it takes one at its next poll, and until then `allocation` keeps later checkouts
-from that seat.
+A checkout keeps its *place* while its client polls. It loses the place when the client returns the
+id or stops polling. The server does not push a free seat to the checkout. The checkout takes the
+seat at its next poll, and until then `allocation` keeps that seat from later checkouts.
 
-Places survive a failover because they are records of the seat table, in a pool of their own beside
-the real one. They are stored before the client hears of them. The next master restores the order
-from their ``seq`` numbers.
+Places survive a failover because they are records of the seat table, in a separate pool for each
+feature. They are stored before the client hears of them. The next master restores the order from
+their ``seq`` numbers.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import Grant, SeatRecord, Version
 
 QUEUE_LIMIT = 10_000
-"""Places in one queue. Each costs memory, and no client waits behind so many."""
+"""The most places in one queue. Each costs memory, and no client would wait behind so many."""
 
 QUEUED_PREFIX = "waits:"
 """Prefix of a queued checkout's id in the seat table. No client can use such an id."""
@@ -38,9 +38,10 @@ class QueueEntry:
 
 
 class WaitQueue:
-    """The queues of all features, as a serving master knows them.
+    """The queues of all features, in the master's memory.
 
-    ``held`` are the records of the seat table that are held; the places among them count.
+    They are built from ``held``, the held records of the seat table, among which are the stored
+    places in the queues.
 
     Attributes:
         by_feature: The entries of each queue by checkout id, in order. No queue is empty.
@@ -96,14 +97,17 @@ class WaitQueue:
 
 
 def is_place(seat: SeatRecord) -> bool:
-    """Whether a record that is held is a place in a queue."""
+    """Whether a held record of the seat table stands for a place in a queue, and not for a seat."""
     return seat.feature.startswith(QUEUE_POOL_PREFIX)
 
 
 def place_record(
     entry: QueueEntry, version: Version, *, seq: int, ttl_s: float, joined_at: float
 ) -> SeatRecord:
-    """The record of a place, which outlives the client's last poll by ``ttl_s`` seconds."""
+    """Return the record that stores a checkout's place in a queue.
+
+    The place expires ``ttl_s`` seconds after the client's last poll. ``seq`` gives its order.
+    """
     request = entry.request
     address = {"address": request.address} if request.address else {}
     grant = Grant(
@@ -126,7 +130,7 @@ def place_record(
 
 
 def _request_of(seat: SeatRecord) -> Checkout:
-    """The checkout behind a place."""
+    """Rebuild the request of a queued checkout from the stored record of its place."""
     grant = seat.grant
     if grant is None:
         raise ValueError(f"place {seat.index} of {seat.feature!r} is free")

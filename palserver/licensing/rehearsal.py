@@ -28,7 +28,7 @@ class Denial(NamedTuple):
 
 
 class _NoLog:
-    """A `WriteLog` for decisions that are stored nowhere."""
+    """A `WriteLog` for a preview, whose decisions are not stored."""
 
     term = 1
     next_version = Version(1, 1)
@@ -38,9 +38,10 @@ class _NoLog:
 
 
 def rehearse(config: NodeConfig, held: Iterable[SeatRecord], wall_s: float) -> dict[str, Denial]:
-    """Return who would be denied, by checkout id. ``held`` has the first seat of each checkout.
+    """Return the present holders whom ``config`` would deny if they asked again, by checkout id.
 
-    The holders ask in the order in which they came, so a limit denies the latest ones.
+    ``held`` has the first seat of each checkout. The holders ask in the order in which they got
+    their seats, so a lower limit denies the latest holders.
     """
     table = Table(config.features, now=0.0)
     log = _NoLog()

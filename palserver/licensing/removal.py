@@ -1,14 +1,17 @@
-"""End checkouts against their client's will: for the administrator, or long after a license.
+"""End checkouts that their clients have not returned.
 
-A client that has lost its lease claims it again under the same id. So a removed id gets a
-*tombstone*, a record in a pool of its own, and is refused while that lasts.
+That happens when the administrator removes them, and some time after their license has ended.
+
+A client that has lost its lease asks for the seats again under the same id, which would undo a
+removal. So a removed id gets a *tombstone*, a record in a separate pool, and is refused for as long
+as that record lasts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from palserver.licensing.sharing import GUEST_POOL_PREFIX, feature_of, is_guest
+from palserver.licensing.sharing import SHARER_POOL_PREFIX, feature_of, is_sharer
 from palserver.model.license_lines import all_spans, count_seats, covers
 from palserver.model.node_config import NodeConfig
 from palserver.model.seats import Grant, SeatRecord, Table, Version, grant_of
@@ -24,8 +27,11 @@ REMOVED_S = 7 * 24 * HOUR_S
 
 
 def held_by(table: Table, feature: str, user: str, host: str | None) -> Iterator[Grant]:
-    """Yield what a user holds of a feature, on ``host`` or (None) on any. Scans the table."""
-    pools = feature, GUEST_POOL_PREFIX + feature
+    """Yield a user's checkouts of a feature on ``host``, or on any host if that is None.
+
+    Scans the whole seat table.
+    """
+    pools = feature, SHARER_POOL_PREFIX + feature
     for seat in table.held():
         if seat.feature in pools:
             holder = grant_of(seat).holder
@@ -36,10 +42,10 @@ def held_by(table: Table, feature: str, user: str, host: str | None) -> Iterator
 def tombstones(
     table: Table, ids: Iterable[str], version: Version, wall_s: float
 ) -> Iterator[SeatRecord]:
-    """Yield the tombstones of these ids.
+    """Yield records that mark these checkout ids as removed, so that they are refused for a week.
 
-    They have the form of borrowed seats, which end by the wall clock. A record with a ttl would
-    begin its week again at each restart.
+    The records have the form of borrowed seats, which end at a time of the wall clock. A record
+    with a ttl would begin its week again at each restart of the server.
     """
     for checkout_id, index in zip(ids, table.free(REMOVED_POOL), strict=False):
         grant = Grant(
@@ -59,9 +65,11 @@ def tombstones(
 def outlived(
     table: Table, config: NodeConfig, ids: Iterable[str], *, wall_s: float, grace_s: float
 ) -> Iterator[str]:
-    """Yield the leases whose license ended more than ``grace_s`` seconds ago.
+    """Yield the ``ids`` of leases that must end, as their license ended over ``grace_s`` ago.
 
-    Such a lease stays while other lines, or those of a new license, cover all seats in use.
+    Such a lease may stay if the remaining license lines cover its version and all seats in use. For
+    example, a line of 5 seats has ended, a line of 3 remains, and 4 seats are in use. One lease of
+    the ended line is yielded, and the other three leases stay. Loans are never yielded.
     """
     since_s = wall_s - grace_s
     freed: dict[str, int] = {}
@@ -79,5 +87,5 @@ def outlived(
         seats = count_seats(all_spans(left))
         has_room = table.in_use(feature) - freed.setdefault(feature, 0) <= seats
         if not (has_room and any(covers(line, grant.version) for line in left)):
-            freed[feature] += 0 if is_guest(seat) else grant.count
+            freed[feature] += 0 if is_sharer(seat) else grant.count
             yield checkout_id

@@ -1,8 +1,8 @@
 """Decide on a request that renews leases.
 
-A renewal usually changes only the end of the lease in the master's memory, and stores nothing. So
-the store cannot refuse the renewals of a deposed master: the caller must check that this server is
-still master.
+A renewal usually changes only the end of the lease in the master's memory, and stores nothing. The
+store refuses the writes of a deposed master, but without a write it cannot stop that master's
+renewals. So the caller must check that this server is still master.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ def decide_renewal(state: TermState, request: Renew, waited_s: float, now: float
     results: dict[str, object] = {}
     needs_op = 0
     ended = state.outlived(request.ids, now)
-    # A release may hand seats to another of these leases, which must not be written twice.
+    # An ended lease may pass its shared seats to another lease of this request. With a longer ttl
+    # that lease would get two different records in one write, so its ttl grows at the next renewal.
     longer = {} if ended else _lengthened(state, request.ids)
     for checkout_id in request.ids:
         seat = state.table.holding(checkout_id)
@@ -49,7 +50,10 @@ def decide_renewal(state: TermState, request: Renew, waited_s: float, now: float
 
 
 def _lengthened(state: TermState, ids: Iterable[str]) -> Mapping[str, Sequence[SeatRecord]]:
-    """Return the new records of those leases that now get the grown ttl, by checkout id."""
+    """Return new records, by checkout id, for the leases that now get a longer ttl.
+
+    The result is empty unless the master has raised the ttl because of the number of clients.
+    """
     if not state.grown_ttl_s or state.write_log.unconfirmed_records() >= BACKLOG_LIMIT:
         return {}
     version = state.write_log.next_version

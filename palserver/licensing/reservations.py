@@ -10,12 +10,25 @@ ReserveLines = tuple[int, ...]
 
 
 class Reservations:
-    """How much of each reservation is used. ``sizes`` has the seats of each RESERVE line.
+    """Counts how many seats of each RESERVE line of one pool are still unused.
 
-    A held seat uses up the first reservation for its holder that has room. Holders with the fewest
-    reservations choose first, so the result does not depend on who came first. Most holders match
-    one line, and are counted as they come. Those that match several are dealt out to their lines
-    anew for each question.
+    ``sizes`` has the reserved seats by the number of the line in the options file. A held seat uses
+    up the first reservation that applies to its holder and has room. Holders to whom fewer lines
+    apply are placed first, so the result does not depend on who came first.
+
+    For example, line 1 reserves 2 seats for a group, and line 2 reserves 1 for a host. Ann is in
+    the group and on that host. Bob is only in the group, and pushes her to line 2:
+
+    >>> reservations = Reservations({1: 2, 2: 1})
+    >>> reservations.add((1, 2), seats=1)
+    >>> reservations.by_line()
+    {1: 1, 2: 1}
+    >>> reservations.add((1,), seats=2)
+    >>> reservations.by_line()
+    {1: 0, 2: 0}
+
+    Most holders match one line, and are counted as they come. Holders who match several lines are
+    placed anew at each call.
 
     Attributes:
         total: The reserved seats, used or not.
@@ -29,7 +42,7 @@ class Reservations:
         self._at_most = Counter[int]()
 
     def add(self, lines: ReserveLines, seats: int) -> None:
-        """Count seats of a holder; a negative number for those that end."""
+        """Count the seats of a holder to whom these RESERVE lines apply; negative for a return."""
         for line in lines:
             self._at_most[line] += seats
         if len(lines) == 1:
@@ -42,24 +55,34 @@ class Reservations:
                 del self._of_several[lines]
 
     def surely_has(self, lines: ReserveLines, count: int) -> bool:
-        """Whether one of these lines keeps ``count`` seats even if all its holders use it."""
+        """Whether one of these RESERVE lines certainly has ``count`` unused seats.
+
+        This quick test assumes the worst: that every holder who matches a line uses that line.
+        """
         return any(self._sizes[line] - self._at_most[line] >= count for line in lines)
 
     def by_line(self) -> dict[int, int]:
-        """Return how many free seats each line keeps."""
+        """Return the unused seats of each RESERVE line, by its number in the options file."""
         return {line: self._left(line) for line in self._sizes} | self._deal(Counter())
 
     def first_keeping(self) -> int:
-        """Return the first line that keeps a free seat; 0 if none does."""
+        """Return the number of the first RESERVE line that has an unused seat; 0 if none has."""
         dealt = self._deal(Counter())
         return next((line for line in self._sizes if dealt.get(line, self._left(line))), 0)
 
     def divide(
         self, lines: ReserveLines, count: int, pending: Counter[ReserveLines]
     ) -> tuple[int, int]:
-        """Return how many of ``count`` new seats are reserved for a holder, and what stays kept.
+        """Split the unused reserved seats between a new checkout and everybody else.
 
-        ``pending`` are seats to count as if they were held.
+        Args:
+            lines: The RESERVE lines that apply to the checkout's holder.
+            count: The seats that it asks for.
+            pending: Further seats to count as held, by the RESERVE lines of their holders.
+
+        Returns:
+            How many of the ``count`` seats come out of the holder's reservations, and how many
+            reserved seats stay unused after that.
         """
         left = self._deal(pending)
         before = self._sum(left)
@@ -73,15 +96,21 @@ class Reservations:
         return own, before - own
 
     def _left(self, line: int, more: int = 0) -> int:
-        """Count what a line keeps after the holders that match only it, and ``more`` seats."""
+        """Count the unused seats of a RESERVE line, if ``more`` further seats of it were held.
+
+        Holders who also match other lines are not subtracted here, but in `_deal`.
+        """
         return max(0, self._sizes[line] - self._of_one[line] - more)
 
     def _sum(self, left: Mapping[int, int]) -> int:
-        """Count the seats that all lines keep, given what `_deal` has left of some."""
+        """Count the unused seats of all RESERVE lines. ``left`` is a result of `_deal`."""
         return self._unused + sum(seats - self._left(line) for line, seats in left.items())
 
     def _deal(self, pending: Counter[ReserveLines]) -> dict[int, int]:
-        """Return what is left of the lines that ``pending`` or holders of several may change."""
+        """Place the holders who match several RESERVE lines, and the ``pending`` seats, on lines.
+
+        Returns the unused seats of each line that applies to one of them.
+        """
         claims = self._of_several.copy()
         claims.update(pending)
         left: dict[int, int] = {}

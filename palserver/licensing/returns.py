@@ -25,7 +25,7 @@ def decide_return(state: TermState, request: Return, now: float) -> Decision:
     returnable = _returnable(state, ids)
     records, usage = state.release(returnable, now)
     if request.idle:
-        # Not as the reason of the release, which would keep the seats from lingering.
+        # IDLE is set afterwards: `release` lets no seat linger if it is given a reason.
         idle = request.idle | {SUITE_PREFIX + each for each in request.idle}
         usage = [replace(e, reason="IDLE") if e.checkout.id in idle else e for e in usage]
     for checkout_id in returnable:
@@ -49,7 +49,11 @@ def decide_return(state: TermState, request: Return, now: float) -> Decision:
 
 
 def _returnable(state: TermState, ids: tuple[str, ...]) -> tuple[str, ...]:
-    """The first ids, as far as `BACKLOG_LIMIT` allows. The client must ask again for more."""
+    """Return the first of these ids, as many as can be freed without too many unstored records.
+
+    The client must send the other ids again. Checkouts of one seat never reach the limit,
+    `BACKLOG_LIMIT`.
+    """
     backlog = 0
     for index, checkout_id in enumerate(ids):
         seat = state.table.holding(checkout_id)

@@ -1,11 +1,14 @@
 """Pick the numbers of a checkout's seats, once `free_seats` has found that there are enough.
 
-The lines of a pool differ in version, end and BORROW. A checkout takes the seats that the fewest
-others could use (`in_order_of_use`). If all seats that fit are held, other holders *make way*: a
-user of version 1.0 on a seat for 2.0 is moved to a free seat for 1.0, and does not notice.
+The license lines of a pool differ in version, end date and BORROW, and each line has its own range
+of seat numbers. A checkout takes the seats that the fewest other checkouts could use
+(`in_order_of_use`). If all seats that fit the checkout are held, other holders *make way*: the
+server moves a user of version 1.0 from a seat for 2.0 to a free seat for 1.0. The program of that
+user does not notice.
 
-Rival orders have more seat numbers than may be held at a time (``model.license_lines``). So a free
-number of such a line is taken only while the rivals together have a seat to spare.
+Rival orders have more seat numbers than may be held at a time. Orders of 10 and of 2 seats have 12
+numbers, but give 10 seats. So a free number of such an order is taken only while fewer than 10 of
+the 12 are held.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from itertools import chain, islice
 
 from palclient.licenses.versions import version_key
 from palserver.licensing.sharing import (
-    FOLLOWERS_LIMIT,
+    REGROUP_LIMIT,
     SUITE_PREFIX,
     Groups,
     feature_of,
@@ -37,19 +40,46 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import Grant, SeatRecord, Table, grant_of
 
 Move = tuple[SeatRecord, int]
-"""A held seat, and the number of the free seat to which its holder moves.
+"""One move of a holder: the record of the seat that it leaves, and the number of its new seat.
 
-If nobody takes the seat that a holder leaves, a second move frees it: that has the seat without its
-grant, and the seat's own number.
+If nobody takes the seat that the holder leaves, a second `Move` frees that seat. It consists of the
+seat's record without a grant, and the seat's own number.
 """
 
 
 def in_order_of_use(spans: list[Span], request: Checkout, wall_s: float) -> list[Span]:
-    """Sort by ``sort=``, and then put first what the fewest others could use. Overdraft is last.
+    """Sort the license lines of a pool into the order in which a checkout takes their seats.
 
-    The rivals of a FEATURE line follow the other lines, unless they can lend a seat for longer.
-    A rival also follows their overdraft if that is shared in another way (DUP_GROUP): on the rival,
-    a user's second window would need a seat of its own, and might be denied.
+    The aim is to leave free the seats that the most other checkouts could use. The first difference
+    between two lines decides:
+
+    1. Overdraft is last. So is a rival of the winning order, if another line has overdraft with
+       DUP_GROUP and the rival does not share seats in the same way. A user's second window can
+       share the overdraft seat, but on the rival it would need a second seat, and might be denied.
+    2. The lower ``sort=`` is first.
+    3. The winner of rival orders is before its rivals. But for a loan, the line that can lend its
+       seat for more of the requested time is before both.
+    4. Among the lines that step 1 has put last, a rival's regular seats are before its overdraft.
+    5. The lower version is first.
+    6. A lease takes the line with the shorter BORROW, to leave the others for loans. A loan takes
+       the line that can lend its seat for more of the requested time.
+    7. The line that ends earlier is first.
+
+    For example, a lease of version 1.0 uses these six lines in the reverse of their order here:
+
+    >>> from palserver.model.license_lines import all_spans
+    >>> terms = {
+    ...     "overdraft": {"version": "1.0", "is_overdraft": True},
+    ...     "newer": {"version": "2.0"},
+    ...     "lends": {"version": "1.0", "borrow_s": 3600},
+    ...     "permanent": {"version": "1.0"},
+    ...     "ends soon": {"version": "1.0", "until_s": 86400},
+    ...     "sort=1": {"version": "3.0", "sort": 1},
+    ... }
+    >>> spans = all_spans(LicensedLine(source=name, seats=5, **terms[name]) for name in terms)
+    >>> lease = Checkout(id="a", feature="DRAW", version="1.0", count=1, holder={})
+    >>> [span.line.source for span in in_order_of_use(spans, lease, wall_s=0)]
+    ['sort=1', 'ends soon', 'permanent', 'lends', 'newer', 'overdraft']
     """
     if len(spans) < 2:
         return spans
@@ -72,14 +102,22 @@ def in_order_of_use(spans: list[Span], request: Checkout, wall_s: float) -> list
 
 
 def shortfall_s(line: LicensedLine, request: Checkout, wall_s: float) -> float:
-    """Return by how much a loan of this line would be shorter than it was asked for."""
+    """Return by how many seconds a loan from this license line would be shorter than requested.
+
+    A request for 72 hours falls short by 48 hours on a line with ``BORROW=24``, and also on a line
+    that ends in 24 hours.
+    """
     return max(0.0, request.for_s - min(line.borrow_s, line.until_s - wall_s))
 
 
 def serves(
     line: LicensedLine, grant: Grant, table: Table, lines: Mapping[str, Sequence[LicensedLine]]
 ) -> bool:
-    """Whether a line covers a checkout; for the seat of a suite, the component in use."""
+    """Whether a checkout could run on a seat of this license line, judged by its version.
+
+    The seat of a suite is recorded without a version. For such a seat, the same line of the license
+    file must cover the version of the component that the checkout uses.
+    """
     if not grant.id.startswith(SUITE_PREFIX):
         return covers(line, grant.version)
     component = table.holding(grant.id.removeprefix(SUITE_PREFIX))
@@ -94,11 +132,12 @@ class _Plan:
     """What the search for the seats of one checkout has decided so far.
 
     Attributes:
-        spare: For each set of rival orders, how many more of its seats may be held. It is negative
-            if a new license has renumbered the seats, and too many holders now have numbers of
+        spare: For each set of rival orders, how many more seats may be held. The number is negative
+            if a new license has renumbered the seats, so that too many holders now have numbers of
             these orders.
-        left: The seats whose holders move away, and those that count as free anyway.
-        filled: The free seats that are given out, to the checkout or to holders who move.
+        left: The seats that must not be moved: their holders already move, or they are in
+            `SeatChoice.own`.
+        filled: The free seats that the plan has given to the checkout, or to holders who move.
     """
 
     spare: dict[str, int]
@@ -108,16 +147,17 @@ class _Plan:
 
 @fast_dataclass
 class SeatChoice:
-    """Picks the seats of one checkout in one pool.
+    """Picks the seat numbers for one checkout in one pool, and the holders who must make way.
 
     Attributes:
         lines: The license lines of all pools.
-        holder: Who asks for the checkout; None for a loan, which founds no group.
-        licensed: All seats that are valid now.
-        fitting: The seats that the checkout may take, in the order of use.
-        own: Held seats that count as free for it: they linger for its holder, or belong to the
-            checkout that it replaces or to the group that it joins.
-        joined: That group, or empty.
+        holder: The user, host and display of the checkout. None for a loan, which starts no group
+            of shared seats.
+        licensed: All seats of the pool that are valid now.
+        fitting: The seats that the checkout may take, sorted by `in_order_of_use`.
+        own: Held seats that count as free for this checkout. They linger for its holder, or belong
+            to the checkout that it replaces, or to the group that it joins.
+        joined: The name of the group that the checkout joins, or empty.
     """
 
     table: Table
@@ -131,7 +171,12 @@ class SeatChoice:
     joined: str = ""
 
     def free(self, kept: int = 0) -> Iterator[int]:
-        """Yield the free seats that fit; last, the ``kept`` ones of the highest versions."""
+        """Yield the numbers of the free seats that fit the checkout, in the order of use.
+
+        ``kept`` seats of the highest versions are meant for reservations, so they come last. If a
+        line of version 2.0 with ``sort=1`` has the free seats 0 and 1, and a line of 1.0 has seat
+        2, the order is 0, 1, 2. With ``kept=1`` it is 0, 2, 1.
+        """
         table = self.table
         feature = self.feature
         if not kept or len({span.line.version for span in self.fitting}) == 1:
@@ -147,13 +192,14 @@ class SeatChoice:
         return chain(*first, *last)
 
     def own_in(self, spans: Iterable[Span]) -> list[int]:
-        """Return the seats in ``own`` that belong to these lines."""
+        """Return the seats of ``spans`` that are held, but count as free for this checkout."""
         return [index for span in spans for index in sorted(self.own) if index in span.seats]
 
     def complete(self, free: Iterable[int], count: int) -> tuple[list[int], list[Move]] | None:
-        """Return ``count`` seats, and the moves that they need; None if there are too few.
+        """Return the numbers of ``count`` seats, and the moves of other holders that free them.
 
-        The ``free`` seats are taken first, and then those that other holders can leave.
+        The seats in ``free`` are taken first. Only if they are too few do holders make way. Returns
+        None if there are too few seats even then.
         """
         spare = self._count_spare()
         indexes = list(islice(self._within(spare, free) if spare else free, count))
@@ -166,7 +212,10 @@ class SeatChoice:
         return (sorted(indexes), moves) if len(indexes) == count else None
 
     def _count_spare(self) -> dict[str, int]:
-        """Return `_Plan.spare` before anything is decided."""
+        """Count, for each set of rival orders, how many more of its seats may be held now.
+
+        Orders of 10 and of 2 seats give 10 at a time. If 9 are held, 1 is spare.
+        """
         spare: dict[str, int] = {}
         for span in self.licensed:
             if rivalry := span.line.rivalry:
@@ -176,7 +225,10 @@ class SeatChoice:
         return spare
 
     def _within(self, spare: dict[str, int], free: Iterable[int]) -> Iterator[int]:
-        """Yield the free seats that rival orders have to spare, and count them as held."""
+        """Yield the ``free`` seats, but of rival orders only as many as ``spare`` allows.
+
+        Each such seat is subtracted from ``spare``.
+        """
         for index in free:
             rivalry = next(span.line.rivalry for span in self.fitting if index in span.seats)
             if not rivalry:
@@ -186,7 +238,11 @@ class SeatChoice:
                 yield index
 
     def _make_way(self, plan: _Plan) -> Iterator[tuple[int, list[Move]]]:
-        """Yield the seats that fit and become available, each with the moves that this takes."""
+        """Yield seats that the checkout can get if other holders move, each with those moves.
+
+        First come held seats whose holders can go to another license line. Then come free numbers
+        of rival orders, which may be used once a holder has left these orders.
+        """
         for chained in self._vacate(self.fitting, set(self.fitting), plan):
             yield chained[0][0].index, chained
         for span in self.fitting if plan.spare else ():
@@ -197,15 +253,20 @@ class SeatChoice:
                 yield index, moves
 
     def _unfilled(self, span: Span, plan: _Plan) -> Iterator[int]:
-        """Yield the free seats of a line that the plan has not given out yet."""
+        """Yield the free seats of a license line that ``plan`` has not given to anybody yet."""
         free = chain(self.own_in([span]), self.table.free(self.feature, span.seats))
         return (index for index in free if index not in plan.filled)
 
     def _admit(self, span: Span, seen: set[Span], plan: _Plan) -> list[Move] | None:
-        """Return the moves after which one more seat of a line may be held; None if none help.
+        """Return the moves that allow one more free seat of ``span`` to be taken; None if none do.
 
-        Only rival orders need any. If they carry all that they may, one of their holders must
-        move to a line that is not among them, such as an INCREMENT line.
+        The list is empty unless the line belongs to rival orders that already carry as many seats
+        as they may. Then one of their holders must move to a line outside these orders.
+
+        For example, an order of 2 seats for version 1.0 (seats 0 and 1) has a rival with 1 seat for
+        2.0 (seat 3), and an INCREMENT line adds seat 2 for 1.0. Seats 0 and 1 are held, so the
+        orders carry their limit of 2. A checkout of 2.0 gets seat 3 only after the holder of seat 0
+        has moved to seat 2. Seat 0 then stays free.
         """
         rivalry = span.line.rivalry
         if not rivalry:
@@ -224,11 +285,16 @@ class SeatChoice:
         return [*chain(*chains), *((replace(seat, grant=None), seat.index) for seat in vacated)]
 
     def _vacate(self, spans: Sequence[Span], seen: set[Span], plan: _Plan) -> Iterator[list[Move]]:
-        """Yield chains of moves that each free one seat of ``spans``: the seat of the first move.
+        """Yield lists of moves. Each list frees one seat of ``spans``: the seat of its first move.
 
-        A holder can be on a better seat than it needs, because a lesser line was full when it came,
-        or because a new license has renumbered the seats. No holder moves to a line in ``seen``,
-        which ends the recursion.
+        A holder can be on a better seat than it needs, because the lower line was full when the
+        holder came, or because a new license has renumbered the seats. If the lower line is still
+        full, one of its holders may move on in turn. No holder moves to a line in ``seen``, which
+        ends the recursion.
+
+        For example, seat 0 is for version 1.0, seat 1 for 2.0 and seat 2 for 3.0. Seat 0 is free,
+        ann runs 1.0 on seat 1, and bob runs 2.0 on seat 2. A checkout of 3.0 needs seat 2, but bob
+        cannot use seat 0. So the list has two moves: bob to seat 1, and ann to seat 0.
         """
         others = [span for span in self.licensed if span not in seen]
         for to in others:
@@ -240,7 +306,7 @@ class SeatChoice:
                     break
                 plan.filled.add(index)
                 yield [(seat, index), *moves]
-        # A full line of a lower version can make room in its turn.
+        # A full line of a lower version can take a holder once one of its own holders has moved.
         highest = max(version_key(span.line.version) for span in spans)
         for to in others:
             if to not in seen and version_key(to.line.version) < highest:
@@ -257,7 +323,10 @@ class SeatChoice:
     def _movable(
         self, spans: Sequence[Span], to: LicensedLine, left: Collection[int]
     ) -> Iterator[SeatRecord]:
-        """Yield the held seats of ``spans`` whose holders may move to the line ``to``."""
+        """Yield the held seats of ``spans`` whose holders may move to the license line ``to``.
+
+        The seats in ``left`` are skipped, since their holders already move.
+        """
         for line, seats in spans:
             if to.sort > line.sort or to.vendor_string != line.vendor_string:
                 continue
@@ -271,10 +340,12 @@ class SeatChoice:
     def _may_move(
         self, seat: SeatRecord, line: LicensedLine, to: LicensedLine, left: Collection[int]
     ) -> bool:
-        """Whether the line ``to`` can serve a holder: its version, suite, loan and group.
+        """Whether the holder of ``seat`` can move from ``line`` to ``to`` and lose nothing.
 
-        The line must not end earlier, except for a lease among rival orders. Only among those do
-        the seats of a suite and of its components move.
+        The license line ``to`` must cover the versions of the holder and of all checkouts that
+        share its seat. It must belong to the same suite, and have BORROW if the seat is borrowed.
+        It must not end earlier than the seat does now, unless a lease moves to or from a rival
+        order. The seats of a suite and of its components move only to or from rival orders.
         """
         grant = grant_of(seat)
         is_unfit = not self._serves(to, grant) or (grant.borrowed_until and not to.borrow_s)
@@ -287,14 +358,14 @@ class SeatChoice:
         if grant.group and grant.group == self.joined:
             return False
         ends = grant.borrowed_until or grant.license_ends
-        for guest in map(grant_of, self.groups.guests(grant.group)):
-            if to.shared_by != line.shared_by or not self._serves(to, guest):
+        for sharer in map(grant_of, self.groups.sharers(grant.group)):
+            if to.shared_by != line.shared_by or not self._serves(to, sharer):
                 return False
-            # The guests of a loan keep its seats when it ends.
-            ends = ends if is_among_rivals else max(ends, guest.license_ends)
+            # The sharers keep the seats when the owner's loan ends, so the line must last for them.
+            ends = ends if is_among_rivals else max(ends, sharer.license_ends)
         if not grant.borrowed_until:
             if grant.group != name_after_move(self.feature, grant, to, self.lines[self.feature]):
-                is_small = self.groups.count_guests(grant.group) <= FOLLOWERS_LIMIT
+                is_small = self.groups.count_sharers(grant.group) <= REGROUP_LIMIT
                 may_regroup = is_among_rivals or (is_small and to.shared_by == line.shared_by)
                 if not (may_regroup and self._may_move_group(grant, to, left)):
                     return False
@@ -308,16 +379,18 @@ class SeatChoice:
         return serves(line, grant, self.table, self.lines)
 
     def _may_move_group(self, owner: Grant, to: LicensedLine, left: Collection[int]) -> bool:
-        """Whether the checkouts that share seats can become a group of another line.
+        """Whether the checkouts that share the seats of ``owner`` can move to the line ``to``.
 
-        A group has one owner. So its new name must not be that of an existing group, of the new
-        checkout, or of another holder who moves.
+        The name of a group depends on its license line, so the move renames the group. Two groups
+        must never get one name, since a group has one owner. So the new name must not be in use,
+        and must not be the name that the new checkout or another moving holder will get.
         """
         held = self.groups.owner(owner.group)
         if not held or held.grant != owner:
             return False
         if owner.count > 1:
-            # The name admits checkouts up to the version of ``to``, which all seats must cover.
+            # Under the new name, checkouts up to the version of ``to`` can join the group. So all
+            # seats of the group must cover that version.
             indexes = sorted(seat.index for seat in self.table.seats_of(owner.id))
             lines = lines_at(self.licensed, indexes)
             if not all(e.shared_by == to.shared_by and covers(e, to.version) for e in lines):

@@ -14,14 +14,14 @@ from palserver.licensing.reservations import Reservations
 from palserver.model.seats import Record, SeatRecord, Table
 
 COUNTED_AT_ONCE = 200
-"""Seats counted in one step. A seat takes up to 0.1 ms."""
+"""The seats that `SeatCounts.count_some` counts in one call. Each takes up to 0.1 ms."""
 
 
 class SeatCounts:
-    """The counts of the held seats of ``table``, for the ``rules`` of one options file.
+    """Counts the held seats of ``table`` for each MAX, RESERVE and LINGER rule of an options file.
 
-    A large table is counted in steps, so that the server goes on answering: call `count_some` until
-    `is_complete`.
+    A large table is counted in steps, so that the server goes on answering. Call `count_some` until
+    `is_complete` is true.
     """
 
     def __init__(self, rules: OptionRules, table: Table) -> None:
@@ -45,12 +45,12 @@ class SeatCounts:
         return not self._uncounted
 
     def count_some(self) -> None:
-        """Count the next seats."""
+        """Add the next `COUNTED_AT_ONCE` held seats of the table to the counts."""
         for _ in range(min(COUNTED_AT_ONCE, len(self._uncounted))):
             self._count(self._uncounted.popitem()[1], 1)
 
     def update(self, records: Iterable[Record]) -> None:
-        """Count what these records will change. Call this before the table has them."""
+        """Update the counts for these new records, before they are applied to the table."""
         for record in records:
             if isinstance(record, SeatRecord):
                 known = self._table.seat(record.feature, record.index)
@@ -59,7 +59,11 @@ class SeatCounts:
                 self._count(record, 1)
 
     def limited(self, feature: str, limit: Limit, *, besides: Holder) -> int:
-        """The held seats that count for a MAX, without those that linger for ``besides``."""
+        """Count the held seats to which a MAX limit applies.
+
+        Seats that linger for the holder ``besides`` are left out, since its checkout would take
+        these seats back instead of adding to them.
+        """
         seats = [self._table.seat(feature, index) for index in self.lingering(feature, besides)]
         kinds = [
             self.rules.kind(feature, seat.grant.client) for seat in seats if seat and seat.grant
@@ -67,14 +71,14 @@ class SeatCounts:
         return self._limited[feature, limit] - sum(limit in kind.limits for kind in kinds)
 
     def reservations(self, feature: str) -> Reservations:
-        """The reservations of a pool."""
+        """Return the counts of used and unused seats for the RESERVE lines of a feature."""
         if feature not in self._reservations:
             sizes = {rule.line: rule.count or 0 for rule in self.rules.reservations(feature)}
             self._reservations[feature] = Reservations(sizes)
         return self._reservations[feature]
 
     def lingering(self, feature: str, holder: Holder) -> Collection[int]:
-        """The seats that linger for the same user and host: they are as good as free."""
+        """Return the numbers of the seats that this user returned on this host, and that linger."""
         return self._lingering.of(feature, holder) if self.rules.linger_s(feature) else ()
 
     def _count(self, seat: SeatRecord, change: int) -> None:

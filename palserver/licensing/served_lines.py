@@ -1,7 +1,8 @@
-"""Turn the lines of a license file into the lines behind each pool.
+"""Turn a license file into the license lines of each pool, as the licensing rules need them.
 
-A line with a restriction that the server does not enforce licenses nothing, and denials name no
-folder. palserver never turns off ``strict``, which would serve such a line without its restriction.
+With ``strict``, which palserver always uses, a line gives no seats if it has a restriction that the
+server does not enforce, and denials name a license file without its folder. The fake triad can turn
+``strict`` off, and then serves such a line without its restriction.
 """
 
 from __future__ import annotations
@@ -27,13 +28,14 @@ _HOLDER_MEMBERS = {"U": "user", "H": "host", "D": "display"}
 def licensed_lines(
     license_file: LicenseFile, *, strict: bool = True
 ) -> dict[str, tuple[LicensedLine, ...]]:
-    """Return the lines behind each pool, in the order in which their seats are numbered.
+    """Return the license lines of each feature, in the order in which their seats are numbered.
 
-    The feature's own lines and those of packages come first, then overdraft. Rivals follow them
-    all, so that the held seats keep their lines when a rival comes or goes.
+    The feature's own lines and the lines of packages come first, and then their overdraft. The
+    rivals of the winning order come last. So no held seat number passes to another line when a
+    rival is added or removed.
     """
     rivalries = find_rivalries(license_file)
-    unserved = {line for line, _ in not_served(license_file, strict=strict)}
+    ignored = {line for line, _ in not_served(license_file, strict=strict)}
     is_suite = {package.line: enforcement.is_suite(package) for package in license_file.packages}
     suites = {line.line for line, one, _ in enabled_packages(license_file) if is_suite[one.line]}
     vendors = dict.fromkeys(vendor.name for vendor in license_file.vendors)
@@ -41,7 +43,7 @@ def licensed_lines(
     # The keywords of a line are read once for all its components.
     read: dict[tuple[int, bool], LicensedLine] = {}
     for each in entitlements(license_file):
-        if each.line.line in unserved:
+        if each.line.line in ignored:
             continue
         # A line with AUTH= is served by the common daemon.
         daemon = each.line.vendor if each.line.vendor in vendors else next(iter(vendors))
@@ -63,16 +65,16 @@ def licensed_lines(
     }
 
 
-def unserved_features(license_file: LicenseFile) -> frozenset[str]:
-    """The features and components of the lines that palserver does not serve."""
-    unserved = {line for line, _ in not_served(license_file)}
-    names = {line.name for line in license_file.features if line.line in unserved}
-    names.update(each.name for each in entitlements(license_file) if each.line.line in unserved)
+def features_with_unused_lines(license_file: LicenseFile) -> frozenset[str]:
+    """Return the features and components that have a license line which is not served."""
+    ignored = {line for line, _ in not_served(license_file)}
+    names = {line.name for line in license_file.features if line.line in ignored}
+    names.update(each.name for each in entitlements(license_file) if each.line.line in ignored)
     return frozenset(names)
 
 
 def _source(license_file: LicenseFile, number: int, *, strict: bool) -> str:
-    """Return the place of a line as denials name it to clients."""
+    """Return the file and the line number of a license line, as a denial shows them to clients."""
     path, line = license_file.locate(number)
     if strict:
         path = re.split(r"[/\\]", path)[-1] if path and license_file.parts else None
@@ -80,7 +82,7 @@ def _source(license_file: LicenseFile, number: int, *, strict: bool) -> str:
 
 
 def _licensed(each: Entitlement, source: str, daemon: str, *, of_suite: bool) -> LicensedLine:
-    """Read the dates and keywords of a line."""
+    """Read the dates and keywords of a FEATURE or INCREMENT line into a `LicensedLine`."""
     line = each.line
     start = parse_date(line.attribute("START") or "")
     sort = line.attribute("sort") or ""
@@ -102,7 +104,13 @@ def _licensed(each: Entitlement, source: str, daemon: str, *, of_suite: bool) ->
 
 
 def _shared_by(letters: str) -> tuple[str, ...] | None:
-    """Read DUP_GROUP. V stands for vendor data, which clients do not send: nothing is shared."""
+    """Return the fields that a value of DUP_GROUP compares; None if seats are not shared.
+
+    V stands for vendor data, which clients do not send. So nothing is shared with a V.
+
+    >>> [_shared_by(each) for each in ("UH", "SITE", "NONE", "UV")]
+    [('user', 'host'), (), None, None]
+    """
     if letters == "NONE" or "V" in letters:
         return None
     if letters == "SITE":

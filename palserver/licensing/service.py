@@ -38,7 +38,7 @@ from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 from palserver.model.seats import Record, Table, grant_of
 
 EXPIRED_AT_ONCE = 100
-"""Leases that one call of `expire` ends: about 5 ms, for which no request is served."""
+"""The most leases that one call of `expire` ends, so that requests wait about 5 ms at most."""
 
 
 class LicenseService:
@@ -98,9 +98,9 @@ class LicenseService:
         return Decision(reply=Outcome(status=200, body=report.page(after, now)))
 
     def expire(self, now: float) -> tuple[tuple[Record, ...], tuple[UsageEvent, ...]]:
-        """Return the records that free expired leases and places, and what to log.
+        """Return the records that end expired leases and places in queues, and the events to log.
 
-        Handles a limited number of seats; `next_expiry` says when the next ones are due.
+        One call handles a limited number of seats. `next_expiry` says when to call again.
         """
         state = self.state
         state.schedule_some()
@@ -138,13 +138,18 @@ class LicenseService:
         state.count_seats()
 
     def ids_of(self, feature: str, user: str, host: str | None) -> list[str]:
-        """Return the checkouts of a user, on ``host`` or (None) on any. Scans the table."""
+        """Return the ids of a user's checkouts of a feature on ``host``; for None, on any host.
+
+        Scans the whole seat table.
+        """
         return [grant.id for grant in held_by(self.state.table, feature, user, host)]
 
     def remove_ids(self, wanted: Iterable[str], *, force: bool, now: float) -> Decision:
-        """Free these checkouts, and refuse their ids for a week. Write the records as for `serve`.
+        """End these checkouts for the administrator, and refuse their ids for a week.
 
-        The reply lists what was ``removed``, and what stays ``borrowed`` for lack of ``force``.
+        Borrowed seats are freed only with ``force``. The reply lists the checkouts that were
+        ``removed``, and those that stay ``borrowed``. The caller applies and stores the records of
+        the decision.
         """
         state = self.state
         body: dict[str, list[object]] = {"removed": [], "borrowed": []}

@@ -1,16 +1,20 @@
 """DUP_GROUP: the checkouts of a group together take as many seats as the largest of them.
 
-The largest checkout, the *owner*, holds the seats. Each other one, a *guest*, has one record in a
-pool beside the real one. All carry the name of their group, so the next master finds them in the
-table. When the owner leaves, its seats pass to the largest guest in the same write. So they are
-never free while a guest uses them.
+A *group* is the checkouts that agree in user, host or display, as the license line demands. Its
+largest checkout, the *owner*, holds the seats. Each other checkout is a *sharer*, and has one
+record in a separate pool that counts no seats. For example, checkouts of 3, 1 and 1 seats by one
+user take 3 seats: one owner and two sharers.
 
-A guest may run a higher version than the owner. The table counts a seat for its owner's version, so
-`Groups.uses` corrects that count.
+All these records carry the name of their group, so the next master finds the groups in the seat
+table. When the owner leaves, its seats pass to the largest sharer in the same write. So they are
+never free while a sharer uses them.
 
-A loan owns a group only if it has taken over the seat that its user's other programs were sharing.
-No further checkout joins that group during the loan. It has a name of its own (`loan_group_name`),
-since older servers join any group that has the usual name.
+A sharer may run a higher version than the owner. The table counts a seat for its owner's version,
+so `Groups.uses` corrects that count.
+
+A loan owns a group only if it has taken over a seat that its user's other programs were sharing. No
+further checkout may join that group during the loan. So the group gets a special name
+(`loan_group_name`): servers of older releases would let checkouts join a group with the usual name.
 """
 
 from __future__ import annotations
@@ -27,21 +31,35 @@ from palserver.model.license_lines import LicensedLine, covers
 from palserver.model.occupancy import Use
 from palserver.model.seats import GROUP_DIGITS, Grant, Record, SeatRecord, Table, Version, grant_of
 
-GUEST_POOL_PREFIX = "guests of "
-"""Prefix of the feature in a guest's record. No feature of a license file contains a blank."""
+SHARER_POOL_PREFIX = "guests of "
+"""Prefix of the feature in a sharer's record. It is stored, so its text must not change.
+
+No feature of a license file contains a blank, so no real pool has such a name.
+"""
 
 SUITE_PREFIX = "suite:"
-"""Prefix of the id under which the checkout of a component holds seats of its suite."""
+"""Prefix of a checkout id in the records of a suite's seats.
 
-FOLLOWERS_LIMIT = 100
-"""How many guests can be given another group or end at once. Their records must fit one write."""
+The checkout ``a`` of a component holds the component's seats as ``a``, and the suite's seats as
+``suite:a``.
+"""
+
+REGROUP_LIMIT = 100
+"""The most sharers that one decision gives a new group name or end date.
+
+Each of them needs a new record, and all records of a decision must fit into one write.
+"""
 
 
 def group_name(feature: str, line: LicensedLine, holder: Mapping[str, object]) -> str:
-    """Return the group in which this holder shares seats of ``line``; empty if it has none.
+    """Return the name of the group in which this holder shares seats of a license line.
 
-    Older servers admit each checkout up to the line's version to a group of this name. So a group
-    is named by the lowest line of its seats, and is renamed when it moves to a lower line.
+    The name is a digest of the feature, the line's version and suite, and the holder's user, host
+    or display. It is empty if the line has no DUP_GROUP.
+
+    Servers of older releases let any checkout up to the line's version join a group of this name.
+    So a group is named by the lowest line of its seats, and is renamed when it moves to a lower
+    line.
     """
     if line.shared_by is None:
         return ""
@@ -52,7 +70,11 @@ def group_name(feature: str, line: LicensedLine, holder: Mapping[str, object]) -
 def name_after_move(
     feature: str, grant: Grant, to: LicensedLine, pool: Iterable[LicensedLine]
 ) -> str:
-    """Return the group of a lease that moves to the line ``to``; empty if it then has none."""
+    """Return the name that the group of a lease has after it moves to the license line ``to``.
+
+    The name stays if it was made from a line with the same DUP_GROUP and no higher version than
+    ``to``. It is empty if the lease has no group, or if ``to`` has no DUP_GROUP.
+    """
     lower = (e for e in pool if e.shared_by == to.shared_by and covers(to, e.version))
     if not grant.group or any(grant.group == group_name(feature, e, grant.holder) for e in lower):
         return grant.group
@@ -60,12 +82,19 @@ def name_after_move(
 
 
 def loan_group_name(loan_id: str) -> str:
-    """Return the name of the group that stays on the seats of a loan."""
+    """Return the group name for checkouts that go on sharing a seat after it is borrowed.
+
+    The name is made from the loan's id, so no new checkout finds this group and joins it.
+    """
     return sha256(loan_id.encode()).hexdigest()[:GROUP_DIGITS]
 
 
 def _members(shared_by: Sequence[str], holder: Mapping[str, object]) -> list[tuple[str, object]]:
-    """Return the members of a holder in which the checkouts of one group agree."""
+    """Return the holder's values for the fields in ``shared_by``, such as ``[("user", "ann")]``.
+
+    Checkouts share seats if these values are equal. A display such as ``:0`` gets the name of its
+    host, or else all computers would count as one display.
+    """
     if "display" in shared_by and "host" not in shared_by:
         display = full_display(str(holder.get("display", "")), str(holder.get("host", "")))
         holder = {**holder, "display": display}
@@ -73,23 +102,29 @@ def _members(shared_by: Sequence[str], holder: Mapping[str, object]) -> list[tup
 
 
 def suite_of(table: Table, grant: Grant) -> str:
-    """Return the suite of which a checkout also holds seats; empty if there is none."""
+    """Return the name of the suite in which this checkout also holds seats; empty if none."""
     seat = table.holding(SUITE_PREFIX + grant.id)
     return feature_of(seat) if seat else ""
 
 
 def feature_of(seat: SeatRecord) -> str:
-    """Return the feature that a checkout uses, also if it is a guest."""
-    return seat.feature.removeprefix(GUEST_POOL_PREFIX)
+    """Return the feature that the checkout of this record uses.
+
+    The record of a sharer has that name with a prefix, which is removed here.
+    """
+    return seat.feature.removeprefix(SHARER_POOL_PREFIX)
 
 
-def is_guest(seat: SeatRecord) -> bool:
-    """Whether this record stands for a checkout that uses the seats of another."""
-    return seat.feature.startswith(GUEST_POOL_PREFIX)
+def is_sharer(seat: SeatRecord) -> bool:
+    """Whether this record is of a checkout that holds no seats, but shares those of its group."""
+    return seat.feature.startswith(SHARER_POOL_PREFIX)
 
 
 class _GroupsByHolder:
-    """The groups of one pool, by what their owners have in the members that DUP_GROUP names."""
+    """An index that finds the groups of one pool by the user, host or display of their owners.
+
+    ``shared_by`` says which of these three fields the license's DUP_GROUP compares.
+    """
 
     def __init__(self, shared_by: tuple[str, ...]) -> None:
         self.shared_by = shared_by
@@ -99,7 +134,7 @@ class _GroupsByHolder:
         return self._groups.get(self._key(holder), ())
 
     def flip(self, owner: Grant) -> None:
-        """Add the group of this owner, or take the group out if it was there."""
+        """Add the group of this owner to the index, or remove the group if it is already there."""
         key = self._key(owner.client)
         if groups := {*self._groups.pop(key, ())} ^ {owner.group}:
             self._groups[key] = tuple(sorted(groups))
@@ -109,38 +144,38 @@ class _GroupsByHolder:
 
 
 class Groups:
-    """An index of the seat table: the owner and the guests of each group."""
+    """An index of the seat table for shared seats: the owner and the sharers of each group."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
         self._owners: dict[str, SeatRecord] = {}
-        # The ids by group, count and version, so that no question about a group needs a scan.
-        self._guests: dict[str, dict[tuple[int, str], dict[str, None]]] = {}
+        # The sharers' ids by group, and then by count and version, so that no lookup needs a scan.
+        self._sharers: dict[str, dict[tuple[int, str], dict[str, None]]] = {}
         # By pool: what `uses` adds to the table's count, and subtracts from it.
         self._corrections = defaultdict[str, Counter[Use]](Counter)
         self._by_holder: dict[str, _GroupsByHolder] = {}
         for seat in table.held() if table.has_groups else ():
             if seat.grant and (group := seat.grant.group):
                 self._add(group, seat, seat.grant)
-        self._correct(self._guests, 1)
+        self._correct(self._sharers, 1)
 
     def owner(self, group: str) -> SeatRecord | None:
-        """Return the first seat that this group holds."""
+        """Return the record of the owner's first seat; None if there is no such group."""
         known = self._owners.get(group)
         return known and self._table.holding(grant_of(known).id)
 
-    def guests(self, group: str) -> list[SeatRecord]:
+    def sharers(self, group: str) -> list[SeatRecord]:
         """Return the records of the checkouts that use the seats of this group's owner."""
-        ids = (each for ids in self._guests.get(group, {}).values() for each in ids)
+        ids = (each for ids in self._sharers.get(group, {}).values() for each in ids)
         return [seat for each in ids if (seat := self._table.holding(each))]
 
-    def count_guests(self, group: str) -> int:
-        """Return how many guests a group has."""
-        return sum(map(len, self._guests.get(group, {}).values()))
+    def count_sharers(self, group: str) -> int:
+        """Return how many sharers a group has."""
+        return sum(map(len, self._sharers.get(group, {}).values()))
 
     def others(self, grant: Grant) -> list[SeatRecord]:
         """Return a record of each other checkout that uses the same seats as this one."""
-        members = [self.owner(grant.group), *self.guests(grant.group)]
+        members = [self.owner(grant.group), *self.sharers(grant.group)]
         return [seat for seat in members if seat and grant_of(seat).id != grant.id]
 
     def find(
@@ -152,9 +187,10 @@ class Groups:
     ) -> list[SeatRecord]:
         """Return the owners of the groups that a holder may join under the DUP_GROUP of ``line``.
 
-        A name contains a version that the license may no longer have, so groups are found by their
-        holders. But if the lines of the ``pool`` differ in DUP_GROUP, only its name tells by which
-        letters a group shares: by holder, a user could join a group of one host and several users.
+        Normally the groups are looked up by the holder, since a group's name is made from a version
+        that a new license may lack. But if the lines of the ``pool`` differ in DUP_GROUP, they are
+        looked up by name. Otherwise a checkout that shares by user could join a group that shares
+        by host, only because that group's owner is the same user.
         """
         lines = [each for each in pool if each.suite == line.suite]
         alike = [each for each in lines if each.shared_by == line.shared_by]
@@ -181,17 +217,21 @@ class Groups:
         return index
 
     def uses(self, feature: str) -> Counter[Use]:
-        """Return the held seats of a pool, each under the highest version that runs on it."""
+        """Count the held seats of a pool by version, and by whether they are borrowed.
+
+        A shared seat counts for the highest version that any checkout runs on it.
+        """
         uses = Counter(self._table.uses(feature))
         uses.update(self._corrections.get(feature, ()))
         return uses
 
     def uses_of(self, owner: Grant) -> Counter[Use]:
-        """Return the same for the seats of one checkout, with its guests.
+        """Count the seats of one checkout by the highest version that it or a sharer runs on each.
 
-        Two seats for version 1.0 and a guest with one seat for 2.0 need one seat of each version.
+        If the owner has two seats for version 1.0, and a sharer needs one seat for 2.0, the result
+        is one seat of each version. The keys also say whether the seats are borrowed.
         """
-        members = [(owner.count, owner.version), *self._guests.get(owner.group, ())]
+        members = [(owner.count, owner.version), *self._sharers.get(owner.group, ())]
         uses = Counter[Use]()
         for count, version in sorted(members, key=lambda e: version_key(e[1]), reverse=True):
             if (more := count - uses.total()) > 0:
@@ -200,43 +240,45 @@ class Groups:
 
     def is_shared(self, seat: SeatRecord) -> bool:
         """Whether another checkout uses the same seats as this one."""
-        return grant_of(seat).group in self._guests
+        return grant_of(seat).group in self._sharers
 
-    def guest_record(self, grant: Grant, feature: str, version: Version, seq: int) -> SeatRecord:
-        """Return the record that makes a checkout a guest."""
-        pool = GUEST_POOL_PREFIX + feature
+    def sharer_record(self, grant: Grant, feature: str, version: Version, seq: int) -> SeatRecord:
+        """Return a record for a checkout that holds no seats, but shares the seats of its group."""
+        pool = SHARER_POOL_PREFIX + feature
         index = next(self._table.free(pool))
         return SeatRecord(feature=pool, index=index, version=version, seq=seq, grant=grant)
 
-    def handed_over(
+    def pass_seats_on(
         self, owner: SeatRecord, leaving: Collection[str], version: Version
     ) -> tuple[SeatRecord, ...]:
-        """Return the records that pass seats to the largest guest that stays, if there is one.
+        """Return the records that pass the seats of a leaving owner to the group's largest sharer.
 
-        The last record frees the guest's own.
+        Sharers whose ids are in ``leaving`` are passed over. The last record frees the entry that
+        the new owner had as a sharer. The result is empty if no sharer stays, or if ``owner`` does
+        not own its group.
         """
         grant = grant_of(owner)
-        guests = self._guests.get(grant.group)
-        if not guests or not self._is_owner(grant):
+        sharers = self._sharers.get(grant.group)
+        if not sharers or not self._is_owner(grant):
             return ()
-        kinds = sorted(guests, key=lambda kind: (kind[0], version_key(kind[1])), reverse=True)
-        ids = (each for kind in kinds for each in reversed(guests[kind]))
+        kinds = sorted(sharers, key=lambda kind: (kind[0], version_key(kind[1])), reverse=True)
+        ids = (each for kind in kinds for each in reversed(sharers[kind]))
         heir = self._table.holding(next((each for each in ids if each not in leaving), ""))
         if heir is None:
             return ()
         seats = self._table.seats_of(grant.id)[: grant_of(heir).count]
         return (
             *[replace(seat, version=version, seq=heir.seq, grant=heir.grant) for seat in seats],
-            # Keep the owner's ``seq`` in a record: a table that is loaded takes its highest ``seq``
-            # for the last fencing token that was given.
+            # Keep the owner's ``seq`` in some record. The next master continues from the highest
+            # ``seq`` in the table, and would otherwise give the same fencing token again.
             replace(heir, version=version, seq=max(heir.seq, owner.seq), grant=None),
         )
 
     def update(self, records: Iterable[Record]) -> None:
-        """Note what these records will change. Call this before the table has them."""
+        """Update the index for these new records, before they are applied to the table."""
         seats = [record for record in records if isinstance(record, SeatRecord)]
         before = [
-            self._table.seat(e.feature, e.index) for e in seats if self._owners or self._guests
+            self._table.seat(e.feature, e.index) for e in seats if self._owners or self._sharers
         ]
         ended = [(e.grant.group, e, e.grant) for e in before if e and e.grant and e.grant.group]
         begun = [(e.grant.group, e, e.grant) for e in seats if e.grant and e.grant.group]
@@ -249,9 +291,14 @@ class Groups:
         self._correct(changed, 1)
 
     def _correct(self, groups: Iterable[str], sign: int) -> None:
-        """Add to the corrections what these groups differ from their owners; or take it back."""
+        """Update the corrections that `uses` applies to the table's count of seats by version.
+
+        The table counts a shared seat for its owner's version. If a sharer runs 2.0 on the seat of
+        an owner of 1.0, the correction is +1 for 2.0 and -1 for 1.0. A ``sign`` of 1 adds the
+        corrections of these groups, and -1 takes them back.
+        """
         for group in groups:
-            if group in self._guests and (owner := self._owners.get(group)):
+            if group in self._sharers and (owner := self._owners.get(group)):
                 grant = grant_of(owner)
                 corrections = self._corrections[owner.feature]
                 for use, seats in (*self.uses_of(grant).items(), (grant.use, -grant.count)):
@@ -264,23 +311,23 @@ class Groups:
         return known is not None and grant_of(known).id == grant.id
 
     def _add(self, group: str, seat: SeatRecord, grant: Grant) -> None:
-        if is_guest(seat):
+        if is_sharer(seat):
             kind = grant.count, grant.version
-            self._guests.setdefault(group, {}).setdefault(kind, {})[grant.id] = None
+            self._sharers.setdefault(group, {}).setdefault(kind, {})[grant.id] = None
         elif not is_lingering(grant):
             if group not in self._owners and seat.feature in self._by_holder:
                 self._by_holder[seat.feature].flip(grant)
             self._owners[group] = seat
 
     def _drop(self, group: str, seat: SeatRecord, grant: Grant) -> None:
-        if is_guest(seat):
-            guests = self._guests[group]
+        if is_sharer(seat):
+            sharers = self._sharers[group]
             kind = grant.count, grant.version
-            del guests[kind][grant.id]
-            if not guests[kind]:
-                del guests[kind]
-            if not guests:
-                del self._guests[group]
+            del sharers[kind][grant.id]
+            if not sharers[kind]:
+                del sharers[kind]
+            if not sharers:
+                del self._sharers[group]
         elif self._is_owner(grant):
             del self._owners[group]
             if seat.feature in self._by_holder:

@@ -28,15 +28,21 @@ LICENSE_ENDED = "LICENSE ENDED"
 
 
 class TermState:
-    """The seat table of one term, with its indexes and rules. ``now`` is the master's elapsed time.
+    """The seat table during one term of a master, with the indexes and rules that decisions use.
+
+    In all methods, ``now`` is the master's elapsed time in seconds.
 
     Attributes:
-        config: Replaced by the master when the files or the clock change; so are the ``rules``.
-        table: Is only read here. The master applies the records of each decision to it.
-        grown_ttl_s: Set by the master while leases are to last longer than the ttl of ``config``.
+        config: The license and the settings. The master replaces them, and the ``rules`` of the
+            options file, when the files or the clock change.
+        table: The seat table, which is only read here. The master applies the records of each
+            decision to it.
+        grown_ttl_s: A longer ttl than that in ``config``, which the master sets when a site has
+            many clients; otherwise 0.
         failover_s: How long a change of master may take.
         poll_s: How often a queued checkout should ask again.
-        has_cutoff: Whether held leases end at all after their license, ``grace_s`` later.
+        has_cutoff: Whether held leases end ``grace_s`` seconds after their license has ended.
+            Otherwise they can be renewed for ever.
         ends: When each checkout and each place in a queue expires, unless it is renewed.
         counts: The held seats by rule of the options file; None until `count_seats` is called.
     """
@@ -77,13 +83,16 @@ class TermState:
         return self._began if self._unscheduled or is_counting else self.ends.next_check_at
 
     def update_indexes(self, records: Sequence[Record]) -> None:
-        """Update the groups and the counts. They need the table as it is before these records."""
+        """Update the index of shared seats, and the counts for MAX and RESERVE, for new records.
+
+        Call this before the records are applied to the table.
+        """
         self.groups.update(records)
         if self.counts is not None:
             self.counts.update(records)
 
     def count_seats(self) -> SeatCounts | None:
-        """Return the counts for the present options file; None if it needs none.
+        """Return the counts of held seats for MAX, RESERVE and LINGER; None without such rules.
 
         The table is scanned once for each options file, when the first request needs the counts.
         `LicenseService.expire` continues the scan of a large table.
@@ -95,7 +104,7 @@ class TermState:
         return self.counts
 
     def planner(self, now: float) -> WritePlanner:
-        """Return what makes the records of the next operation."""
+        """Return a `WritePlanner` that makes the records for the next write to the seat table."""
         return WritePlanner(
             config=self.config,
             rules=self.rules,
@@ -114,25 +123,29 @@ class TermState:
         usage: Sequence[UsageEvent],
         needs_op: int = 0,
     ) -> Decision:
-        """Return a decision whose reply waits for its records; without any, for ``needs_op``."""
+        """Return a decision whose reply is sent only after its ``records`` are stored.
+
+        Without records, the reply waits for the earlier write with the number ``needs_op``.
+        """
         needs_op = self.write_log.next_version.op if records else needs_op
         return Decision(reply=reply, needs_op=needs_op, records=tuple(records), usage=tuple(usage))
 
     def op_of(self, record: Record) -> int:
-        """Return the operation that a reply about this record must wait for.
+        """Return the number of the write that must be stored before a reply relies on this record.
 
-        That is 0 for a record of an earlier term: it was stored before this term began.
+        That is 0 for a record of an earlier term, which was stored before this term began.
         """
         return record.version.op if record.version.term == self.write_log.term else 0
 
     # --- keeping seats ----------------------------------------------------------------------------
 
     def schedule_some(self) -> None:
-        """Give some more of the leases of earlier terms a full ttl from the start of this one.
+        """Set when the leases that this master found in the table expire, for the next batch.
 
-        Renewals are not stored, so nobody knows when a seat was last renewed. The last master may
-        have confirmed a renewal just before it failed, and that client goes on for a whole ttl. The
-        same holds for the polls that keep a place in a queue.
+        Each gets a full ttl from the start of this term. Renewals are not stored, so nobody knows
+        when a lease was last renewed. The last master may have confirmed a renewal just before it
+        failed, and that client goes on for a whole ttl. The same holds for the polls that keep a
+        place in a queue.
         """
         some = self._unscheduled[-STEPS_LIMIT:]
         del self._unscheduled[-STEPS_LIMIT:]
@@ -145,22 +158,26 @@ class TermState:
                 self.extend(grant, self._began)
 
     def extend(self, grant: Grant, now: float) -> None:
-        """Keep the seats of a checkout, or its place in a queue, for another ttl.
+        """Keep the seats of a checkout, or its place in a queue, for another ttl from ``now``.
 
-        The ttl of a borrowed seat starts when the loan ends, since the borrower's clock may be
-        behind (B5). But the wait for that end is never longer than the loan was: a loan dated by a
-        clock that was years ahead would otherwise keep its seat for years.
+        A borrowed seat is kept until one ttl after the end of the loan, since the borrower's clock
+        may be behind (B5). But the wait for that end is never longer than the whole loan. Otherwise
+        a loan of 3 days that was dated while the server's clock was a year ahead would keep its
+        seat for a year.
         """
         lent_s = grant.borrowed_until - grant.granted_at
         since = max(now, min(grant.borrowed_until - self.config.safe_epoch_s, now + lent_s))
         self.ends.extend(grant.id, since + timing.held_s(grant.ttl_s))
 
     def is_borrowed(self, grant: Grant, now: float) -> bool:
-        """Whether this is a loan whose end has not come."""
+        """Whether this grant is a loan that has not ended yet."""
         return grant.borrowed_until > self.config.safe_epoch_s + now
 
     def is_on_loan(self, grant: Grant, now: float) -> bool:
-        """Whether a loan lasts now. One that begins in the future was dated by a wrong clock."""
+        """Whether this grant is a loan that has begun and has not ended yet.
+
+        A loan that begins in the future was dated by a wrong clock, and does not count.
+        """
         return grant.granted_at <= self.config.safe_epoch_s + now < grant.borrowed_until
 
     # --- freeing seats ----------------------------------------------------------------------------
@@ -168,7 +185,11 @@ class TermState:
     def release(
         self, ids: Collection[str], now: float, *, reason: str = "", is_replaced: bool = False
     ) -> tuple[list[Record], list[UsageEvent]]:
-        """End these checkouts. Without a ``reason`` they were returned, so seats may linger."""
+        """End these checkouts, and return the records to write and the events to log.
+
+        Without a ``reason`` the checkouts were returned, so their seats may linger. ``is_replaced``
+        says that a new loan or lease takes their seats over.
+        """
         if not ids:
             return [], []
         seats, usage = self.planner(now).released(ids, reason, is_replaced=is_replaced)
@@ -182,7 +203,10 @@ class TermState:
     def leave_queue(
         self, checkout_id: str, reason: str = ""
     ) -> tuple[tuple[SeatRecord, ...], tuple[UsageEvent, ...]]:
-        """The records that free a place, and what to log; nothing for an id without a place."""
+        """Take a checkout out of its queue, and return the records to write and the events to log.
+
+        Both are empty if the checkout is not queued.
+        """
         request = self.queue.leave(checkout_id)
         if request is None:
             return (), ()
@@ -191,7 +215,10 @@ class TermState:
         return freed, (request_event("DEQUEUED", request, reason=reason),)
 
     def outlived(self, ids: Iterable[str], now: float) -> Collection[str]:
-        """Return those of these leases whose license has ended, and whose grace is over."""
+        """Return the ``ids`` of the leases that must end because their license has ended.
+
+        A lease is kept for ``grace_s`` seconds after that end, or while other lines cover it.
+        """
         if not self.has_cutoff:
             return ()
         wall_s = self.config.safe_epoch_s + now

@@ -15,12 +15,14 @@ from palserver.model.seats import Grant
 
 @fast_dataclass
 class UsageEvent:
-    """Something that happened to a checkout.
+    """Something that happened to a checkout, such as a grant, a return or a denial, for the logs.
 
     Attributes:
-        checkout: What was requested, or granted.
-        holder: Its holder, decoded once for all logs.
-        reason: Empty where the word is enough.
+        word: The kind of event, as FLEXnet's debug log names it. OUT is a grant, and IN the end of
+            a checkout.
+        checkout: The request, or the grant.
+        holder: The user, host and so on of the checkout, decoded once for all logs.
+        reason: Why it happened, such as ``EXPIRED``; empty for an ordinary grant or return.
         details: Further facts, such as the code of a denial or the position in a queue.
     """
 
@@ -55,7 +57,11 @@ class UsageEvent:
 
     @property
     def lines(self) -> list[str]:
-        """`text`, and what FLEXnet's layout has no place for, in lines that its parsers skip."""
+        """All lines of this event for the debug log: `text`, and then lines with further facts.
+
+        FLEXnet's layout has no place for the end of a loan or the client's address. So these get
+        lines of their own, which programs that parse FLEXnet's logs skip.
+        """
         lines = [self.text]
         grant = self.checkout
         if self.word in {"IN", "DEQUEUED"}:
@@ -80,7 +86,7 @@ def request_event(
     reason: str = "",
     **details: object,
 ) -> UsageEvent:
-    """The event of a checkout that asks for seats."""
+    """Return the log event for a request, such as its denial or its entry into a queue."""
     return UsageEvent(
         word=word,
         feature=request.feature,
@@ -100,7 +106,11 @@ def seat_event(
     seats: int,
     reason: str = "",
 ) -> UsageEvent:
-    """The event of a checkout that takes or frees ``seats``: fewer than its count if it shares."""
+    """Return the log event for a grant (OUT) or for the end of a checkout (IN).
+
+    ``seats`` is how many seats this takes or frees. That is less than the checkout's count if it
+    shares seats with other checkouts.
+    """
     details = {"seq": seq} if seats == grant.count else {"seq": seq, "seats": seats}
     return UsageEvent(
         word=word,

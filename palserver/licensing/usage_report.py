@@ -1,7 +1,7 @@
-"""The usage report: who holds, keeps and waits for seats, in pages of bounded size.
+"""The usage report: who holds seats, whose seats linger, and who waits, in pages of limited size.
 
-A page is found without a scan of the table. It continues at a seat, which has the same number at
-each server, so a report can be continued after a failover.
+A page is found without a scan of the table: it starts at the seat number at which the page before
+it ended. A seat has the same number at each server, so a client can go on reading after a failover.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from palserver.licensing.option_rules import OptionRules
 from palserver.licensing.queue import QUEUE_POOL_PREFIX, QUEUED_PREFIX, WaitQueue
 from palserver.licensing.removal import REMOVED_POOL
 from palserver.licensing.seat_counts import SeatCounts
-from palserver.licensing.sharing import GUEST_POOL_PREFIX, SUITE_PREFIX
+from palserver.licensing.sharing import SHARER_POOL_PREFIX, SUITE_PREFIX
 from palserver.model import license_lines, timing
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import utc_text
@@ -25,31 +25,40 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import Grant, SeatRecord, Table
 
 PAGE_LIMIT = 500
-"""Entries on one page: about 10 ms, for which the master serves no other request."""
+"""The most entries on one page, so that other requests wait about 10 ms at most."""
 
 REMEMBERED_ENTRIES = 10 * PAGE_LIMIT
-"""Monitors ask for the same pages again and again, and most of an entry's cost is in making it."""
+"""The most entries that are cached, since monitoring tools ask for the same pages repeatedly."""
 
 POSITIONS = 10**10
-"""The range of ``after`` values for each pool: more seats than fit in any memory."""
+"""How many positions of the report each pool has; more than any pool has seats.
+
+A page starts at a position: the pool's number times this value, plus the seat's number.
+"""
 
 SKIPPED_AS_ONE = 20
-"""Skipping this many additional seats of a checkout takes as long as listing one entry."""
+"""How many skipped seats count as one entry of a page, since they take as long.
+
+A checkout of several seats is listed under its first seat, and its other seats are skipped.
+"""
 
 Part = Literal["", "holders", "lingering", "queue"]
 
 MadeEntries = dict[int, tuple[SeatRecord, Mapping[str, object]]]
-"""The entries of holders by the ``id`` of their record, which is never changed, only replaced."""
+"""A cache of the report's entries, by Python's ``id`` of the seat's record.
+
+A record is never changed, only replaced, so an entry cannot become outdated.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsageReport:
-    """Makes the pages of the report from the present state of a master.
+    """Makes the pages of the usage report from the present state of a master.
 
     Attributes:
-        counts: The held seats, if the options file needs them.
+        counts: The held seats by rule, if the options file has MAX, RESERVE or LINGER.
         shows_ids: Whether to show the ids of checkouts, or an `opaque_id` for each.
-        made: Shared with earlier reports of the same ``shows_ids``.
+        made: The cached entries, which earlier reports with the same ``shows_ids`` have made.
     """
 
     config: NodeConfig
@@ -62,12 +71,13 @@ class UsageReport:
     made: MadeEntries = field(default_factory=dict)
 
     def page(self, after: int | None, now: float) -> dict[str, object]:
-        """Return the body of a reply.
+        """Return one page of the report, as the body of a reply.
 
         Args:
-            after: The ``next`` of the page before; 0 for the first one. None: all pools, but only
-                the holders that fit on one page.
-            now: The master's clock.
+            after: The value ``next`` of the page before, or 0 for the first page. With None, as
+                from a client that knows no pages, all pools are listed, but only as many holders as
+                fit on one page.
+            now: The master's elapsed time.
         """
         pools: dict[str, dict[str, Any]] = {}
         if after is None:
@@ -93,9 +103,11 @@ class UsageReport:
     def _entries(
         self, after: int, now: float
     ) -> Iterator[tuple[int, str, Part, Mapping[str, object] | None]]:
-        """Return the entries of all pools, each with its position, feature and part of the pool.
+        """Yield the entries of all pools from the position ``after`` on.
 
-        A pool begins with an entry without a part. None stands for a further seat of a checkout.
+        Each comes with its position, its feature, and the list that it belongs in: holders,
+        lingering or queue. An entry with an empty list name marks the start of a pool. The entry is
+        None for the second and further seats of a checkout, which are not listed.
         """
         first = 0
         for feature in self._features():
@@ -116,7 +128,10 @@ class UsageReport:
             first += POSITIONS
 
     def _holder(self, seat: SeatRecord, now: float) -> tuple[Part, Mapping[str, object] | None]:
-        """Return the entry of a held seat, and the part of its pool that lists it."""
+        """Return the list in which a held seat is reported, holders or lingering, and its entry.
+
+        The entry is None unless this is the first seat of its checkout.
+        """
         grant = seat.grant
         # A checkout is listed once, under its first seat.
         if grant is None or self.table.holding(grant.id) is not seat:
@@ -153,8 +168,8 @@ class UsageReport:
         return [self._pool(feature, now) for feature in self._features()]
 
     def _features(self) -> list[str]:
-        """Return the licensed features, and those that an earlier license left in use."""
-        internal = QUEUE_POOL_PREFIX, GUEST_POOL_PREFIX, REMOVED_POOL
+        """Return the licensed features, and formerly licensed features that still have holders."""
+        internal = QUEUE_POOL_PREFIX, SHARER_POOL_PREFIX, REMOVED_POOL
         others = [name for name in self.table.other_pools() if not name.startswith(internal)]
         return [*self.config.features, *filter(self.table.in_use, others)]
 
@@ -178,7 +193,7 @@ class UsageReport:
         return pool
 
     def _reservations(self, feature: str) -> list[dict[str, object]]:
-        """Return the free seats that RESERVE keeps for somebody."""
+        """Return whom each RESERVE line with unused seats names, and how many are unused."""
         if self.counts is None:
             return []
         left = self.counts.reservations(feature).by_line()
@@ -190,7 +205,10 @@ class UsageReport:
 
 
 def opaque_id(checkout_id: str) -> str:
-    """Return a name for a checkout that is the same at each server, and that no route accepts."""
+    """Return a name that stands for a checkout in reports, and is the same at each server.
+
+    Whoever knows the real id can return the checkout's seats. No request accepts this name.
+    """
     return f"seat-{sha256(checkout_id.encode()).hexdigest()[:16]}"
 
 

@@ -1,8 +1,9 @@
-"""Turn a grant or a release into records of the seat table, and into events for the log.
+"""Turn a grant or the end of a checkout into records of the seat table, and events for the log.
 
-One checkout can touch several pools: that of its feature, of its suite, and of its group's guests.
-All its records have one version, and a store writes those completely or not at all. So no crash
-leaves a component without its suite, or a group without its seats.
+One checkout can change several pools: the feature's pool, the pool of its suite, and the pool that
+lists the sharers of seats. All records of one decision have the same `Version`, and a store writes
+them completely or not at all. So no crash leaves a component without its suite, or a group without
+its seats.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from palserver.licensing.lingering import LINGER_PREFIX, lingering_grant
 from palserver.licensing.option_rules import OptionRules
 from palserver.licensing.queue import QUEUED_PREFIX
 from palserver.licensing.removal import REMOVED_PREFIX
-from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, is_guest, name_after_move
+from palserver.licensing.sharing import SUITE_PREFIX, Groups, feature_of, is_sharer, name_after_move
 from palserver.licensing.usage_log import UsageEvent, seat_event
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import LicensedLine, all_spans, covers, lines_at
@@ -39,7 +40,10 @@ _until_s = attrgetter("until_s")
 
 @fast_dataclass
 class WritePlanner:
-    """Makes the records of one write, which has this ``version``. Changes nothing."""
+    """Makes the records that one decision writes to the seat table. Changes nothing itself.
+
+    Each record gets ``version``, which is the term and the number of this write.
+    """
 
     config: NodeConfig
     rules: OptionRules | None
@@ -56,20 +60,26 @@ class WritePlanner:
         notes_end: bool,
         lent_until: float = 0.0,
     ) -> tuple[list[SeatRecord], list[UsageEvent], LicensedLine | None]:
-        """Return the records of a new checkout, its own first; what to log; and its license line.
+        """Return what the grant of a new checkout writes and logs.
 
         Args:
-            allocations: As `Allocator` has planned them.
-            ttl_s: How long a renewal lasts.
-            notes_end: Whether the grant stores when its line ends. A later license may lack the
-                line, and `removal.outlived` still needs that time.
-            lent_until: The end of a loan that this one extends. The new one never ends earlier.
+            allocations: The seats in each pool, as `Allocator` has planned them.
+            ttl_s: How long the lease lasts after each renewal.
+            notes_end: Whether the grant stores when its license line ends. A later license may lack
+                the line, and `removal.outlived` still needs that time.
+            lent_until: The end of a loan that this checkout extends. The new loan never ends
+                earlier.
+
+        Returns:
+            The records, with the checkout's own record first; the events for the log; and the
+            license line whose terms the reply names.
         """
         first = allocations[0]
         line = self._line(first.request.feature, first.request.version, self._seats(first))
         ends = line.until_s if line and notes_end else NEVER
         if first.owner and not first.indexes:
-            # A guest inherits its group's seats. With a later end it would keep an expired seat.
+            # A sharer may inherit the owner's seats. With a later end date than the owner's, it
+            # would keep them after their license line has expired.
             ends = min(ends, grant_of(first.owner).license_ends)
         until = min([self._borrowed_until(allocation) for allocation in allocations])
         until = until and max(until, lent_until)
@@ -87,34 +97,39 @@ class WritePlanner:
                 nonce=request.nonce,
                 borrowed_until=until,
             )
-            # Those who move with their group must not outlast the seats that they now have.
+            # If the group moves to other seats, its leases must end with their new line.
             moved_ends = ends if allocation.left else NEVER
             records += self._taken(allocation, grant, moved_ends)
             records += self._freed(allocation)
             if allocation.moves:
                 records += self._moved(allocation, notes_end=notes_end)
             records += [
-                self._followed(allocation.group, e, moved_ends) for e in allocation.followers
+                self._regrouped_record(allocation.group, e, moved_ends)
+                for e in allocation.regrouped
             ]
             seq = records[0].seq
-            # The seats of an owner that becomes a guest were in use already.
-            seats = allocation.added if all(map(is_guest, allocation.followers)) else 0
+            # The seats of an owner that becomes a sharer were in use already.
+            seats = allocation.added if all(map(is_sharer, allocation.regrouped)) else 0
             usage.append(seat_event("OUT", request.feature, grant, seq=seq, seats=seats))
         return records, usage, line
 
-    def _followed(self, group: str, seat: SeatRecord, ends: float) -> SeatRecord:
-        """Return the record that makes a member of a group a guest of the seats' new owner."""
+    def _regrouped_record(self, group: str, seat: SeatRecord, ends: float) -> SeatRecord:
+        """Return the record that makes the checkout of ``seat`` a sharer in ``group``.
+
+        Its stored end of the license becomes ``ends`` if that is earlier.
+        """
         grant = _regroup(grant_of(seat), group, min(grant_of(seat).license_ends, ends))
-        if is_guest(seat):
+        if is_sharer(seat):
             return replace(seat, version=self.version, grant=grant)
-        return self.groups.guest_record(grant, seat.feature, self.version, seat.seq)
+        return self.groups.sharer_record(grant, seat.feature, self.version, seat.seq)
 
     def _moved(self, allocation: Allocation, *, notes_end: bool) -> list[SeatRecord]:
-        """Return the records of the holders who make way.
+        """Return the new records of the holders who make way for a checkout.
 
-        A lease takes the group of its new line, in all its records. Among rival orders it also
-        takes the end: with the later end of its old line it would outlast the seats that it now
-        has. The guests of a loan take only the end, since no checkout may join their group.
+        If a move changes the name of a group, all records of that group are rewritten. A lease that
+        moves to or from a rival order also gets the end date of its new license line, if that is
+        earlier. With the old date it would outlast the seats that it now has. The sharers of a
+        borrowed seat get the new date but keep their group's name, since no checkout may join them.
         """
         feature = allocation.request.feature
         moves = allocation.moves
@@ -133,7 +148,7 @@ class WritePlanner:
             group = name_after_move(feature, grants.get(grant.id, grant), line, pool)
             if not is_of_order and (grant.borrowed_until or group == grant.group):
                 continue
-            leases = [grant_of(guest) for guest in self.groups.guests(grant.group)]
+            leases = [grant_of(sharer) for sharer in self.groups.sharers(grant.group)]
             if grant.borrowed_until:
                 group = grant.group
             else:
@@ -156,7 +171,11 @@ class WritePlanner:
         ]
 
     def _taken(self, allocation: Allocation, grant: Grant, moved_ends: float) -> list[SeatRecord]:
-        """Return the records that make a checkout the holder of seats, or a guest of its group."""
+        """Return the records that give a new checkout its seats, or make it a sharer in its group.
+
+        If the checkout is larger than the group's owner, it becomes the owner. ``moved_ends`` is
+        the latest end of the license for the former owner, if the group moves to other seats.
+        """
         feature = allocation.request.feature
         owner = allocation.owner
         version = self.version
@@ -167,24 +186,24 @@ class WritePlanner:
         if allocation.left or allocation.group != former.group:
             former = _regroup(former, allocation.group, min(former.license_ends, moved_ends))
         if grant.count > former.count:
-            # The new checkout is the largest of its group, so the former owner becomes a guest.
+            # The new checkout is the largest of its group, so the former owner becomes a sharer.
             records = [*self.table.granted(grant, feature, version, seats)]
-            records.append(self.groups.guest_record(former, feature, version, owner.seq))
+            records.append(self.groups.sharer_record(former, feature, version, owner.seq))
         else:
-            records = [self.groups.guest_record(grant, feature, version, self.table.seq + 1)]
+            records = [self.groups.sharer_record(grant, feature, version, self.table.seq + 1)]
             if former is not owner.grant:
                 records += [replace(owner, index=e, version=version, grant=former) for e in seats]
         return records
 
     def _freed(self, allocation: Allocation) -> list[SeatRecord]:
-        """Return the records that free the seats which a group leaves."""
+        """Return the records that free the old seats of a group that moves to other seats."""
         # A seat that passes to a holder who makes way must not get a second record that frees it.
         freed = sorted({*allocation.left} - {index for _, index in allocation.moves})
         seats = (self.table.seat(allocation.request.feature, index) for index in freed)
         return [replace(seat, version=self.version, grant=None) for seat in seats if seat]
 
     def _seats(self, allocation: Allocation) -> list[int]:
-        """Return all seats that a checkout will use, with those that its group keeps."""
+        """Return the numbers of all seats that a checkout will use: its group's, and new ones."""
         kept = [index for index in self._indexes(allocation.owner) if index not in allocation.left]
         return kept + allocation.indexes
 
@@ -198,11 +217,12 @@ class WritePlanner:
     def released(
         self, ids: Iterable[str], reason: str, *, is_replaced: bool = False
     ) -> tuple[list[SeatRecord], list[UsageEvent]]:
-        """Return the records that end these checkouts, and what to log.
+        """Return the records that end these checkouts, and the events for the log.
 
-        Without a ``reason`` they were returned, and their seats may linger. Pass all ids of a write
-        at once: otherwise seats could pass to a guest that leaves in the same write. The seats of a
-        checkout that ``is_replaced`` pass to no guest, since its successor takes them.
+        Without a ``reason`` the checkouts were returned, and their seats may linger. Shared seats
+        pass to a sharer that stays. So give all ids of a write in one call, or seats could pass to
+        a sharer that leaves in the same write. With ``is_replaced`` no seats pass to a sharer,
+        since the new loan or lease takes them over.
         """
         leaving = {
             each: seat
@@ -214,28 +234,35 @@ class WritePlanner:
         usage = []
         for seat in leaving.values():
             grant = grant_of(seat)
-            handed = () if is_replaced else self.groups.handed_over(seat, leaving, self.version)
+            passed_on = (
+                () if is_replaced else self.groups.pass_seats_on(seat, leaving, self.version)
+            )
             linger_s = self.rules.linger_s(seat.feature) if self.rules and not reason else 0.0
             after = lingering_grant(grant, linger_s) if linger_s else None
-            # The seats that a guest inherits are not freed. The last record of ``handed`` is no
-            # seat.
-            freed = self.table.freed(grant.id, self.version, after)[len(handed[:-1]) :]
-            records += handed + freed
+            # The seats that pass to a sharer are not freed. ``passed_on`` has a record for each of
+            # them, and a last record that is not a seat.
+            freed = self.table.freed(grant.id, self.version, after)[len(passed_on[:-1]) :]
+            records += passed_on + freed
             if not _is_internal(grant):
                 feature = feature_of(seat)
-                seats = 0 if is_guest(seat) else len(freed)
+                seats = 0 if is_sharer(seat) else len(freed)
                 event = seat_event("IN", feature, grant, seq=seat.seq, seats=seats, reason=reason)
                 usage.append(event)
         return records, usage
 
     def line_of(self, seat: SeatRecord) -> LicensedLine | None:
-        """Return the line under which a checkout holds its seats; None if the pool has none."""
+        """Return the license line of a checkout's seats; None if the pool has no license lines."""
         grant = grant_of(seat)
-        owner = self.groups.owner(grant.group) if is_guest(seat) else seat
+        owner = self.groups.owner(grant.group) if is_sharer(seat) else seat
         return self._line(feature_of(seat), grant.version, self._indexes(owner))
 
     def _line(self, feature: str, version: str, indexes: list[int]) -> LicensedLine | None:
-        """Of the valid lines of these seats, the one that ends first; else the best one left."""
+        """Return the license line whose end date and VENDOR_STRING apply to the seats ``indexes``.
+
+        If the seats are of several valid lines, that is the line that ends first. If none of their
+        lines is still valid for ``version``, it is the pool's line that ends last, and a valid line
+        if there is one.
+        """
         lines = self.config.lines.get(feature, ())
         if len(lines) < 2:
             return lines[0] if lines else None
@@ -258,5 +285,8 @@ def _regroup(grant: Grant, group: str, license_ends: float) -> Grant:
 
 
 def _is_internal(grant: Grant) -> bool:
-    """Whether no client holds this: a place, a seat that lingers, or a tombstone."""
+    """Whether a record is the server's own: a place in a queue, a lingering seat, a removed id.
+
+    The end of such a record is not logged as a return.
+    """
     return grant.id.startswith((QUEUED_PREFIX, LINGER_PREFIX, REMOVED_PREFIX))

@@ -22,7 +22,7 @@ class NodeConfig:
         wall_epoch_s: The wall clock (seconds since 1970) when the monotonic clock was 0.
         ahead_s: How far the wall clock may be ahead. What ends by it is kept so much longer.
         lines: The license lines behind a pool. A pool without any covers all versions forever.
-        unserved: The features with a license line that is not served.
+        with_unused_lines: The features with a license line that is not served.
         options: The options file (G7).
     """
 
@@ -37,7 +37,7 @@ class NodeConfig:
     ahead_s: float = 0.0
     software: str = ""
     lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)
-    unserved: frozenset[str] = frozenset()
+    with_unused_lines: frozenset[str] = frozenset()
     options: OptionsFile | None = None
 
     @property

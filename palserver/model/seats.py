@@ -5,7 +5,7 @@ five numbers, each record names one holder, and applying a record twice changes 
 no record before its first grant.
 
 Returned ids are records too (`DeadId`): a request that arrives late must not revive a returned
-checkout. ``licensing`` also keeps places in queues, guests of groups and removed ids here, in pools
+checkout. ``licensing`` also keeps places in queues, sharers of seats and removed ids here, in pools
 whose names no feature can have. So they are stored, and survive a failover, like seats.
 """
 
@@ -323,7 +323,7 @@ class Table:
         return sum(seats for (_, is_loan), seats in self.uses(feature).items() if is_loan)
 
     def other_pools(self) -> tuple[str, ...]:
-        """The pools that the license lacks: former features, queues, guests and tombstones."""
+        """The pools that the license lacks: former features, queues, sharers and removed ids."""
         return tuple([feature for feature in self._seats if feature not in self._features])
 
     # --- planning a write: returns the records to apply and changes nothing -----------------------

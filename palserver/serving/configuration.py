@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from palclient import __version__
 from palclient.text.lexical import comparable_host
-from palserver.licensing.served_lines import unserved_features
+from palserver.licensing.served_lines import features_with_unused_lines
 from palserver.model.addresses import named
 from palserver.model.clock_trust import ClockTrust
 from palserver.model.node_config import NodeConfig
@@ -35,7 +35,7 @@ def node_config(settings: Settings, files: Files) -> NodeConfig:
         heartbeat_interval_s=read.heartbeat_interval_s,
         software=f"palserver/{__version__}",
         lines=files.lines,
-        unserved=unserved_features(files.license),
+        with_unused_lines=features_with_unused_lines(files.license),
         options=files.options,
     )
 

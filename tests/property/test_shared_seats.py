@@ -155,8 +155,8 @@ class History:
             loans -= {former}
         if is_granted and window.loan:
             group = self.master.table.holding(name).grant.group
-            for guest in self.master.service.state.groups.guests(group):
-                windows[guest.grant.id] = windows[guest.grant.id]._replace(loan=name)
+            for sharer in self.master.service.state.groups.sharers(group):
+                windows[sharer.grant.id] = windows[sharer.grant.id]._replace(loan=name)
         self._judge(is_granted, windows, loans)
 
     def _give(self, _):
@@ -180,7 +180,7 @@ class History:
         self.log.append("restart")
 
     def _check_records(self):
-        """Each checkout has its seats, or is the guest of a group that has at least as many."""
+        """Each checkout has its seats, or is the sharer of a group that has at least as many."""
         table, groups = self.master.table, self.master.service.state.groups
         assert {seat.grant.id for seat in table.held()} == set(self.windows), self.log
         for name, window in self.windows.items():

@@ -23,7 +23,10 @@ _NUMBER = r"[0-9]{1,10}[^\s,#]{0,8}?"
 
 
 class _Option(NamedTuple):
-    """A complete option in a line. ``before`` is the text since the option before it, stripped."""
+    """A complete option that was found inside a line of the file.
+
+    ``before`` is the text between it and the previous option, or the start of the line.
+    """
 
     keyword: str
     column: int
@@ -31,7 +34,7 @@ class _Option(NamedTuple):
 
 
 class JoinedLines:
-    """Finds options in the middle of a line, and tells them from a remark about an option.
+    """Finds the lines of an options file that have further options in them, as line ends were lost.
 
     Args:
         forms: The names of the arguments of each keyword, such as ``FEATURE SECONDS``.
@@ -89,11 +92,12 @@ class JoinedLines:
 
 
 def _find_swallowed(options: Sequence[_Option], *, is_alone: bool) -> _Option | None:
-    """Return the first option of a line that was meant to be a line of its own, or None.
+    """Return the first option that stands inside a line only since a line end was lost, or None.
 
     An option directly after ``#`` is commented out on purpose. One option after other words may be
     a remark, as in ``# Until June we had MAX 2 DRAW USER ann``. So a line counts only if it has two
-    options in a row, or two options after other words, or if it ``is_alone`` in the file.
+    options in a row, or two options after other words, or if it is the only line of the file
+    (``is_alone``).
     """
     if all(each.keyword in GROUP_TYPES for each in options):
         return None

@@ -1,6 +1,6 @@
-"""Whom the TYPE and NAME of a line of an options file mean.
+"""Find the rules of an options file whose TYPE and NAME, such as ``HOST lab*``, match a client.
 
-A client is looked up by its names, so the cost does not grow with the lines of the file.
+A client is looked up by its names in an index, so a longer file does not make a checkout slower.
 """
 
 from __future__ import annotations
@@ -17,10 +17,11 @@ from palclient.text.lexical import list_spellings
 GROUP_TYPES = ("GROUP", "HOST_GROUP")
 
 Target = tuple[str, str]
-"""The TYPE and NAME of a line."""
+"""The TYPE and NAME by which a rule says whom it applies to, such as ``("USER", "ann")``."""
 
 is_like_address = re.compile(r"[0-9]{1,3}\.|.*:").match
-# No display, one of X11 on this computer (also through ssh), or the path of a socket or terminal.
+# Matches a display that names no other computer: an empty one, an X11 display such as ``:0`` or
+# ``localhost:10.0`` (through ssh), or the path of a socket or terminal.
 _match_local = re.compile(r"\Z|(?:localhost|unix|127\.0\.0\.1)?(?=:)|(?=/)").match
 
 
@@ -35,11 +36,15 @@ def full_display(display: str, host: str) -> str:
 
 
 class _Names:
-    """Names in which ``*`` matches any text, each with the targets that list it."""
+    """An index from the names in an options file to the rules' targets that list them.
+
+    A name may be a pattern, in which ``*`` matches any text.
+    """
 
     def __init__(self) -> None:
         self._exact: defaultdict[str, list[Target]] = defaultdict(list)
-        # By the length of the longer fixed end, negative for the last; then by its text.
+        # A pattern is filed under its text before the first ``*`` or after the last, whichever is
+        # longer: ``lab*`` under 3 and "lab", and ``*.com`` under -4 and ".com".
         self._patterns: dict[int, dict[str, list[tuple[str, Target]]]] = {}
 
     def add(self, name: str, target: Target) -> None:
@@ -60,9 +65,10 @@ class _Names:
 
 
 class NameMatcher:
-    """Finds the ``targets`` that mean a client. ``groups`` has the members by type and name.
+    """Finds which of the ``targets``, such as ``("GROUP", "staff")``, match a client.
 
-    Unless ``has_exact_hosts``, a host name without a domain matches the same name with any.
+    ``groups`` has the members of each GROUP and HOST_GROUP. Unless ``has_exact_hosts`` is set,
+    ``pc1`` also matches ``pc1.example.com``, and the other way round.
     """
 
     def __init__(
@@ -75,7 +81,7 @@ class NameMatcher:
     ) -> None:
         self._ignores_group_case, self._has_exact_hosts = ignores_group_case, has_exact_hosts
         self._names: defaultdict[str, _Names] = defaultdict(_Names)
-        # The hosts that the file names with a domain, without it.
+        # For each host that the file names with a domain, its name without the domain.
         self._short: defaultdict[str, _Names] = defaultdict(_Names)
         for target in dict.fromkeys(targets):
             kind, name = target
@@ -87,7 +93,10 @@ class NameMatcher:
                     self._short[kind].add(short, target)
 
     def find(self, client: Mapping[str, str]) -> set[Target]:
-        """Return what means a client. It may have user, host, display, address and project."""
+        """Return the targets, as pairs of type and name, that match a client.
+
+        ``client`` may have the keys user, host, display, address and project.
+        """
         found: set[Target] = set()
         for kind, names in self._names.items():
             for name in filter(None, _names_of(kind, client)):
@@ -107,14 +116,21 @@ class NameMatcher:
         return normalize("NFC", name.lower() if is_folded else name)
 
     def _without_domain(self, kind: str, name: str) -> str:
-        """Return the short form of a host name with a domain; empty for all else."""
+        """Return ``pc1`` for the host name ``pc1.example.com``.
+
+        The result is empty if the name has no domain, if it is no host name, or if host names must
+        match exactly.
+        """
         if self._has_exact_hosts or kind not in {"HOST", "HOST_GROUP", "DISPLAY"}:
             return ""
         return name.partition(".")[0] if "." in name and not is_like_address(name) else ""
 
 
 def _names_of(kind: str, client: Mapping[str, str]) -> tuple[str | None, ...]:
-    """Return what of a client a type names."""
+    """Return the values of a client that a rule of the type ``kind`` is compared with.
+
+    For example, a HOST rule is compared with the client's host name and its address.
+    """
     match kind:
         case "USER" | "GROUP":
             return (client.get("user"),)

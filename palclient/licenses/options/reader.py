@@ -1,7 +1,7 @@
-"""Options files: who may use a feature, for whom seats are reserved, who is limited (G7).
+"""Read an options file, which says who may use a feature, and reserves or limits seats (G7).
 
-The arguments of all documented options are checked. Those that the servers do not enforce are
-kept as text, with a warning that says so.
+The arguments of all options that FLEXnet documents are checked. An option that our servers do not
+enforce is kept as text, with a warning that says so.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from palclient.text.lexical import IPV4, is_number, parse_ipv6
 from palclient.text.source import Source
 
 LOST_LINE_ENDS = "This line has lost its line ends, so the options inside it are not in force."
-"""The message of that warning, by which a server finds it among the problems of a file."""
+"""The message for a line with several options. A server looks for it, to warn in its status."""
 
 _TYPES = ("USER", "HOST", "DISPLAY", "INTERNET", "PROJECT", *GROUP_TYPES)
 _ENTITLEMENT_TYPES = ("USER", "HOST", *GROUP_TYPES)
@@ -98,12 +98,13 @@ class OptionGroup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OptionRule:
-    """One rule; what its keyword does not take is None.
+    """One rule of an options file, such as ``MAX 2 DRAW USER ann``.
 
-    ``qualifier`` limits the rule to some lines of the license, such as ``("VERSION", "2.0")``.
-    ``type`` is the kind of ``name``: USER, HOST, DISPLAY, INTERNET, PROJECT, GROUP or HOST_GROUP.
-    LINGER keeps a returned seat for ``linger_s`` seconds. ``count`` are seats, but the hours of
-    MAX_BORROW_HOURS, and the seconds of TIMEOUT and TIMEOUTALL.
+    A field is None if the rule's keyword has no such argument. ``qualifier`` limits the rule to
+    some lines of the license, such as ``("VERSION", "2.0")``. ``type`` is the kind of ``name``:
+    USER, HOST, DISPLAY, INTERNET, PROJECT, GROUP or HOST_GROUP. LINGER keeps a returned seat for
+    ``linger_s`` seconds. ``count`` is a number of seats, except that it is hours for
+    MAX_BORROW_HOURS, and seconds for TIMEOUT and TIMEOUTALL.
     """
 
     keyword: str
@@ -124,7 +125,11 @@ class OptionRule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OtherOption:
-    """The keyword and arguments of an option that is no rule; see `OptionsFile.enforced_rules`."""
+    """The keyword and the arguments, as text, of an option that is not in `OptionsFile.rules`.
+
+    Examples are NOLOG and TIMEOUT. `OptionsFile.enforced_rules` includes the few that servers
+    enforce.
+    """
 
     keyword: str
     arguments: tuple[str, ...]
@@ -133,9 +138,11 @@ class OtherOption:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OptionsFile:
-    """An options file; ``rules`` and ``others`` are in file order, ``path`` is None for content.
+    """The content of an options file, and the problems that were found in it.
 
-    GROUPCASEINSENSITIVE sets ``ignores_group_case``: names in groups then match in any case.
+    ``rules`` and ``others`` are in the order of the file. ``path`` is None if bytes were read
+    instead of a file. GROUPCASEINSENSITIVE sets ``ignores_group_case``: names in groups then match
+    in upper or lower case.
     """
 
     groups: tuple[OptionGroup, ...] = ()
@@ -153,7 +160,7 @@ class OptionsFile:
 
     @property
     def enforced_rules(self) -> tuple[OptionRule, ...]:
-        """``rules``, and the MAX_OVERDRAFT and TIMEOUT lines of ``others`` in the same form."""
+        """All rules that servers enforce: ``rules``, then MAX_OVERDRAFT, TIMEOUT and TIMEOUTALL."""
         more = [_as_rule(other) for other in self.others if other.keyword in _ENFORCED_OTHERS]
         return (*self.rules, *more)
 
@@ -175,8 +182,8 @@ class OptionsFile:
     ) -> bool:
         """Return whether ``rule`` applies to a user at a host.
 
-        Names are case-sensitive, in groups unless ``ignores_group_case``; ``*`` in the rule matches
-        any text. A host name without a domain matches it with any, unless FQDN_MATCHING is EXACT.
+        Names are case-sensitive, except in groups with ``ignores_group_case``. A ``*`` in the rule
+        matches any text. ``pc1`` also matches ``pc1.example.com``, unless FQDN_MATCHING is EXACT.
         """
         client = {"user": user, "host": host, "display": display, "address": address}
         targets = [(rule.type, rule.name)] if rule.type and rule.name else []
@@ -189,7 +196,7 @@ class OptionsFile:
 
 
 def make_matcher(options: OptionsFile, targets: Iterable[Target]) -> NameMatcher:
-    """Return what finds those of the ``targets`` that mean a client."""
+    """Return a `NameMatcher` for these ``targets``, with the groups and settings of the file."""
     groups = {(each.kind, each.name): each.members for each in reversed(options.groups)}
     matching = [each.arguments[0] for each in options.others if each.keyword == "FQDN_MATCHING"]
     return NameMatcher(
@@ -274,7 +281,11 @@ def _make_joined_lines() -> JoinedLines:
 
 
 def _lists_members(keyword: str, line: str) -> bool:
-    """Whether a line after a group's backslash has names, such as max, and is no option."""
+    """Whether a line that continues a GROUP line lists more members, or is an option of its own.
+
+    It is asked for a line that follows a backslash and begins with a keyword. ``max bob`` lists two
+    users, but ``max 2 DRAW USER bob`` is an option after a stray backslash.
+    """
     first, *rest = words = line.split()
     if keyword not in GROUP_TYPES or (rest and first.isupper()):
         return False
@@ -357,7 +368,7 @@ def _read_fields(record: Record, log: DiagnosticLog) -> dict[str, Token] | None:
 
 
 def _check_value(fields: dict[str, Token], log: DiagnosticLog) -> bool:
-    """Check a name that must be an address."""
+    """Return False and log an error if an INTERNET rule names no IP address or pattern."""
     kind, name = fields.get("TYPE"), fields.get("NAME")
     if kind is None or name is None or kind.upper != "INTERNET" or _is_address(name.text):
         return True
@@ -442,7 +453,10 @@ def _report_length(
 
 
 def _as_rule(other: OtherOption) -> OptionRule:
-    """Return the feature of an option, and its number if it is enforced, in the form of a rule."""
+    """Convert an `OtherOption` to an `OptionRule`, with the feature that it names, if any.
+
+    ``count`` is set only for MAX_OVERDRAFT, TIMEOUT and TIMEOUTALL.
+    """
     name = other.arguments[0] if _FORMS[other.keyword].startswith("FEATURE") else None
     match = _match_qualified(name or "")
     return OptionRule(

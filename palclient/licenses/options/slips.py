@@ -1,4 +1,7 @@
-"""Find the names in an options file that are valid, and yet match nobody whom the author meant."""
+"""Warn of names in an options file that are valid, but cannot match whom the author meant.
+
+Examples are ``USER ann,bob``, which is one name, and ``HOST 10.0.0.0/8``.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ _is_ipv4_pattern = re.compile(rf"(?=.*\*){_NUMBER}(?:\.{_NUMBER}){{0,3}}").fullm
 def check_name(
     kind: str, token: Token, groups: Container[Target], log: DiagnosticLog, *, is_utf8: bool
 ) -> None:
-    """Warn if the name of a USER, HOST, DISPLAY or INTERNET matches nobody, and say why."""
+    """Log a warning with the cause if a USER, HOST, DISPLAY or INTERNET name matches nobody."""
     name, shown = token.text, clip(token.text)
     group = {"USER": "GROUP", "HOST": "HOST_GROUP"}.get(kind, "")
     if not name.isascii() and not is_utf8:
@@ -38,7 +41,10 @@ def check_name(
 
 
 def matches_nobody(kind: str, name: str) -> bool:
-    """Return whether no client has this name as its USER, HOST, DISPLAY or INTERNET."""
+    """Return whether a name is written so that it can match no client, as ``10.0.0.0/8`` is.
+
+    ``kind`` is USER, HOST, DISPLAY or INTERNET.
+    """
     return bool(_find_invisible(name) or _advise(kind, name))
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from palserver.licensing.sharing import FOLLOWERS_LIMIT, group_name
+from palserver.licensing.sharing import REGROUP_LIMIT, group_name
 from tests.palserver.licensing.master import DAY_S
 from tests.palserver.licensing.test_rivals import Orders, package
 
@@ -111,7 +111,7 @@ def test_a_group_needs_the_higher_version_only_for_the_seats_that_run_it(order):
 def test_a_whole_site_moves_up_without_a_record_for_each_window():
     terms = "DUP_GROUP=SITE"
     master = Orders([line("1.0", 1, terms), line("2.0", 1, terms, end="31-dec-2030")])
-    users = [f"u{number}" for number in range(FOLLOWERS_LIMIT + 2)]
+    users = [f"u{number}" for number in range(REGROUP_LIMIT + 2)]
     assert open_windows(master, users, "1.0") == len(users)
     write = master.next_version
     assert open_windows(master, users, "2.0") == len(users)

@@ -894,7 +894,7 @@ _ALL = (
     ),
     Mutation(
         rule="shared seats stay taken until the last window closes",
-        off=_attribute(Groups, "handed_over", lambda *_: ()),
+        off=_attribute(Groups, "pass_seats_on", lambda *_: ()),
         profiles=("shared",),
     ),
     Mutation(

@@ -40,7 +40,7 @@ from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.node.node import Node
 from fakeserver.runtime import driver
 from palserver.licensing.queue import is_place
-from palserver.licensing.sharing import is_guest
+from palserver.licensing.sharing import is_sharer
 from palserver.model import seats
 from palserver.model.requests import Checkout, ClientCall
 from palserver.wire import codec
@@ -473,12 +473,12 @@ def users_of_seats(node: VirtualNode) -> list[str]:
 def taken_seats(node: VirtualNode) -> dict[str, int]:
     """Return the number of seats that the node counts for each checkout id.
 
-    A queue place is a record of the same table and counts no seat; nor does a group's guest.
+    A queue place is a record of the same table and counts no seat; nor does a group's sharer.
     """
     assert node.node is not None
     table = node.table
     return {
-        seat.grant.id: 0 if is_guest(seat) else len(table.seats_of(seat.grant.id))
+        seat.grant.id: 0 if is_sharer(seat) else len(table.seats_of(seat.grant.id))
         for seat in table.held()
         if seat.grant is not None and not is_place(seat)
     }
