@@ -25,7 +25,7 @@ from palclient.file_in_use import open_when_free
 from palclient.folders import find_state_directory
 from palclient.keys.model import KeptKey, Line, Outcome
 from palclient.licenses import computer
-from palclient.platforms.files import make_private_directory, open_private, wait_for_lock
+from palclient.platforms.files import holding_lock, make_private_directory, open_private
 from palclient.values import replace
 
 FORMAT = 1
@@ -52,8 +52,10 @@ def changing_keys(license_file: str) -> Iterator[dict[str, KeptKey]]:
     path = _find_file(license_file)
     try:
         make_private_directory(path.parent)
-        with open(path.with_name("keys.lock"), "ab", opener=open_private) as lock:
-            wait_for_lock(lock, _LOCK_LIMIT_S)
+        with (
+            open(path.with_name("keys.lock"), "ab", opener=open_private) as lock,
+            holding_lock(lock, _LOCK_LIMIT_S),
+        ):
             before = _read(path)
             yield (keys := dict(before))
             if list(keys.values()) != list(before.values()):

@@ -10,7 +10,8 @@ import errno
 import os
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import BinaryIO
 
 from palclient.platforms.clock import monotonic
@@ -131,11 +132,25 @@ def wait_for_shared_lock(file: BinaryIO, wait_s: float) -> bool | None:
     return is_locked
 
 
-def wait_for_lock(file: BinaryIO, limit_s: float) -> None:
-    """Repeat `try_lock` while another process has the lock, for at most ``limit_s``."""
-    deadline = monotonic() + limit_s
-    while try_lock(file) is False and monotonic() < deadline:
+@contextmanager
+def holding_lock(file: BinaryIO, limit_s: float) -> Iterator[None]:
+    """Lock a file for a block. If another process keeps the lock for ``limit_s``, go on without.
+
+    Closing the file would not end the lock while a child that was forked meanwhile has a copy of
+    the descriptor. The workers of a process pool would then hold up all programs of the user.
+    """
+    deadline, owner = monotonic() + limit_s, os.getpid()
+    while (is_locked := try_lock(file)) is False and monotonic() < deadline:
         time.sleep(0.02)
+    try:
+        yield
+    finally:
+        # Windows does not fork. A child that leaves this block must not end its parent's lock.
+        if sys.platform != "win32" and is_locked and os.getpid() == owner:
+            import fcntl
+
+            with suppress(OSError):
+                fcntl.flock(file.fileno(), fcntl.LOCK_UN)
 
 
 def swap_file(new: str, target: str, backup: str, *, keep_access_list: bool) -> None:

@@ -28,7 +28,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.local import find_issue_day
 from palclient.licenses.local_merge import list_signed, loses_lines, merge_licenses, omit_lines
-from palclient.platforms.files import make_private_directory, wait_for_lock
+from palclient.platforms.files import holding_lock, make_private_directory
 
 _LOCK_LIMIT_S = 10.0
 
@@ -142,7 +142,7 @@ def _taking_turns() -> Iterator[None]:
         with suppress(OSError, ConfigError):
             make_private_directory(folder := find_state_directory("palclient") / "local")
             lock = stack.enter_context(open(folder / "install.lock", "ab"))
-            wait_for_lock(lock, _LOCK_LIMIT_S)
+            stack.enter_context(holding_lock(lock, _LOCK_LIMIT_S))
         yield
 
 

@@ -53,8 +53,8 @@ def test_a_process_that_does_not_stop_is_killed(monkeypatch):
 def test_the_waits_for_a_locked_file_end(monkeypatch):
     answers = iter([False] * 100)  # a wait that does not end runs out of answers
     monkeypatch.setattr(files, "try_lock", lambda *_, **__: next(answers))
-    files.wait_for_lock(None, 0.01)
-    assert files.wait_for_shared_lock(None, 0.01) is False
+    with files.holding_lock(None, 0.01):
+        assert files.wait_for_shared_lock(None, 0.01) is False
 
 
 @pytest.mark.parametrize("is_frozen_at_import", [False, True])

@@ -1,8 +1,17 @@
 """Private files and folders, and locks."""
 
+import os
+import sys
+
 import pytest
 
-from palclient.platforms.files import make_private_directory, open_private, restrict, try_lock
+from palclient.platforms.files import (
+    holding_lock,
+    make_private_directory,
+    open_private,
+    restrict,
+    try_lock,
+)
 from tests.systems import is_private
 
 
@@ -51,3 +60,19 @@ def test_a_lock_lasts_until_the_file_is_closed(tmp_path):
             assert (try_lock(first), try_lock(second)) == (True, False)
             assert second.read() == b"text"
         assert try_lock(second)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows does not fork")
+@pytest.mark.parametrize("is_child", [False, True])
+def test_a_lock_ends_with_its_block_although_a_forked_child_has_the_file(
+    tmp_path, monkeypatch, is_child
+):
+    """A copy of the descriptor is what a fork leaves. The child itself must not end the lock."""
+    with open(tmp_path / "lock", "ab") as other:
+        with open(tmp_path / "lock", "ab") as file, holding_lock(file, 0):
+            copy = os.dup(file.fileno())
+            assert try_lock(other) is False
+            if is_child:
+                monkeypatch.setattr(os, "getpid", lambda: 1)
+        with open(copy, "ab"):
+            assert try_lock(other) is not is_child
