@@ -7,6 +7,7 @@ import subprocess
 import sys
 import webbrowser
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 # These may name the program's folder without leading to its libraries.
@@ -18,15 +19,25 @@ def open_outside_bundle(link: str) -> bool:
 
     ``webbrowser`` passes on this program's environment, and with the libraries of the bundle the
     browser may die. The variables cannot be changed for a moment, since other threads read them.
-    Blocks until the command ends. Raises OSError and ``webbrowser.Error``.
+    Tries the browsers in turn, and blocks until one succeeds or all have failed. Raises
+    ``webbrowser.Error`` if there is none.
     """
-    browser = webbrowser.get()
-    command = [browser.name, *(each.replace("%s", link) for each in browser.args)]
     bundle = getattr(sys, "_MEIPASS", None) or str(Path(sys.executable).parent)
     environment = _restore_environment(os.environ, bundle)
-    return not subprocess.call(
-        command, env=environment, stdin=subprocess.DEVNULL, start_new_session=True
-    )
+    for browser in _list_browsers():
+        command = [browser.name, *(each.replace("%s", link) for each in browser.args)]
+        with suppress(OSError):
+            if not subprocess.call(
+                command, env=environment, stdin=subprocess.DEVNULL, start_new_session=True
+            ):
+                return True
+    return False
+
+
+def _list_browsers() -> list[webbrowser.BaseBrowser]:
+    """Return the browsers in the order of ``webbrowser.open``, which has no public name."""
+    first = webbrowser.get()  # this fills the list
+    return [webbrowser.get(name) for name in getattr(webbrowser, "_tryorder", ())] or [first]
 
 
 def _restore_environment(environment: Mapping[str, str], bundle: str) -> dict[str, str]:

@@ -372,6 +372,7 @@ def test_the_browser_of_a_frozen_program_gets_the_environment_of_the_user(tmp_pa
     browser.chmod(0o700)
     environment = {
         "BROWSER": str(browser),
+        "PATH": str(tmp_path),  # no other browser is to be found
         "LD_LIBRARY_PATH": os.pathsep.join(filter(None, ("/opt/sketch/_internal", own))),
         "QT_PLUGIN_PATH": "/opt/sketch/_internal/PySide6/Qt/plugins",
         "XDG_DATA_DIRS": "/opt/sketch/_internal/share:/opt/sketch/_internal2",
