@@ -18,12 +18,12 @@ GeneratorExit.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from enum import Enum
 from typing import Any, TypeVar
 
 from palclient.models import Endpoint
-from palclient.values import Value
+from palclient.values import Value, field
 
 Result = TypeVar("Result")
 NO_FEATURES: Mapping[str, str] = {}
@@ -100,7 +100,9 @@ class Step(Value):
 class Answered(Value):
     """A complete HTTP response to a request whose first byte was sent at ``sent_at``.
 
-    ``signature`` is the header ``Palclient-Signature``; empty if there is none.
+    ``signature`` is the header ``Palclient-Signature``; empty if there is none. Whoever finds
+    that the response is not from the server that was meant calls ``disown``: the transport then
+    gives up the connection that has brought it, and looks the host's name up anew.
     """
 
     call_id: int
@@ -110,6 +112,7 @@ class Answered(Value):
     content_type: str
     body: bytes
     signature: str = ""
+    disown: Callable[[], None] = field(default=lambda: None, compare=False, repr=False)
 
 
 class Failed(Value):

@@ -416,7 +416,15 @@ def encode(request: Request, parking: Parking | None = None) -> HttpRequest:
 
 
 def decode(request: Request, answer: Answered) -> Reply:
-    """Return the reply to ``request``; raise InvalidReplyError if it is malformed."""
+    """Return the reply to ``request``. Disowns a malformed answer, and raises InvalidReplyError."""
+    try:
+        return _read_reply(request, answer)
+    except InvalidReplyError:
+        answer.disown()
+        raise
+
+
+def _read_reply(request: Request, answer: Answered) -> Reply:
     body = _parse_object(answer.body)
     sender = NodeInfo(
         node=read_printable(body, "node"),

@@ -412,6 +412,7 @@ class MasterSearch:
             self.may_have_acted |= not isinstance(reply, Problem) or reply.may_have_acted
             detail = f"{reply.sender.node} belongs to another triad"
             self._ignore_reply(attempt, now, "another cluster", detail)
+            answer.disown()
             return None
         self._cancel_other_ports(index)
         is_final = isinstance(reply, Problem) and reply.name in INVALID_REQUEST

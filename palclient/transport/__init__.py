@@ -6,6 +6,24 @@ system. Does not: what a request asks (`core`), running flows (`runtime`).
 A program on a local license sends nothing, and must not wait for the import of a transport. So
 other packages import only this file, `sockets` and `wakeup` at their top. `Connector.connect` in
 ``client/route.py`` imports the rest, as soon as a server is set.
+
+A running program must get as far as a new one, so all that a transport remembers has an end:
+
+    a connection        An error or a timeout; a stranger's answer or a gateway's error
+    (`pool`)            (``Answered.disown``); a refusal, if its host's name has moved (`network`);
+                        a sleep of the computer; 200 s without use.
+    a host's addresses  10 s; no address connects; a stranger's answer or a gateway's error. After
+    (`resolver`)        that they serve only while the name server is late or fails.
+    the address to      15 s; another address connects; a stranger's answer or a gateway's error.
+    try first
+    the CA file (`tls`) Each transport reads it anew, and the client makes a new transport when the
+                        content changes. A file that cannot be used is read again by each call.
+    the system's        A certificate that is not trusted, if they were read more than 10 s ago.
+    certificates
+    a TLS session       The server declines it; the certificates are read again.
+    the system's proxy  A call fails, if the setting was read more than 10 s ago (`proxies`).
+
+A context in ``tls=`` and a transport of the application are the application's to renew.
 """
 
 from __future__ import annotations

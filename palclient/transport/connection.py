@@ -6,14 +6,17 @@ import socket
 import ssl
 from collections.abc import Iterable
 from contextlib import suppress
+from math import inf
 from typing import cast
 
 from palclient.core.flow import Outcome
+from palclient.formats.proxy import Proxy
 from palclient.platforms import MAX_WAIT_S
 from palclient.platforms.clock import LONGEST_WAIT_S, monotonic
 from palclient.platforms.locks import find_gevent, get_unpatched
 from palclient.transport.failures import TransportError, convert_os_error, find_os_error
 from palclient.transport.library import httpcore
+from palclient.transport.resolver import Address
 from palclient.transport.sockets import SOCKET_OPTIONS, NodeKey, close_socket, socket_creation
 from palclient.transport.tls import Handshake
 from palclient.transport.tls_errors import describe_tls_error
@@ -34,10 +37,20 @@ FAILURES = (
 
 
 class Connection(httpcore.NetworkStream):
-    """The stream under an ``httpcore.HTTP11Connection``. No operation lasts beyond ``by``."""
+    """The stream under an ``httpcore.HTTP11Connection``. No operation lasts beyond ``by``.
 
-    def __init__(self, stream: httpcore.NetworkStream, key: NodeKey) -> None:
+    It serves the node ``key``, and leads to ``address``, which is of the proxy if there is one.
+    """
+
+    def __init__(
+        self, stream: httpcore.NetworkStream, key: NodeKey, address: Address, proxy: Proxy | None
+    ) -> None:
         self.key = key
+        self.address = address
+        self.proxy = proxy
+        self.opened_at = monotonic()
+        # When the host's name was last looked up because of a refusal on this connection.
+        self.name_checked_at = -inf
         self.generation = 0
         self.by = self.idle_since = 0.0
         self.reused = self.is_closed = self._is_aborted = False

@@ -1,8 +1,7 @@
 """Connect to a host that may have several addresses, in the manner of RFC 8305.
 
-The addresses are tried as soon as they are known, first the one that connected last, or that was
-tried last if none did. While one does not answer, the next is tried beside it, on another thread.
-So a dead address costs little time, however many there are.
+The addresses are tried in the order of `Resolver.sorted`. While one does not answer, the next is
+tried beside it, on another thread. So a dead address costs little time, however many there are.
 """
 
 from __future__ import annotations
@@ -10,7 +9,6 @@ from __future__ import annotations
 import socket
 from contextlib import suppress
 from functools import partial
-from math import inf
 
 from palclient.core.flow import Outcome
 from palclient.platforms import REFUSAL_S
@@ -37,27 +35,27 @@ class Dial:
         self._by = by
         self._began = self._next_at = monotonic()
         self._wakeup = new_wakeup()
-        self._search = AddressSearch(self._host, resolver, self._wakeup, now=self._began)
+        self._search = AddressSearch(self._host, resolver, self._wakeup, now=self._began, by=by)
         self._lock = new_native_lock()
         # When each address was tried, and why it failed.
         self._tried: dict[Address, float] = {}
         self._errors: dict[Address, TransportError] = {}
-        self._stream: httpcore.NetworkStream | None = None
+        self._connected: tuple[httpcore.NetworkStream, Address] | None = None
         self._is_over = self._has_waited = False
 
-    def connect(self) -> httpcore.NetworkStream:
-        """Block until an address connects. Raises TransportError if none does in time."""
+    def connect(self) -> tuple[httpcore.NetworkStream, Address]:
+        """Return the first stream that connects, and its address. Blocks; raises TransportError."""
         try:
-            while self._stream is None and not self._is_over and (now := monotonic()) < self._by:
+            while not self._connected and not self._is_over and (now := monotonic()) < self._by:
                 self._try_next(now)
         finally:
             with self._lock:
                 self._is_over = True
             self._search.cancel()
             self._wakeup.close()
-        if self._stream is None:
+        if self._connected is None:
             raise self.time_out(monotonic() - self._began)
-        return self._stream
+        return self._connected
 
     def abort(self) -> None:
         """Try no other address. An attempt that has begun is left to its timeout."""
@@ -82,7 +80,9 @@ class Dial:
         silent = [each for each, error in errors.items() if error.outcome is Outcome.TIMED_OUT]
         if silent:
             # The last address had the least time, perhaps too little: try it first next time.
-            self._resolver.prefer(self._host, silent[-1])
+            # Not one of IPv6, or the computer would change its family after each outage.
+            ipv4 = [each for each in silent if each[0] == socket.AF_INET]
+            self._resolver.prefer(self._host, (ipv4 or silent)[-1])
         is_refused = any(error.outcome is Outcome.REFUSED for error in errors.values())
         return TransportError(
             Outcome.REFUSED if is_refused else errors[(silent or list(errors))[-1]].outcome,
@@ -103,7 +103,7 @@ class Dial:
             self._wakeup.wait(self._next_at - now)
         else:
             self._has_waited = True
-            self._wakeup.wait(min(self._by, search.late_at if now < search.late_at else inf) - now)
+            self._wakeup.wait(min(self._by, search.get_due(now)) - now)
 
     def _begin(self, untried: list[Address], now: float, *, is_alone: bool) -> None:
         address, left_s = untried[0], self._by - now
@@ -123,10 +123,10 @@ class Dial:
             self._errors[address] = error
         else:
             with self._lock:
-                is_wanted = self._stream is None and not self._is_over
+                is_wanted = self._connected is None and not self._is_over
                 if is_wanted:
                     self._resolver.prefer(self._host, address)
-                    self._stream = stream
+                    self._connected = (stream, address)
             if not is_wanted:
                 stream.close()
         self._wakeup.nudge()

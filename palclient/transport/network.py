@@ -7,7 +7,7 @@ replace it, so an application that mocks its own API would get no seat.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, cast
 from urllib.parse import quote
 
@@ -24,8 +24,14 @@ from palclient.transport.pool import ConnectionPool
 from palclient.transport.proxies import Proxies
 from palclient.transport.remote_exchange import RemoteExchange, current_exchange
 from palclient.transport.resolver import Resolver
+from palclient.transport.sockets import NodeKey
 from palclient.transport.tls import Handshake, Trust
 from palclient.transport.tls_errors import describe_other_name
+
+# After a refusal, the name of a connection's host is looked up if it was not within this time.
+NAME_CHECK_S = 15.0
+# The longest that a refusal is held back for that look-up.
+NAME_CHECK_WAIT_S = 0.5
 
 _parse_origin = lru_cache(maxsize=64)(httpx.URL)
 
@@ -63,15 +69,38 @@ class NetworkTransport(httpx.BaseTransport):
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         """Return the response, which must be closed. Raises TransportError."""
         exchange = current_exchange.get()
+        try:
+            response, connection = self._ask(exchange, request)
+            if response.status_code >= 400 and self._is_outdated(connection, exchange):
+                self._pool.disown(connection)
+                # After a status from 500 the request may have had an effect, so it is not repeated.
+                if response.status_code < 500:
+                    response.close()
+                    response, _ = self._ask(exchange, request)
+        except TransportError as error:
+            self._doubt_proxies()
+            if error.outcome is Outcome.NOT_TRUSTED:
+                if self._trust is not None:
+                    self._trust.reload_system_store()
+                if self._proxies is not None:
+                    self._proxies.trust.reload_system_store()
+            raise
+        return response
+
+    def _ask(
+        self, exchange: RemoteExchange, request: httpx.Request
+    ) -> tuple[httpx.Response, Connection]:
+        """Send the request on an idle connection or a new one; return that connection too."""
         proxy = None if self._proxies is None else self._proxies.select(exchange.key)
         exchange.proxy = "" if proxy is None else str(proxy)
         idle = self._pool.take(exchange.key, monotonic())
-        if idle is not None and exchange.call.may_be_held:
+        if idle is not None and (exchange.call.may_be_held or idle.proxy != proxy):
             # A dead connection would look like a node that holds the call. A new one replaces it.
             self._pool.close(idle)
         elif idle is not None:
+            exchange.disown = partial(self._disown, idle)
             try:
-                return self._send(exchange, request, idle, proxy)
+                return self._send(exchange, request, idle, proxy), idle
             except TransportError as error:
                 # Otherwise the peer had closed the idle connection. All requests are idempotent.
                 if error.outcome is Outcome.TIMED_OUT:
@@ -86,7 +115,34 @@ class NetworkTransport(httpx.BaseTransport):
                     connect_s = request.extensions["timeout"]["connect"]
                     error.detail = self._read_names(exchange, proxy, connect_s) or error.detail
                 raise
-        return self._send(exchange, request, connection, proxy)
+        return self._send(exchange, request, connection, proxy), connection
+
+    def _is_outdated(self, connection: Connection, exchange: RemoteExchange) -> bool:
+        """Return whether a new connection may lead elsewhere than this one. May block for DNS.
+
+        A server that stays on with an ended license keeps its connections, also after its name has
+        moved to its replacement. Without this check it would deny a running program for ever.
+        """
+        now, proxy = monotonic(), connection.proxy
+        if proxy is not None and self._trust is not None:
+            # The proxy has resolved the name for this tunnel, and only a new one shows the result.
+            return now >= connection.opened_at + NAME_CHECK_S
+        host = _get_peer(connection.key, proxy)[0]
+        if now >= connection.name_checked_at + NAME_CHECK_S:
+            connection.name_checked_at = now
+            wait_s = min(NAME_CHECK_WAIT_S, (exchange.call.answer_by - now) / 2)
+            self._names.refresh(host, now + wait_s)
+        return not self._names.leads_to(host, connection.address)
+
+    def _disown(self, connection: Connection) -> None:
+        """Forget what has led to a stranger or to a gateway's error. From any thread."""
+        self._pool.disown(connection)
+        self._names.disown(_get_peer(connection.key, connection.proxy)[0])
+        self._doubt_proxies()
+
+    def _doubt_proxies(self) -> None:
+        if self._proxies is not None:
+            self._proxies.is_doubted = True
 
     def close(self) -> None:
         """Close the idle connections; the others are closed when their calls end."""
@@ -95,10 +151,12 @@ class NetworkTransport(httpx.BaseTransport):
     def _connect(self, exchange: RemoteExchange, proxy: Proxy | None, limit_s: float) -> Connection:
         """Return a new connection to the node, or to its proxy."""
         exchange.connected = exchange.was_idle = False
-        peer = exchange.key if proxy is None else (proxy.host, proxy.port)
+        peer = _get_peer(exchange.key, proxy)
         dial = Dial(peer, self._names, by=min(monotonic() + limit_s, exchange.call.answer_by))
         exchange.enter(dial)
-        connection = Connection(dial.connect(), exchange.key)
+        stream, address = dial.connect()
+        connection = Connection(stream, exchange.key, address, proxy)
+        exchange.disown = partial(self._disown, connection)
         self._pool.add(connection)
         exchange.sent_at = monotonic()
         with Using(exchange, connection, self._pool, peer[0]):
@@ -168,6 +226,11 @@ class NetworkTransport(httpx.BaseTransport):
                 self._trust.keep_session(exchange.key, connection.sock)
         body = Body(response, using)
         return httpx.Response(response.status, headers=response.headers, stream=body)
+
+
+def _get_peer(key: NodeKey, proxy: Proxy | None) -> NodeKey:
+    """Return the host and port to connect to: the proxy's, or without one the node's."""
+    return key if proxy is None else (proxy.host, proxy.port)
 
 
 class Using:

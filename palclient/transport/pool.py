@@ -97,6 +97,14 @@ class ConnectionPool:
         for each in silent:
             self.close(each)
 
+    def disown(self, connection: Connection) -> None:
+        """Give up a connection that has led to a stranger, and the idle ones to the same node.
+
+        If another call has taken the connection meanwhile, it is closed when that call ends.
+        """
+        connection.generation = -1
+        self.close_idle_to(connection.key)
+
     def drop_idle(self) -> None:
         """Close the idle connections, and reuse none of those in use now."""
         with self._lock:

@@ -4,24 +4,38 @@ from __future__ import annotations
 
 import ipaddress
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import cached_property
+from functools import cache, cached_property, partial
 
+from palclient.errors import ConfigError
 from palclient.formats.proxy import Proxy
+from palclient.platforms.clock import monotonic
 from palclient.transport.sockets import NodeKey
 from palclient.transport.tls import Trust
 
+# The least time between two readings of the system's setting.
+REREAD_S = 10.0
+
+# Returns the proxy for a server, or None to connect directly.
+Rule = Callable[[NodeKey], Proxy | None]
+
 
 class Proxies:
-    """A proxy, and the servers that are exempt from it."""
+    """The proxy for each server: one for all, or as the rule says that ``read_rule`` returns.
 
-    def __init__(
-        self, proxy: Proxy, is_exempt: Callable[[NodeKey], bool] = lambda _key: False
-    ) -> None:
-        self.proxy = proxy
-        self._is_exempt = is_exempt
-        self._selected: dict[NodeKey, Proxy | None] = {}
+    ``is_doubted`` is set when a call has failed. The rule is then read again, since the system's
+    setting may have changed, as on a laptop that has come to another network.
+    """
+
+    def __init__(self, proxy: Proxy | None, read_rule: Callable[[], Rule] | None = None) -> None:
+        self.is_doubted = False
+        self._read_rule = read_rule or (lambda: lambda _key: proxy)
+        self._read()
+
+    def _read(self) -> None:
+        self._read_at = monotonic()
+        self._rule = cache(self._read_rule())
 
     @cached_property
     def trust(self) -> Trust:
@@ -30,22 +44,28 @@ class Proxies:
 
     def select(self, key: NodeKey) -> Proxy | None:
         """Return the proxy for a server; None to connect directly. May block to resolve a name."""
-        if key not in self._selected:
-            self._selected[key] = None if self._is_exempt(key) else self.proxy
-        return self._selected[key]
+        if self.is_doubted and monotonic() >= self._read_at + REREAD_S:
+            self.is_doubted = False
+            # A setting that has become unusable changes nothing.
+            with suppress(ConfigError):
+                self._read()
+        return self._rule(key)
 
 
-def find_system_proxies(scheme: str) -> Proxies | None:
-    """Return the proxy of the usual variables, else that of Windows or macOS, else None.
+def find_system_proxies(scheme: str) -> Proxies:
+    """Return the proxy of the usual variables, else that of Windows or macOS, if there is one.
 
-    Raises ConfigError if it is not an HTTP proxy.
+    The variables count as they are now. Raises ConfigError if the proxy is not an HTTP proxy.
     """
-    variables = urllib.request.getproxies_environment()
+    return Proxies(None, partial(_read_system, scheme, urllib.request.getproxies_environment()))
+
+
+def _read_system(scheme: str, variables: Mapping[str, str]) -> Rule:
     exempt = variables.get("no", "")
     for name in (scheme, "all"):
         if name in variables:
             proxy = _parse(variables[name], f"variable {name.upper()}_PROXY")
-            return Proxies(proxy, lambda key: _is_listed(key, exempt))
+            return lambda key: None if _is_listed(key, exempt) else proxy
     # ``getproxies`` would ignore the system as soon as any variable is set, even NO_PROXY.
     for place in ("registry", "macosx_sysconf"):
         read = getattr(urllib.request, f"getproxies_{place}", None)
@@ -53,10 +73,10 @@ def find_system_proxies(scheme: str) -> Proxies | None:
         if url:
             break
     else:
-        return None
+        return lambda _key: None
     is_bypassed = getattr(urllib.request, f"proxy_bypass_{place}")
     proxy = _parse(url, "the proxy setting of the system")
-    return Proxies(proxy, lambda key: _is_listed(key, exempt) or bool(is_bypassed(key[0])))
+    return lambda key: None if _is_listed(key, exempt) or is_bypassed(key[0]) else proxy
 
 
 def _parse(url: str, source: str) -> Proxy:

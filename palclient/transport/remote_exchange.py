@@ -22,6 +22,8 @@ class Received(NamedTuple):
 
 
 End = Received | BaseException
+# Somebody other than a license server has answered.
+_OF_STRANGERS = frozenset({Outcome.NOT_HTTP, Outcome.NOT_OURS, Outcome.GATEWAY})
 
 
 class Stage(Protocol):
@@ -40,6 +42,7 @@ class RemoteExchange:
     ``start(exchange)`` begins the call elsewhere, and may raise RuntimeError. Whoever runs the call
     reports each stage to ``enter`` and the end to ``finish``, and keeps ``sent``, ``connected`` and
     ``was_idle`` current for ``Failed``. ``proxy`` names the proxy in use, if there is one.
+    ``disown`` gives up the connection that the call has used last; see ``Answered``.
     """
 
     def __init__(self, call: Call, wakeup: Nudged, start: Callable[[RemoteExchange], None]) -> None:
@@ -51,6 +54,7 @@ class RemoteExchange:
         # Whether the request was also sent on a connection that broke.
         self.is_repeated = False
         self.proxy = ""
+        self.disown: Callable[[], None] = _keep_connection
         self._wakeup = wakeup
         self._start: Callable[[RemoteExchange], None] | None = start
         self._lock = new_native_lock()
@@ -79,6 +83,7 @@ class RemoteExchange:
                 content_type=end.content_type,
                 body=end.body,
                 signature=end.signature,
+                disown=self.disown,
             )
         if isinstance(end, TransportError):
             return self._fail(end)
@@ -117,6 +122,8 @@ class RemoteExchange:
 
     def _fail(self, error: TransportError) -> Failed:
         outcome, detail = error.outcome, error.detail
+        if outcome in _OF_STRANGERS:
+            self.disown()
         if self.proxy and not self.connected:
             outcome, detail = Outcome.NO_PROXY, f"proxy {self.proxy}: {detail}"
         elif self.proxy:
@@ -131,6 +138,10 @@ class RemoteExchange:
             connected=self.connected,
             retry_after_s=error.retry_after_s,
         )
+
+
+def _keep_connection() -> None:
+    """Do nothing: the call has had no connection, or one of the application's own transport."""
 
 
 current_exchange: ContextVar[RemoteExchange] = ContextVar("palclient.current_exchange")

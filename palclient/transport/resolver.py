@@ -2,8 +2,11 @@
 
 Look-ups run on daemon threads, because the system's resolver can neither be interrupted nor given a
 deadline; callers stop waiting at their own deadlines. IPv4 and IPv6 addresses are looked up side by
-side, and used as soon as they are known (RFC 8305): some networks never answer for one of them.
-While the resolver is late or down, the last known addresses are used.
+side, since some networks never answer for one of them (RFC 8305). While the resolver is late or
+down, the last known addresses are used.
+
+IPv4 always comes first, whichever answer arrives first. A rule such as ``INCLUDE F INTERNET
+10.7.0.*`` would otherwise admit one computer at one time, and deny it at another.
 """
 
 from __future__ import annotations
@@ -12,17 +15,23 @@ import socket
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any
 
 from palclient.errors import explain
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import Nudged, get_unpatched, new_native_lock, start_thread
+from palclient.transport.wakeup import new_wakeup
 
 # For this time the cached addresses are used without a look-up.
 NAME_FRESH_S = 10.0
 # After this time without a result of the resolver, older addresses are used.
 NAME_LATE_S = 0.05
-FAMILIES = (socket.AF_INET6, socket.AF_INET)
+# For this time after a look-up began, its IPv6 addresses wait for its IPv4 addresses.
+IPV4_WAIT_S = 0.5
+# For this time an address is tried first. A new process would know nothing of it.
+PREFERRED_S = 15.0
+FAMILIES = (socket.AF_INET, socket.AF_INET6)
 # More than any host has; a faulty resolver may return thousands.
 MAX_ADDRESSES = 64
 
@@ -47,13 +56,19 @@ def resolve_host(host: str, family: int, flags: int = 0) -> tuple[Address, ...]:
 class Lookup:
     """The look-ups of one host, each on its own thread, and what they have found so far."""
 
-    __slots__ = ("addresses", "error", "running", "waiting")
+    __slots__ = ("addresses", "began", "error", "running", "waiting")
 
     def __init__(self) -> None:
+        self.began = monotonic()
         self.running = 0
         self.addresses: tuple[Address, ...] = ()
         self.error = ""
         self.waiting: list[Nudged] = []
+
+    @property
+    def may_find_ipv4(self) -> bool:
+        """Whether no IPv4 address is found yet, and an answer is still to come."""
+        return bool(self.running) and socket.AF_INET not in dict(self.addresses)
 
 
 class Resolver:
@@ -68,8 +83,8 @@ class Resolver:
         self._lock = new_native_lock()
         self._running: dict[str, Lookup] = {}
         self._known: dict[str, tuple[float, tuple[Address, ...]]] = {}
-        # The address of each host that connected last.
-        self._preferred: dict[str, Address] = {}
+        # The address of each host that is tried first, and until when.
+        self._preferred: dict[str, tuple[Address, float]] = {}
 
     def known(self, host: str, since: float = float("-inf")) -> tuple[Address, ...]:
         """Return the addresses of the last successful look-up if it ended after ``since``, else ().
@@ -130,9 +145,11 @@ class Resolver:
             lookup.running -= 1
             if addresses:
                 lookup.addresses = tuple(dict.fromkeys(lookup.addresses + addresses))
-                self._known[host] = (monotonic(), lookup.addresses)
             else:
                 lookup.error = error
+            # Not IPv6 alone while IPv4 may follow: other callers would take it for all there is.
+            if lookup.addresses and not lookup.may_find_ipv4:
+                self._known[host] = (monotonic(), lookup.addresses)
             if not lookup.running:
                 self._running.pop(host, None)
             waiting = tuple(lookup.waiting)
@@ -140,50 +157,88 @@ class Resolver:
             wakeup.nudge()
 
     def sorted(self, host: str, addresses: Iterable[Address]) -> tuple[Address, ...]:
-        """Return the addresses starting with the one that connected last."""
-        preferred = self._preferred.get(host)
-        return tuple(sorted(addresses, key=lambda address: address != preferred))
+        """Return the addresses in the order to try them: the preferred one, IPv4, and then IPv6."""
+        first = self._get_preferred(host)
+        return tuple(sorted(addresses, key=lambda each: (each != first, each[0] != socket.AF_INET)))
 
     def prefer(self, host: str, address: Address) -> None:
-        """Have an address tried first next time, since it connected."""
-        if self._preferred.get(host) != address:
-            self._preferred[host] = address
+        """Have an address tried first for `PREFERRED_S`. Saying it again does not extend that."""
+        if self._get_preferred(host) != address:
+            self._preferred[host] = (address, monotonic() + PREFERRED_S)
+
+    def _get_preferred(self, host: str) -> Address | None:
+        address, until = self._preferred.get(host, (None, -inf))
+        return address if monotonic() < until else None
 
     def expire(self, host: str) -> None:
-        """Have the host looked up again before the next attempt, since no address connected."""
+        """Have the host looked up again before the next attempt to connect."""
         _, addresses = self._known.get(host, (0.0, ()))
         if addresses:
-            self._known[host] = (float("-inf"), addresses)
+            self._known[host] = (-inf, addresses)
+
+    def disown(self, host: str) -> None:
+        """Expire the host and prefer none of its addresses, since a stranger has answered there."""
+        self._preferred.pop(host, None)
+        self.expire(host)
+
+    def refresh(self, host: str, by: float) -> None:
+        """Look the host up unless its addresses are fresh. Blocks, until ``by`` at the latest."""
+        if self.known(host, since=monotonic() - NAME_FRESH_S):
+            return
+        wakeup = new_wakeup()
+        lookup = self.look_up(host, wakeup)
+        try:
+            while lookup.may_find_ipv4 and (left_s := by - monotonic()) > 0:
+                wakeup.wait(left_s)
+        finally:
+            self.leave(lookup, wakeup)
+            wakeup.close()
+
+    def leads_to(self, host: str, address: Address) -> bool:
+        """Return whether the host has this address, in the family that would be tried first."""
+        known = self.known(host)
+        return not known or (address in known and address[0] == known[0][0])
 
 
 class AddressSearch:
-    """The addresses of one host for one attempt to connect: cached ones, or those of a look-up."""
+    """The addresses of one host for one attempt to connect, which ends at ``by``.
 
-    def __init__(self, host: str, resolver: Resolver, wakeup: Nudged, *, now: float) -> None:
+    They are the cached ones if these are fresh, and otherwise come from a look-up.
+    """
+
+    def __init__(
+        self, host: str, resolver: Resolver, wakeup: Nudged, *, now: float, by: float
+    ) -> None:
         # Whether all addresses are known.
         self.is_over = False
-        # When to look again, even if the wakeup is not nudged.
-        self.late_at = now + NAME_LATE_S
         self.error = ""
+        self._late_at = now + NAME_LATE_S
+        # When IPv6 is tried without IPv4. It needs a part of the time to connect.
+        self._ipv6_at = (now + by) / 2
         self._host = host
         self._resolver = resolver
         self._wakeup = wakeup
         self._lookup: Lookup | None = None
 
     def addresses(self, now: float) -> tuple[Address, ...]:
-        """Return the addresses that are known by now."""
+        """Return the addresses that may be tried by now."""
         if self._lookup is None:
             fresh = self._resolver.known(self._host, since=now - NAME_FRESH_S)
             if fresh:
                 self.is_over = True
                 return fresh
             self._lookup = self._resolver.look_up(self._host, self._wakeup)
+            self._ipv6_at = min(self._ipv6_at, self._lookup.began + IPV4_WAIT_S)
         lookup = self._lookup
         # Read ``running`` before the addresses, so that a concurrent result is not missed.
         self.is_over, self.error = not lookup.running, lookup.error
-        if lookup.addresses:
+        if (now >= self._ipv6_at or not lookup.may_find_ipv4) and lookup.addresses:
             return self._resolver.sorted(self._host, lookup.addresses)
-        return self._resolver.known(self._host) if self.is_over or now >= self.late_at else ()
+        return self._resolver.known(self._host) if self.is_over or now >= self._late_at else ()
+
+    def get_due(self, now: float) -> float:
+        """Return when `addresses` may have more to give, even if the wakeup is not nudged."""
+        return min([each for each in (self._late_at, self._ipv6_at) if each > now], default=inf)
 
     def cancel(self) -> None:
         """Stop waiting for the look-up."""

@@ -128,4 +128,8 @@ class SignedExchange:
         ended = self._exchange.advance(now)
         if not isinstance(ended, Answered):
             return ended
-        return self._verifier.checked(ended, self._nonce, self.call.request)
+        checked = self._verifier.checked(ended, self._nonce, self.call.request)
+        # A server of the publisher that lacks one feature is no stranger, and may serve others.
+        if isinstance(checked, Failed) and not checked.lacks_feature:
+            ended.disown()
+        return checked

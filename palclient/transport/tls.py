@@ -19,6 +19,9 @@ from palclient.transport.sockets import NodeKey
 from palclient.transport.wakeup import wait_ready
 from palclient.values import quoted
 
+# The least time between two readings of the system's certificates, which take 0.1 s.
+RELOAD_S = 10.0
+
 
 class Trust:
     """Decides which servers to trust, for all connections of a client.
@@ -47,8 +50,10 @@ class Trust:
         self._given = given
         self._context = given if isinstance(given, ssl.SSLContext) else None
         self._nameless_context: ssl.SSLContext | None = None
+        self._loaded_at = monotonic()
         # The last session with each server, so that another connection needs no full handshake.
-        self._sessions: dict[NodeKey, ssl.SSLSession] = {}
+        # It is kept with its context, since ``ssl`` refuses it in any other.
+        self._sessions: dict[NodeKey, tuple[object, ssl.SSLSession]] = {}
 
     def load(self) -> None:
         """Load the certificates before the first deadline. A bad file is reported by each call."""
@@ -59,7 +64,18 @@ class Trust:
         """Return the handshake for a new connection. Raises TransportError for a bad CA file."""
         if self._context is None:
             self._context = self._new_context()
-        return Handshake(self._context, self._sessions.get(key))
+        context, (owner, session) = self._context, self._sessions.get(key, (None, None))
+        return Handshake(context, session if owner is context else None)
+
+    def reload_system_store(self) -> None:
+        """Read the system's certificates again, if they are in use: an authority may be new there.
+
+        Called when a certificate was not trusted. Does nothing within `RELOAD_S` of the last time.
+        """
+        if self._given is True and self._context and monotonic() >= self._loaded_at + RELOAD_S:
+            self._loaded_at = monotonic()
+            self._context = self._new_context()
+            self._nameless_context = None
 
     def handshake_for_any_name(self) -> Handshake | None:
         """Return a handshake that accepts a trusted certificate for any name, to read that name.
@@ -79,7 +95,7 @@ class Trust:
         """Resume this session with the next connection. Its ticket comes with the first answer."""
         # truststore verifies the chain after each handshake, and a resumed one has none.
         if not _is_truststore(self._context) and (session := getattr(sock, "session", None)):
-            self._sessions[key] = session
+            self._sessions[key] = (getattr(sock, "context", None), session)
 
     def _new_context(self) -> ssl.SSLContext:
         if isinstance(self._given, str):
