@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+from contextlib import suppress
 from copy import copy
 from dataclasses import replace
 from pathlib import Path
@@ -36,6 +37,9 @@ def execute(arguments: argparse.Namespace) -> None:
 
     folder = reread.find_state_dir(arguments)
     result = _ask_server(arguments, folder) or _check_here(arguments, folder)
+    if "hold" not in result:  # a running server up to 0.5.0 does not ask its former servers
+        with suppress(PalError):
+            result["hold"] = _check_here(arguments, folder)["hold"]
     if hold := result.get("hold"):
         what = "\n".join([*result["problems"], "With these files, no seat would be granted."])
         raise ConfigError(what, advice=hold)

@@ -18,6 +18,9 @@ Where to change what:
     audit             the record of those commands in the list of events
     disk_watch        warnings about changed files that are not in force yet
     reread_warnings   warnings about files that a reread has accepted
+    change_warnings   warnings about the files of a start, and about new names
+    former_watch      holding back while the servers of an earlier license still serve
+    folder_traces     which servers those are, also in a state folder of 0.5.0
     growing_ttl       the longer ttl of a site with many desktops on TLS
     plain_clients     the warning of ``--allow-plain``
 

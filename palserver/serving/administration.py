@@ -274,10 +274,7 @@ def _similar(holders: Iterable[Mapping[str, Any]], user: str, host: str | None) 
 
 
 def _list_settings(plan: Plan) -> list[str]:
-    changes = [f"The setting {key}: {change}." for key, change in plan.changes.items()]
-    if "access-keys" in plan.changes and not plan.reread.access_keys:
-        changes.append("Access keys: none, so everybody who reaches the server gets seats.")
-    return changes
+    return [f"The setting {key}: {change}." for key, change in plan.changes.items()]
 
 
 def describe_files(

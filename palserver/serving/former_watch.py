@@ -148,8 +148,13 @@ def ask_before_start(folder: Path, files: Files, *, is_running: bool) -> Others:
     If a server ``is_running`` with this folder, its own answer does not count: it stops first.
     """
     memory = recall_servers(folder, files, clock.wall_s())
-    asked = memory.without(read_memory(folder).own_addresses[-1:] if is_running else ())
-    return sort_answers(_status_of(files), memory, asyncio.run(_ask_former(asked, files)))
+    answers = asyncio.run(_ask_former(memory, files))
+    if is_running and (own := read_memory(folder).own_addresses[-1:]):
+        answers = [each for each in answers if each.address not in own]
+    elif is_running:
+        # Up to 0.5.0 a server has not noted its address, so any single server may be that one.
+        answers = [each for each in answers if len(each.triad) > 1]
+    return sort_answers(_status_of(files), memory, answers)
 
 
 def _status_of(files: Files) -> Status:

@@ -231,6 +231,8 @@ def _list_changes(old: Served, new: Served) -> Iterator[str]:
         yield from _describe_certificate(use, old.certificates.get(use), certificate)
     if new.access_keys and (known := {*old.access_keys}) != (given := {*new.access_keys}):
         yield f"Access keys: {len(given - known)} new, {len(known - given)} gone."
+    elif old.access_keys and not new.access_keys:
+        yield "Access keys: none, so everybody who reaches the server gets seats."
 
 
 def _list_license_changes(old: Served, new: Served) -> Iterator[str]:

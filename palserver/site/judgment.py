@@ -55,7 +55,7 @@ def judge_change(
     warnings = [*_new_names(before, after), *_new_transport(before, after, use)] if before else []
     warnings += [
         f"{each.node} has had the same seats as this server, and still runs with another license."
-        " Stop it for good: run `palserver service --uninstall` there."
+        " If this server has the right license, run `palserver service --uninstall` there."
         for each in (*others.starting, *others.idle)
     ]
     return Judgment(changes, harms, warnings, explain_hold(others.serving))

@@ -2,7 +2,7 @@
 
 import json
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 import pytest
 
@@ -10,6 +10,7 @@ from palserver import cli
 from palserver.model.requests import Status as StatusRequest
 from palserver.serving.folder_traces import recall_servers
 from palserver.site import status_request
+from palserver.site.changes import Served
 from palserver.site.former_servers import ELECTION_S, LINGER_S, Hold, Status, sort_answers
 from palserver.site.loaded_files import read_files
 from palserver.site.server_memory import FORGET_S, Line, ServerMemory, read_memory, write_memory
@@ -189,7 +190,7 @@ def test_it_holds_back_until_they_stop_and_again_when_they_return(site, partners
     partners.answer(status(C))
     assert site.take("a") == 201
     assert (site.node.about()["cluster"], site.node.about()["term"] > 7) == ("ours", True)
-    assert "Stop it for good" in site.warnings("triad")[0]
+    assert f"{C} has had the same seats" in site.warnings("triad")[0]
     partners.answer(status(B, master=B, term=5000))
     assert site.take("b") == "no-quorum"
     partners.answer()
@@ -218,6 +219,20 @@ def test_check_exits_with_2_while_they_serve(site, partners, capsys):
     site.stop()
     partners.answers = []
     assert cli.main(check) == 0
+
+
+@pytest.mark.parametrize("triad, code", [(TRIAD, 2), ([B], 0)])
+def test_check_asks_them_itself_beside_a_server_of_0_5_0(site, partners, monkeypatch, triad, code):
+    """A single server that answers there is the running one, under its earlier name."""
+    files = read_files(site.settings)
+    results = {
+        "served": {"served": asdict(Served.of(files)), "held": [], "key": None},
+        "check": {"license": "", "options": "", "summary": [], "problems": [], "warnings": []},
+    }
+    monkeypatch.setattr(cli.check, "send_command", lambda _, command, **__: results[command])
+    partners.answers = [status(B, triad, master=B)]
+    flags = "--license", str(site.license), "--state-dir", str(site.settings.state_dir)
+    assert cli.main(["check", *flags]) == code
 
 
 @pytest.mark.parametrize("triad, expected", [(TRIAD, "no-quorum"), ([B], 201)])
