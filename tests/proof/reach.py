@@ -1,0 +1,43 @@
+"""A pytest plugin for ``mutants.py``: note how long each test takes, and which lines it runs.
+
+``REACH_SOURCES`` lists the files to watch, and ``REACH_RESULT`` is the JSON file to write.
+"""
+
+import json
+import os
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+SOURCES = {str(Path(name).resolve()): name for name in json.loads(os.environ["REACH_SOURCES"])}
+_reached, _tests = set(), {}
+
+
+def _trace(frame, _event, _argument):
+    if name := SOURCES.get(frame.f_code.co_filename):
+        _reached.add(f"{name}:{frame.f_lineno}")
+        return _trace
+    return None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item):
+    """Trace a test with its fixtures and its threads."""
+    _reached.clear()
+    threading.settrace(_trace)
+    sys.settrace(_trace)
+    began = time.monotonic()
+    try:
+        return (yield)
+    finally:
+        sys.settrace(None)
+        _tests[item.nodeid] = time.monotonic() - began, list(_reached)
+
+
+def pytest_sessionfinish():
+    """Write the lines of each test, the fastest test first."""
+    ordered = {test: _tests[test][1] for test in sorted(_tests, key=lambda test: _tests[test][0])}
+    Path(os.environ["REACH_RESULT"]).write_text(json.dumps(ordered), encoding="utf-8")
