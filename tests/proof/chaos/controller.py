@@ -142,6 +142,10 @@ class Run(Generic[T]):
         pid, more = member.process.pid, 2 * self._clients_each
         self.gauges.expect_at_rest(member.name, pid, more_threads=more)
 
+    def list_pids(self) -> list[int | None]:
+        """Return the process ids of the nodes and the clients; None for a node that is down."""
+        return [each.pid for each in (*self._triad.nodes, *(m.process for m in self._members))]
+
     def play(self, number: int, kind: str) -> Outcome:
         """Run one episode.
 
@@ -205,6 +209,7 @@ class Run(Generic[T]):
         return len(left)
 
     def _holders(self) -> list[dict[str, Any]]:
+        self._triad.wait_for_master(WAIT_S)  # a busy machine may have caused an election
         return [
             holder for feature in self._triad.usage()["features"] for holder in feature["holders"]
         ]

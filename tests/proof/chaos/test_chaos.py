@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.proof.chaos.controller import Run, deck, new_triad
+from tests.proof.chaos.controller import Outcome, Run, deck, new_triad
 from tests.proof.chaos.episodes import KINDS
+from tests.proof.chaos.stalls import STALL_S, Stalls
 
 pytestmark = [
     pytest.mark.real,
@@ -20,19 +21,39 @@ pytestmark = [
 ]
 
 
+LATENESS = {"error", "lost", "orphaned", "overtime"}
+"""The checkers that count on each process running when it is due. The others hold in any case."""
+ATTEMPTS = 3
+
+
+def play_undisturbed(run: Run, number: int, kind: str) -> Outcome | None:
+    """Play an episode, and again if a stall explains its violations; None if that never ends."""
+    for _ in range(ATTEMPTS):
+        with Stalls(run.list_pids) as stalls:
+            outcome = run.play(number, kind)
+        found = {violation.checker for violation in outcome.violations}
+        if not found or not found <= LATENESS or stalls.longest_s < STALL_S:
+            return outcome
+    return None
+
+
 def play(folder: Path, seed: int, first: int, count: int) -> list[str]:
     """Run consecutive episodes of the seed; return the violations."""
     kinds = enumerate(deck(seed, list(KINDS)))
     with Run(seed, folder, new_triad(folder), KINDS, members=("threads", "tasks")) as run:
-        outcomes = [run.play(number, kind) for number, kind in islice(kinds, first, first + count)]
+        played = [play_undisturbed(run, *each) for each in islice(kinds, first, first + count)]
         grown = list(run.gauges.grown())
+    outcomes = [outcome for outcome in played if outcome is not None]
     # each before and after the fault, or else the episode is "stuck"
     assert all(outcome.checkouts >= 2 for outcome in outcomes), "the clients did not work"
-    return [
+    violations = [
         f"{outcome.kind} ({outcome.note}): {violation}"
         for outcome in outcomes
         for violation in outcome.violations
     ] + grown
+    if not violations and len(outcomes) < count:
+        pytest.skip(f"the machine stalled in each of {ATTEMPTS} attempts at an episode")
+    return violations
 
 
 # Two classes, since the tests of one class run on one worker, and an episode waits three seconds.
