@@ -18,10 +18,11 @@ ATTEMPT_S = 1.0
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(120)]
 
 HOLDER = """
-import json, sys, threading, time
-from concurrent.futures import ThreadPoolExecutor
+import json, sys, time
 from pathlib import Path
+from unittest.mock import patch
 from palclient import Client, Lost, Recovered, Returned, Suspect
+from palclient.transport import pool
 
 servers, held, connections, ttl_s = sys.argv[1], *map(int, sys.argv[2:4]), float(sys.argv[4])
 events = []
@@ -29,20 +30,22 @@ events = []
 def open_connections():
     return sum(line.split()[3] == "01" for line in Path("/proc/net/tcp").open())
 
-def check_out(_):
-    at_once.wait(10)
-    return client.checkout("F")
+# Each request gets a new connection, and none expires. A burst of threads would leave as many
+# only if no answer came before its last request.
+@patch.object(pool, "SURPLUS_S", float("inf"))
+@patch.object(pool.ConnectionPool, "take", lambda *_: None)
+def open_idle_connections():
+    for _ in range(2 * connections):
+        if open_connections() < connections:
+            client.usage()
+    assert open_connections() >= connections, open_connections()
 
 def of(kind):
     return [(at, event.lease_id) for at, event in events if isinstance(event, kind)]
 
 with Client(servers, on_event=lambda event: events.append((time.monotonic(), event))) as client:
-    while open_connections() < connections:
-        at_once = threading.Barrier(connections)
-        with ThreadPoolExecutor(connections) as pool:
-            for lease in list(pool.map(check_out, range(connections))):
-                lease.checkin()
     leases = [client.checkout("F") for _ in range(held)]
+    open_idle_connections()
     events.clear()
     print("holds", open_connections(), "connections", flush=True)
     sys.stdin.readline()

@@ -531,7 +531,9 @@ class Messenger:
             while b"\r\n\r\n" not in answer or len(answer.partition(b"\r\n\r\n")[2]) < _length(
                 answer
             ):
-                answer += sock.recv(65536)
+                piece = sock.recv(65536)
+                assert piece, "the node has closed the connection"
+                answer += piece
         return answer
 
 

@@ -11,7 +11,6 @@ import logging
 import os
 import sys
 import threading
-import time
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
 from typing import Any
@@ -282,8 +281,7 @@ def test_a_reply_to_a_cancelled_call_is_not_reported() -> None:
 
             task = asyncio.create_task(run(flow(), transport))
             await turn()
-            while len(server.requests) < 4:
-                time.sleep(0.001)  # noqa: ASYNC251
+            wait_until(lambda: len(server.requests) >= 4, "the requests arrive")  # blocks the loop
             first, second = await task
             assert isinstance(first, Answered)
             assert isinstance(second, Woke)

@@ -399,8 +399,7 @@ def test_a_handover_that_loses_messages_still_ends_with_one_master(lost: int) ->
     triad.crash(PRIMARY)
     triad.run_until_serving(1.0)
     triad.start(PRIMARY)
-    while not triad.events("handed_over"):
-        triad.run(0.001)
+    triad.run_until(lambda: triad.events("handed_over"))
     left = lost
 
     def delays() -> tuple[float, ...]:
@@ -610,8 +609,7 @@ def test_the_vote_for_the_successor_is_stored_before_the_transfer_is_sent() -> N
     triad.crash(PRIMARY)
     triad.run_until_serving(1.0)
     triad.start(PRIMARY)
-    while not triad.events("handed_over"):
-        triad.run(0.001)
+    triad.run_until(lambda: triad.events("handed_over"))
     ballot = triad.hosts[SECONDARY].disk.ballot
     assert ballot is not None
     assert (ballot.term, ballot.voted_for) == (3, PRIMARY)
@@ -637,8 +635,7 @@ def test_a_grant_that_the_winner_missed_comes_with_the_vote() -> None:
     triad = serving_triad()
     triad.cut(PRIMARY, SECONDARY)
     token = triad.ask(PRIMARY, checkout("a"))
-    while token not in triad.answers:
-        triad.run(0.001)
+    triad.run_until(lambda: token in triad.answers)
     assert triad.answers[token].status == 201
     triad.crash(PRIMARY)
     triad.run_until_serving(1.0)

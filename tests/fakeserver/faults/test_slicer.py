@@ -23,5 +23,7 @@ def test_a_reply_arrives_one_byte_at_a_time(triad: FakeTriad) -> None:
         triad.heal()
         text = b""
         while b'"software"' not in text:
-            text += client.recv(65536)
+            piece = client.recv(65536)
+            assert piece, "the node has closed the connection"
+            text += piece
     assert text.startswith(b"P/1.1 200")

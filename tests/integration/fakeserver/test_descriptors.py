@@ -14,7 +14,7 @@ import pytest
 from fakeserver import FakeNode, FakeTriad
 from palclient import Client
 from palserver.model.limits import PARK_LIMIT_S
-from tests.children import STEADY_S
+from tests.children import STEADY_S, wait_until
 
 resource = pytest.importorskip("resource", reason="POSIX only: limits of descriptors")
 
@@ -120,8 +120,7 @@ def test_a_node_whose_connections_are_all_in_use_refuses_newcomers() -> None:
         triad.primary.kill()
         triad.tertiary.kill()
         node = triad.secondary
-        while ask(node, "GET", "/v1/status")[1]["quorum"]:
-            pass
+        wait_until(lambda: not ask(node, "GET", "/v1/status")[1]["quorum"], "the quorum is lost")
         parked = list[socket.socket]()
         limit(node, 128)
         status, body, retry_after = ask(node, "GET", "/v1/status")

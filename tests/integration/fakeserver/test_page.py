@@ -9,6 +9,7 @@ import http.client
 import json
 import re
 import socket
+import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
@@ -72,7 +73,9 @@ class Page:
 
     def wait_for(self, is_wanted: Callable[[], object]) -> None:
         """Read updates until a condition is true."""
+        deadline = time.monotonic() + LIMIT_S
         while not is_wanted():
+            assert time.monotonic() < deadline, self.state  # pings keep the read from timing out
             line = next(self._lines)
             if line.startswith(b"data: "):
                 self.state |= json.loads(line[6:])

@@ -264,8 +264,7 @@ def test_a_grant_survives_the_loss_of_its_master_at_the_moment_of_the_answer(
 ) -> None:
     """G2: it is stored on two nodes before the reply is sent."""
     token = triad.ask(PRIMARY, A)
-    while token not in triad.answers:
-        triad.run(0.0001)
+    triad.run_until(lambda: token in triad.answers, step_s=0.0001)
     triad.crash(PRIMARY)
     triad.run_until_serving(1.0)
     assert usage(triad)["in_use"] == 1

@@ -215,6 +215,13 @@ class VirtualTriad:
                 tick_at, ticking = at, role
         return tick_at, ticking
 
+    def run_until(self, has_happened: Callable[[], object], step_s: float = 0.001) -> None:
+        """Run in steps until a condition holds; raise AssertionError after 10 virtual seconds."""
+        end = self.now + 10.0
+        while not has_happened():
+            assert self.now < end, "it did not happen in time"
+            self.run(step_s)
+
     def run_until_serving(self, limit_s: float) -> Role:
         """Run until a node serves; raise AssertionError if none does within ``limit_s``."""
         end = self.now + limit_s
