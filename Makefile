@@ -63,7 +63,7 @@ Test for Windows; all but the last two run under Wine
 Look for rare faults
   prove                 simulate thousands of failure histories, and test the checkers (25 min)
   prove-triad           only those of palserver on etcd (15 min)
-  mutants               plant bugs in the rules for seats and logins, list those that tests miss
+  mutants               plant bugs in the code for seats, loans and keys; list what test misses
   races                 run the fast tests with late threads, to find tests that fail rarely (25 min)
   soak                  run two hundred clients with failing servers, look for leaks (30 min)
 
@@ -239,7 +239,7 @@ races: $(READY)
 	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.late --late=tests -m 'not slow' $(TESTS)
 	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.late --late=threads -m 'not slow' $(TESTS)
 
-# Options: MUTANTS=300 SEED=1 AREAS='seats lines login'
+# Options: MUTANTS=40 (for each area) SEED=1 AREAS='loans triad-keys'
 mutants: $(READY) $(VENV)-mutants/.ready
 	@$(VENV)-mutants/bin/python tests/proof/mutants.py \
 	    $(MUTANTS:%=--mutants %) $(SEED:%=--seed %) $(AREAS)
