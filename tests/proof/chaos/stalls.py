@@ -9,10 +9,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from tests.proof.chaos.habits import HEARTBEAT_S
-
-STALL_S = HEARTBEAT_S
-"""Half of the time that a lease has to spare in a failover."""
+STALL_S = 0.05
+"""A few such waits use up what a lease of two seconds has to spare after two lost renewals."""
 SAMPLE_S = 0.1
 
 

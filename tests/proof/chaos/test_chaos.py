@@ -26,34 +26,30 @@ LATENESS = {"error", "lost", "orphaned", "overtime"}
 ATTEMPTS = 3
 
 
-def play_undisturbed(run: Run, number: int, kind: str) -> Outcome | None:
-    """Play an episode, and again if a stall explains its violations; None if that never ends."""
-    for _ in range(ATTEMPTS):
+def play_undisturbed(run: Run, number: int, kind: str) -> Outcome:
+    """Play an episode, and again if a stall explains its violations. The last attempt counts."""
+    for _ in range(ATTEMPTS - 1):
         with Stalls(run.list_pids) as stalls:
             outcome = run.play(number, kind)
         found = {violation.checker for violation in outcome.violations}
         if not found or not found <= LATENESS or stalls.longest_s < STALL_S:
             return outcome
-    return None
+    return run.play(number, kind)
 
 
 def play(folder: Path, seed: int, first: int, count: int) -> list[str]:
     """Run consecutive episodes of the seed; return the violations."""
     kinds = enumerate(deck(seed, list(KINDS)))
     with Run(seed, folder, new_triad(folder), KINDS, members=("threads", "tasks")) as run:
-        played = [play_undisturbed(run, *each) for each in islice(kinds, first, first + count)]
+        outcomes = [play_undisturbed(run, *each) for each in islice(kinds, first, first + count)]
         grown = list(run.gauges.grown())
-    outcomes = [outcome for outcome in played if outcome is not None]
     # each before and after the fault, or else the episode is "stuck"
     assert all(outcome.checkouts >= 2 for outcome in outcomes), "the clients did not work"
-    violations = [
+    return [
         f"{outcome.kind} ({outcome.note}): {violation}"
         for outcome in outcomes
         for violation in outcome.violations
     ] + grown
-    if not violations and len(outcomes) < count:
-        pytest.skip(f"the machine stalled in each of {ATTEMPTS} attempts at an episode")
-    return violations
 
 
 # Two classes, since the tests of one class run on one worker, and an episode waits three seconds.

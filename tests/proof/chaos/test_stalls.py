@@ -37,12 +37,12 @@ def test_the_kernel_reports_this_process_and_none_that_is_down():
 
 @pytest.mark.parametrize(
     "checkers, stall_s, plays",
-    [([], 9, 1), (["lost"], 0.1, 1), (["lost", "over-issued"], 9, 1), (["lost"], 9, 3)],
+    [([], 9, 1), (["lost"], 0.01, 1), (["lost", "over-issued"], 9, 1), (["lost"], 9, 3)],
 )
 def test_an_episode_is_repeated(monkeypatch, checkers, stall_s, plays):
     played, stalls = [], nullcontext(SimpleNamespace(longest_s=stall_s))
     outcome = SimpleNamespace(violations=[Violation(each, "") for each in checkers])
     run = SimpleNamespace(list_pids=list, play=lambda *_: played.append(1) or outcome)
     monkeypatch.setattr(test_chaos, "Stalls", lambda _: stalls)
-    assert test_chaos.play_undisturbed(run, 0, "kill") is (outcome if plays == 1 else None)
+    assert test_chaos.play_undisturbed(run, 0, "kill") is outcome
     assert len(played) == plays

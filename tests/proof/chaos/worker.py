@@ -377,6 +377,15 @@ def _in_thread(work: Callable[[], None]) -> Awaitable[None]:
     return done
 
 
+def warm_up(servername: str) -> None:
+    """Load the modules that palclient imports at its first checkout, without taking a seat.
+
+    On a busy machine these imports take seconds, which would count as a late answer.
+    """
+    with Client(servername) as client, suppress(PalError):
+        client.checkout("NOT_LICENSED")
+
+
 def main(kind: str, servername: str, history: str, seed: str, clients: str) -> None:
     """Run until ordered to exit."""
     crowd = int(clients)
@@ -385,6 +394,7 @@ def main(kind: str, servername: str, history: str, seed: str, clients: str) -> N
         Orders(loops=len(loops_of([None] * crowd))),
         random.Random(int(seed)),
     )
+    warm_up(servername)
     logging.getLogger("palclient").addHandler(Requests(recorder))
     logging.getLogger("palclient").setLevel(logging.DEBUG)
     recorder.note("began", kind=kind)
