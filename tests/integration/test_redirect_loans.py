@@ -65,6 +65,12 @@ def test_old_servers_that_cannot_be_asked_do_not_stop_the_redirect(notes, new, m
     assert skipped.endswith("not asked for their loans: 1.")
 
 
+def test_a_new_port_without_a_file_to_change_asks_nobody(tmp_path, new, capsys):
+    (tmp_path / "x.ini").write_text("[License]\nSERVERNAME=1@127.0.0.1\n")
+    assert cli.main(["redirect", "--port", "2", "--verify", "--from", new, str(tmp_path)]) == 0
+    assert "old servers" not in capsys.readouterr().err
+
+
 def test_a_suite_is_one_loan_and_a_lingering_seat_is_none():
     def pool(feature, *ends):
         holder = Holder(user="ann", host="pc")

@@ -55,6 +55,7 @@ def test_one_option_after_other_words_counts_only_as_the_whole_file(line):
         "# Off since June: MAX 2 DRAW USER ann",
         "# No rules are wanted, so do not include any user here",
         "# The group Roads has a timeout of 3600",
+        "# Give each group a timeout of 3600",
         "# GROUP and HOST_GROUP lines come first",
         "# MAX 2 DRAW GROUP Roads replaces MAX 3 DRAW GROUP Roads\nTIMEOUTALL 60",
         "# MAX 2 DRAW USER ann # was MAX 3 DRAW USER ann\nTIMEOUTALL 60",
