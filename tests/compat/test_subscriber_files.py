@@ -57,14 +57,18 @@ class Subscriber:
         hostid = palclient.computer_id()
         return issue_license(self._signer, vendor="stored", features=sold, hostid=hostid)
 
-    def acquire(self, feature):
-        """Start a program whose user presses nothing. Return the last day of its license."""
+    def product(self, name):
+        """Return a product whose shop renews every key."""
 
         def activate(key, computer_id):
             self.calls.append((key, computer_id))
             return self.issue(key.removeprefix("KEY-OF-"))
 
-        product = palclient.Product(feature, activate=activate, renews=True)
+        return palclient.Product(name, activate=activate, renews=True)
+
+    def acquire(self, feature):
+        """Start a program whose user presses nothing. Return the last day of its license."""
+        product = self.product(feature)
         given = {"license_file": "license.lic", "publisher_keys": self.keys}
         with Acquisition(feature, None, given | {"ini_names": ["none.ini"]}, product) as dialog:
             wait_until(lambda: dialog.advance() is None and dialog.is_done, "the lease")
@@ -100,6 +104,16 @@ def test_the_renewal_of_one_key_keeps_the_outcomes_of_the_others(user):
     user.go_to(day=40)
     user.acquire("ACCEPTED")
     assert user.run_release()[1] == {f"KEY-OF-{each.upper()}": each for each in OUTCOMES}
+
+
+def test_the_releases_call_of_the_shop_counts_for_its_day(user):
+    """The shop has accepted the key, and the license has a month left."""
+    user.place_keys()
+    given = {"license_file": "license.lic", "publisher_keys": user.keys}
+    for day, calls in ((0.5, 0), (1.5, 1)):
+        user.go_to(day)
+        palclient.renew_license(product=user.product("ACCEPTED"), **given)
+        assert len(user.calls) == calls
 
 
 @needs_linux("flock")
