@@ -39,9 +39,10 @@ _parse_origin = lru_cache(maxsize=64)(httpx.URL)
 def build_request(
     method: str, url: str, headers: dict[str, str], content: bytes, extensions: dict[str, Any]
 ) -> httpx.Request:
-    """Return a request for ``NetworkTransport``, with its path in httpx's extension ``target``.
+    """Return a request for ``NetworkTransport``, with the extensions ``target`` and ``headers``.
 
     Each seat has a URL of its own, and parsing these would take a sixth of the time of a checkout.
+    Converting the headers to ``httpx.Headers`` and back would add a fiftieth.
     """
     scheme, _, authority, path = url.split("/", 3)
     if not path.isprintable():
@@ -49,8 +50,9 @@ def build_request(
     extensions["target"] = quote(f"/{path}", safe="/?&=%").encode()
     if content or "Content-Type" in headers:
         headers["Content-Length"] = str(len(content))
+    extensions["headers"] = [(name.encode(), value.encode()) for name, value in headers.items()]
     origin, stream = _parse_origin(f"{scheme}//{authority}"), httpx.ByteStream(content)
-    return httpx.Request(method, origin, headers=headers, stream=stream, extensions=extensions)
+    return httpx.Request(method, origin, stream=stream, extensions=extensions)
 
 
 class NetworkTransport(httpx.BaseTransport):
@@ -207,7 +209,7 @@ class NetworkTransport(httpx.BaseTransport):
         connection: Connection,
         proxy: Proxy | None,
     ) -> httpx.Response:
-        target, headers = request.extensions["target"], request.headers.raw
+        target, headers = request.extensions["target"], request.extensions["headers"]
         content = b"".join(cast("httpx.ByteStream", request.stream))
         if proxy is not None and self._trust is None:
             target = b"http://" + format_authority(exchange.call).encode() + target

@@ -606,6 +606,7 @@ def test_problems_of_a_foreign_node_are_ignored() -> None:
     one.says("secondary", down())
     one.at(0.6, "secondary", master(8))
     assert one.checkout().grant.term == 8
+    assert one.net.disowned == {0}
 
 
 def test_two_nodes_of_another_cluster_replace_the_triad() -> None:

@@ -91,6 +91,8 @@ class VirtualRunner:
         self.now = now
         # The next call to these nodes uses a connection that was idle.
         self.has_idle_connection: set[int] = set()
+        # The nodes whose answers a flow has disowned.
+        self.disowned: set[int] = set()
         self.asked: list[Asked] = []
         self.cancelled: list[Asked] = []
         self._agenda: list[tuple[float, int, Callable[[], None]]] = []
@@ -252,4 +254,5 @@ class VirtualRunner:
             status=fate.status,
             content_type=fate.content_type,
             body=body,
+            disown=lambda: self.disowned.add(call.node),
         )
