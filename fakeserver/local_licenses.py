@@ -11,7 +11,7 @@ from palclient.client import wall_clock
 from palclient.client.moving import Refresh
 from palclient.client.session import Session
 from palclient.core.checkout import WaitLimits
-from palclient.core.lease_table import BorrowedLease
+from palclient.core.lease_table import ServerlessUse
 from palclient.errors import PalError
 from palclient.issuing import Feature, PublisherKey, issue_on
 from palclient.licenses.computer import computer_id
@@ -72,7 +72,7 @@ class LocalLicenses:
         """
         self._ahead_s += days * 86_400
         sessions = [each for each in process_exit.list_seat_owners() if isinstance(each, Session)]
-        uses = [(each, use) for each in sessions for use in tuple(each.leases.borrowed.values())]
+        uses = [(each, use) for each in sessions for use in each.leases.list_uses()]
         for session, use in uses:
             if not session.is_foreign and use.record.is_valid(monotonic()):
                 _let_pass(session, use, days * 86_400)
@@ -84,7 +84,7 @@ class LocalLicenses:
         return path
 
 
-def _let_pass(session: Session, use: BorrowedLease, seconds: float) -> None:
+def _let_pass(session: Session, use: ServerlessUse, seconds: float) -> None:
     """Bring the end of a lease nearer, which counts its time on a clock that no date changes."""
     record = use.record
     if record.grant.is_local and record.reacquire and not record.is_valid(monotonic() + seconds):
@@ -93,7 +93,7 @@ def _let_pass(session: Session, use: BorrowedLease, seconds: float) -> None:
             choice = Refresh(record, WaitLimits(timeout_s=HANDOVER_TIMEOUT_S), None)
             run(choice.flow(), session.transport)
     with session.leases.lock:
-        if session.leases.borrowed.get(record.id) is use:
+        if session.leases.find_use(record.id) is use:
             session.leases.shorten(record, seconds)
     session.leases.update_states(monotonic())
     session.leases.wake()

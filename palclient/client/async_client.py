@@ -12,14 +12,11 @@ from typing import TYPE_CHECKING, Any, Self
 
 from palclient.client.arguments import (
     DEFAULT_TIMEOUT_S,
-    check_arguments,
-    check_borrow_time,
     check_listener,
     check_timeout,
 )
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.default_clients import list_default_sessions
-from palclient.client.following import borrow_flow
 from palclient.client.lease_view import BaseLease
 from palclient.client.returns import CHECKIN_S
 from palclient.core.flow import Flow, Step
@@ -100,18 +97,15 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
         Takes at most ``timeout`` seconds. A node that does not answer is ``unreachable``.
         """
-        timeout_s = check_timeout(timeout)
-        session = self._shared.open()
-        return await run(session.status_flow(timeout_s), session.transport, session.runs)
+        session, flow = self._begin_status(timeout)
+        return await run(flow, session.transport, session.runs)
 
     async def usage(self, *, timeout: float | None = None) -> tuple[FeatureUsage, ...]:
         """Return the usage report of the master.
 
         Takes at most ``timeout`` seconds; raises TriadUnavailable if no master answers in time.
         """
-        timeout_s = self._defaults.limit_s(timeout)
-        session = self._shared.open()
-        flow = session.usage_flow(self._defaults.retry, timeout_s)
+        session, flow = self._begin_usage(timeout)
         return await run(flow, session.transport, session.runs)
 
     async def borrow(
@@ -124,16 +118,9 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         timeout: float | None = None,
     ) -> BorrowedSeat:
         """Borrow seats for ``for_s`` seconds. See `Client.borrow`."""
-        session, defaults = self._shared.open(), self._defaults
-        arguments = check_arguments(
-            defaults,
-            session.family.holder,
-            feature=feature,
-            version=version,
-            count=count,
-            timeout=timeout,
+        session, flow = self._begin_borrow(
+            for_s, feature=feature, version=version, count=count, timeout=timeout
         )
-        flow = borrow_flow(session, arguments, defaults.retry, check_borrow_time(for_s))
         return await run(flow, session.transport, session.runs)
 
     async def borrowed(self) -> tuple[BorrowedSeat, ...]:
@@ -144,10 +131,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         self, feature: str, *, timeout: float | None = None
     ) -> tuple[BorrowedSeat, ...]:
         """Return the borrowed seats of a feature before they end. See `Client.return_borrowed`."""
-        timeout_s = self._defaults.limit_s(timeout)
-        session = self._shared.open()
-        others = list_default_sessions()
-        flow = session.return_borrowed_flow(feature, self._defaults.retry, timeout_s, others)
+        session, flow = self._begin_return(feature, timeout, list_default_sessions())
         return await run(flow, session.transport, session.runs)
 
     async def aclose(self, *, timeout: float = CHECKIN_S) -> None:

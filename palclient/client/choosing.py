@@ -6,22 +6,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
 from palclient.client.arguments import CheckoutArguments, make_closed_error, new_id
-from palclient.client.following import ask_following
+from palclient.client.following import FollowingCall
 from palclient.client.origin import Origin
 from palclient.client.session import Session
 from palclient.core.checkout import (
     CheckoutProgress,
     CheckoutResult,
     WaitLimits,
+    checkout,
 )
 from palclient.core.flow import Flow
 from palclient.core.lease_record import LeaseOrigin, LeaseRecord
 from palclient.core.protocol import CheckoutRequest
+from palclient.core.retry import RetryPolicy
 from palclient.core.source_choice import (
     AllowedSources,
     Answer,
@@ -33,8 +36,10 @@ from palclient.core.source_choice import (
 from palclient.errors import (
     LocalLicenseRefused,
     PalError,
+    SeatsTaken,
 )
-from palclient.events import Listener
+from palclient.events import Listener, Waiting
+from palclient.folders import has_borrowed_files
 from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
@@ -46,7 +51,7 @@ _ONLY_SERVERS = AllowedSources()
 
 
 class Choice:
-    """One pass through the sources. Subclasses say what it means to use each of them."""
+    """Tries the sources of one lease in turn. Subclasses say what it means to use each of them."""
 
     def __init__(self, origin: Origin, request: CheckoutRequest) -> None:
         self.origin = origin
@@ -71,7 +76,9 @@ class Choice:
         """Say which sources this pass may use; see `AllowedSources`. Looks for the user's loans."""
         sources = self.origin.sources
         if has_loans is None:
-            has_loans = offline != "never" and self.origin.session.has_loans()
+            has_loans = (
+                offline != "never" and self.origin.session.has_servers and has_borrowed_files()
+            )
         self.allowed = AllowedSources(
             has_file=uses_files and sources.license_file is not None,
             has_trial=uses_files and sources.trial_file is not None,
@@ -153,21 +160,41 @@ class Choice:
             return False
         return self.use_local(found, source)
 
+    def ask_servers(
+        self,
+        call: FollowingCall,
+        request: CheckoutRequest,
+        progress: CheckoutProgress,
+        on_place: Callable[[Waiting], None],
+    ) -> Flow[CheckoutResult]:
+        """Ask the servers of a call for seats. Raises what a checkout raises."""
+        context = call.session.context_for(self.origin.policy, call.on_silence)
+        flow = checkout(
+            request, context, call.limits, progress, now=monotonic(), on_waiting=on_place
+        )
+        return call.session.family.tally.time_flow(flow)
+
     def explain_trial(self, source: Source) -> PalError | None:
-        """Return why the servers gave no seat, if that is the reason for this source."""
+        """Return the servers' error if the lease is to use the trial because of it; else None."""
         return copy(self.error) if source is Source.TRIAL else None
 
 
 class Checkout(Choice, Generic[NewLease]):
-    """The choice for a new lease. ``request`` has another id once the checkout has followed."""
+    """The choice for a new lease. ``request`` gets another id if it goes to other servers.
+
+    ``may_leave_tls`` is for ``palclient.checkout``, which reads its settings as a new process does.
+    """
 
     def __init__(
         self,
         origin: Origin,
         arguments: CheckoutArguments,
         kind: Callable[[Session, LeaseRecord], NewLease],
+        *,
+        may_leave_tls: bool,
     ) -> None:
         super().__init__(origin, arguments.request)
+        self._may_leave_tls = may_leave_tls
         self._lease_id = arguments.request.id
         self._arguments = arguments
         self._kind = kind
@@ -184,8 +211,13 @@ class Checkout(Choice, Generic[NewLease]):
             may_borrow=arguments.offline != "never",
         )
         self.allow(arguments.offline, may_wait=arguments.limits.wait_s > 0)
-        if self.allowed.has_loans and origin.session.shares_loan(self.request):
-            self.allowed = replace(self.allowed, shares_loan=True)
+        if self.allowed.has_loans:
+            # If the process is out of file descriptors, behave as if no seat were borrowed.
+            with suppress(ImportError, OSError):
+                from palclient.client.loans.use import is_used_by_group
+
+                is_shared = is_used_by_group(origin.session, self.request)
+                self.allowed = replace(self.allowed, shares_loan=is_shared)
 
     def flow(self, on_event: Listener | None) -> Flow[NewLease]:
         """Run the checkout. If it ends early, return what a master may have granted."""
@@ -194,7 +226,7 @@ class Checkout(Choice, Generic[NewLease]):
             listener = listeners.bind(on_event)
             self.origin.session.register(self.request.id)
             if listener is not None:
-                listeners.add(self._lease_id, listener)
+                listeners.add(self._lease_id, listener, self.origin)
             yield from self.take_any(self._arguments.limits)
             return self._leases.pop()
         except BaseException as error:
@@ -221,47 +253,62 @@ class Checkout(Choice, Generic[NewLease]):
     def _withdraw(self) -> None:
         """Return the seats that a master may have granted without its answer arriving."""
         if self._may_be_taken:
-            self.origin.session.give_up(self.request.id)
+            self.origin.session.returns.give_up(self.request.id)
         self.origin.session.returns.requested.discard(self.request.id)
 
     def use_local(self, found: LocalLicense, source: Source) -> bool:
-        """See `Choice`."""
+        """Start the new lease on a local license or trial."""
         from palclient.client.local.license import LocalUse
 
         session = self.origin.session
         # Servers refuse an id that was returned, so a later claim needs another.
-        was_asked = self.error is not None and session.config_error is None
+        was_asked = self.error is not None and session.has_servers
         request = replace(self.request, id=new_id()) if was_asked else self.request
         grant, until = LocalUse.make_grant(found, request)
         record = self._new_record(
             grant, request, sent_at=monotonic(), until=until, error=self.explain_trial(source)
         )
-        self._leases.append(session.start_local(LocalUse(found, record), self._new_lease))
+        lease = self._new_lease(record)
+        session.leases.add_use(record.id, LocalUse(found, record))
+        session.start_serverless(record.id, lease)
+        self._leases.append(lease)
         self._withdraw()
         return True
 
     def use_loan(self) -> bool:
-        """See `Choice`."""
+        """Start the new lease on a loan of the user; return whether one fits."""
         session, request = self.origin.session, replace(self.request, id=self._lease_id)
-        lease = session.start_borrowed(
-            request, self._new_lease, self.loan_problems, self._new_record
-        )
+        lease = None
+        with suppress(ImportError, OSError):
+            from palclient.client.loans.use import use_seat
+
+            problems = self.loan_problems
+            lease = use_seat(session, request, self._new_lease, problems, self._new_record)
         if lease is None:
             return False
+        session.start_serverless(request.id, lease)
         self._leases.append(lease)
         self._withdraw()
         if self.error is None:
-            session.check_loans_later(self.request.feature, self.origin.policy)
+            self._settle_loans_later()
         return True
 
-    def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """See `Choice`."""
+    def _settle_loans_later(self) -> None:
+        """Have the renewal thread ask whether the user's loans of the feature still stand."""
         session = self.origin.session
-        if session.config_error is not None:
-            return copy(session.config_error)
-        session.settings.read_if_changed()
+        with suppress(PalError):
+            flow = _settle_loans(session, self.request.feature, self.origin.policy)
+            session.renewal_thread.submit(flow)
+
+    def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
+        """Start the new lease with seats of the servers; return the error if they give none."""
+        session = self.origin.session
+        if not session.has_servers:
+            return copy(self.origin.config_error)
+        call = FollowingCall(session, self.origin.settings, limits)
+        call.may_leave_tls = self._may_leave_tls
         try:
-            result = yield from ask_following(session, limits, self._ask)
+            result = yield from call.run(self._ask)
         except PalError as error:
             if self.allowed.has_loans and self.origin.session is not session:
                 # Only the former servers can extend their loan or take it back, and no denial of
@@ -274,7 +321,7 @@ class Checkout(Choice, Generic[NewLease]):
         record = self._new_record(result.grant, self.request, sent_at=result.sent_at)
         self._leases.append(session.start_lease(record, self._new_lease))
         if self.allowed.has_loans:
-            session.check_loans_later(self.request.feature, self.origin.policy)
+            self._settle_loans_later()
         return None
 
     def _turn_to(self, session: Session) -> None:
@@ -286,15 +333,30 @@ class Checkout(Choice, Generic[NewLease]):
         self.origin.session = session
         session.register(self.request.id)
 
-    def _ask(self, session: Session, limits: WaitLimits) -> Flow[CheckoutResult]:
+    def _ask(self, call: FollowingCall) -> Flow[CheckoutResult]:
+        session, policy = call.session, self.origin.policy
         if session is not self.origin.session:
             self._turn_to(session)
-        return session.ask_flow(
-            self.request,
-            self.origin.policy,
-            self._progress,
-            limits,
-            has_loans=self.allowed.has_loans and not limits.wait_s,
-            lease_id=self._lease_id,
-            may_leave=True,
-        )
+        ask = partial(self.ask_servers, call, self.request, self._progress, self._report_place)
+        try:
+            return (yield from ask())
+        except SeatsTaken:
+            may_settle = self.allowed.has_loans and not call.limits.wait_s
+            if not (
+                may_settle and (yield from _settle_loans(session, self.request.feature, policy))
+            ):
+                raise
+        # The seats were taken by a loan of this user that nobody could use.
+        return (yield from ask())
+
+    def _report_place(self, place: Waiting) -> None:
+        self.origin.session.leases.emit(replace(place, lease_id=self._lease_id))
+
+
+def _settle_loans(session: Session, feature: str, policy: RetryPolicy) -> Flow[bool]:
+    """Finish the unanswered changes of a feature's loans; return whether that has freed seats."""
+    with suppress(ImportError, OSError):
+        from palclient.client.loans.changes import settle_flow
+
+        return (yield from settle_flow(session, feature, policy))
+    return False

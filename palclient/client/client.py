@@ -10,8 +10,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Self
 
 from palclient.client.arguments import (
-    check_arguments,
-    check_borrow_time,
     check_listener,
     check_timeout,
 )
@@ -20,10 +18,10 @@ from palclient.client.default_clients import (
     get_default,
     list_default_sessions,
 )
-from palclient.client.following import borrow_flow
 from palclient.client.lease import Lease
 from palclient.client.lease_view import BaseLease
 from palclient.client.returns import CHECKIN_S
+from palclient.core.reports import fetch_usage_page
 from palclient.events import Listener
 from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
 from palclient.platforms.clock import monotonic
@@ -113,9 +111,8 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
 
         Blocks for at most ``timeout`` seconds. A node that does not answer is ``unreachable``.
         """
-        timeout_s = check_timeout(timeout)
-        session = self._shared.open()
-        return run(session.status_flow(timeout_s), session.transport, session.runs)
+        session, flow = self._begin_status(timeout)
+        return run(flow, session.transport, session.runs)
 
     def usage(self, *, timeout: float | None = None) -> tuple[FeatureUsage, ...]:
         """Return the usage report of the master.
@@ -123,9 +120,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         Blocks for at most ``timeout`` seconds; raises TriadUnavailable if no master answers in
         time.
         """
-        timeout_s = self._defaults.limit_s(timeout)
-        session = self._shared.open()
-        flow = session.usage_flow(self._defaults.retry, timeout_s)
+        session, flow = self._begin_usage(timeout)
         return run(flow, session.transport, session.runs)
 
     def borrow(
@@ -143,16 +138,9 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         `Lease.borrow`. The servers may grant a shorter time. Blocks as ``checkout`` does, and
         raises the same; ConfigError if the seats cannot be written to a file.
         """
-        session, defaults = self._shared.open(), self._defaults
-        arguments = check_arguments(
-            defaults,
-            session.family.holder,
-            feature=feature,
-            version=version,
-            count=count,
-            timeout=timeout,
+        session, flow = self._begin_borrow(
+            for_s, feature=feature, version=version, count=count, timeout=timeout
         )
-        flow = borrow_flow(session, arguments, defaults.retry, check_borrow_time(for_s))
         return run(flow, session.transport, session.runs)
 
     def borrowed(self) -> tuple[BorrowedSeat, ...]:
@@ -173,10 +161,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         is none or another lease uses it, TriadUnavailable if no master answers: then the seats stay
         borrowed.
         """
-        timeout_s = self._defaults.limit_s(timeout)
-        session = self._shared.open()
-        others = list_default_sessions()
-        flow = session.return_borrowed_flow(feature, self._defaults.retry, timeout_s, others)
+        session, flow = self._begin_return(feature, timeout, list_default_sessions())
         return run(flow, session.transport, session.runs)
 
     def close(self, *, timeout: float = CHECKIN_S) -> None:
@@ -206,11 +191,13 @@ def stream_usage(client: Client, *, timeout_s: float) -> Iterator[FeatureUsage]:
     A large pool comes in several parts. Each page may take ``timeout_s`` seconds.
     """
     # Not a method: it is for the command line, and AsyncClient has no such use.
-    policy = client._defaults.retry  # noqa: SLF001
     after: int | None = 0
     while after is not None:
-        session = client._shared.open()  # noqa: SLF001
-        flow = session.usage_page_flow(policy, timeout_s, after)
+        session, now = client._shared.open(), monotonic()  # noqa: SLF001
+        context = session.context_for(session.family.policy, is_isolated=True)
+        flow = fetch_usage_page(
+            context, after=after, now=now, deadline=now + timeout_s, once=timeout_s <= 0
+        )
         page = run(flow, session.transport, session.runs).reply
         yield from page.features
         after = page.next_after

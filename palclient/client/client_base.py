@@ -11,6 +11,7 @@ from palclient.client.arguments import (
     DEFAULT_TIMEOUT_S,
     Defaults,
     check_arguments,
+    check_borrow_time,
     check_keys,
     check_license_file,
     check_listener,
@@ -18,16 +19,18 @@ from palclient.client.arguments import (
     check_timeout,
     make_closed_error,
 )
+from palclient.client.calls import borrow_flow, return_borrowed_flow, status_flow, usage_flow
 from palclient.client.choosing import Checkout
 from palclient.client.family import Family
-from palclient.client.following import keep_following
+from palclient.client.following import Follower, FollowingCall
 from palclient.client.listeners import Listeners
 from palclient.client.moving import SourceFinder
 from palclient.client.origin import Sources
 from palclient.client.route import Connector, make_verifier
 from palclient.client.session import Session
-from palclient.client.shared_session import SharedSession
+from palclient.client.shared_session import FamilySlot, SharedSession
 from palclient.config import Config
+from palclient.core.checkout import WaitLimits
 from palclient.core.flow import Flow
 from palclient.core.lease_record import LeaseRecord
 from palclient.core.retry import RetryPolicy
@@ -36,7 +39,7 @@ from palclient.events import Listener
 from palclient.formats.access_key import AccessKey, parse_access_key
 from palclient.formats.proxy import Proxy
 from palclient.formats.proxy_settings import parse_choice
-from palclient.models import BorrowedSeat, Counters, Holder, ServerName
+from palclient.models import BorrowedSeat, Counters, FeatureUsage, Holder, ServerName, TriadStatus
 from palclient.platforms import REFUSAL_S
 from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
 from palclient.transport import AnyTransport
@@ -110,12 +113,12 @@ class BaseClient(Generic[Injected]):
         connector, new_dispatcher = Connector(tls, adapt, keys), self._new_dispatcher
 
         # It must not refer to the client, which could then not be collected.
-        def new_family() -> Family[Session]:
+        def new_family() -> Family:
             listeners = Listeners(listener, new_dispatcher)
             keeps_orphans = orphans == "keep"
-            return Family(connector, retry, listeners, keep_following, keeps_orphans=keeps_orphans)
+            return Family(retry, listeners, Follower, keeps_orphans=keeps_orphans)
 
-        self._shared = SharedSession(search, new_family)
+        self._shared = SharedSession(search, connector, FamilySlot(new_family))
         self._sources = Sources(license_file=license_file, trial_file=trial_file, keys=keys)
 
     _new_dispatcher: Callable[[], AnyDispatcher] = EventDispatcher
@@ -170,7 +173,7 @@ class BaseClient(Generic[Injected]):
     @property
     def is_closed(self) -> bool:
         """Whether the client is closed."""
-        return self._shared.is_closed
+        return self._shared.slot.is_closed
 
     def _begin_checkout(
         self,
@@ -179,12 +182,42 @@ class BaseClient(Generic[Injected]):
         **arguments: Any,
     ) -> tuple[Session, Flow[NewLease]]:
         """Return the flow of a checkout, and the session on whose transport it runs."""
-        session, defaults = self._open_locally(), self._defaults
-        checked = check_arguments(defaults, session.family.holder, **arguments)
-        origin = SourceFinder(
-            self._sources, session, defaults.retry, checked.offline, checked.limits.timeout_s
+        session, shared, defaults = self._open_locally(), self._shared, self._defaults
+        checked = check_arguments(defaults, shared.holder, **arguments)
+        origin = SourceFinder(self._sources, session, shared.settings, defaults.retry, checked)
+        choice = Checkout(origin, checked, kind, may_leave_tls=shared.found is not None)
+        return session, choice.flow(listener)
+
+    def _open_for_call(self) -> Session:
+        """Return the session for a call, and bind the listeners to the caller's event loop."""
+        session = self._shared.open()
+        session.family.listeners.bind()
+        return session
+
+    def _begin_call(self, timeout: float | None) -> FollowingCall:
+        limits = WaitLimits(timeout_s=self._defaults.limit_s(timeout))
+        return FollowingCall(self._open_for_call(), self._shared.settings, limits)
+
+    def _begin_status(self, timeout: float) -> tuple[Session, Flow[TriadStatus]]:
+        timeout_s, session = check_timeout(timeout), self._open_for_call()
+        return session, status_flow(session, self._shared.settings, timeout_s)
+
+    def _begin_usage(self, timeout: float | None) -> tuple[Session, Flow[tuple[FeatureUsage, ...]]]:
+        call = self._begin_call(timeout)
+        return call.session, usage_flow(call, self._defaults.retry)
+
+    def _begin_borrow(self, for_s: float, **arguments: Any) -> tuple[Session, Flow[BorrowedSeat]]:
+        session, shared, policy = self._open_for_call(), self._shared, self._defaults.retry
+        checked = check_arguments(self._defaults, shared.holder, **arguments)
+        return session, borrow_flow(
+            session, shared.settings, checked, policy, check_borrow_time(for_s)
         )
-        return session, Checkout(origin, checked, kind).flow(listener)
+
+    def _begin_return(
+        self, feature: str, timeout: float | None, others: list[Session]
+    ) -> tuple[Session, Flow[tuple[BorrowedSeat, ...]]]:
+        call = self._begin_call(timeout)
+        return call.session, return_borrowed_flow(call, feature, self._defaults.retry, others)
 
     def _borrowed_seats(self) -> tuple[BorrowedSeat, ...]:
         """Return the seats that this user has borrowed; no configuration is read."""

@@ -1,4 +1,8 @@
-"""The clients behind ``palclient.checkout`` and its siblings, one for each set of arguments."""
+"""The clients behind ``palclient.checkout`` and its siblings.
+
+Each set of arguments has a client, which follows its own INI file. These clients are small, since
+they share one family: all that have equal settings use one session, with its thread and connection.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +32,9 @@ from palclient.runtime.process_exit import Mutex
 
 Kind = TypeVar("Kind", bound="BaseClient[Any]")
 
+
+# How many clients, and results of a search, are kept. A lease outlives its client.
+MOST_KEPT = 128
 
 _default_mutex = Mutex()
 # The clients by class, arguments and variables.
@@ -94,8 +101,8 @@ def get_default(
                     raise
                 # This client raises the error again when it needs a server.
                 unset = partial(new_client, servers=servers)
-                return _share((name, str(error)), unset)
-            _default_configs[key] = folder, config
+                return _share((*name, str(error)), unset)
+            keep_latest(_default_configs, key, (folder, config))
         client = _share(name, new_client)
         client._shared.typed, client._shared.found = typed, config  # noqa: SLF001 - the same package
     # Not under the lock: it runs the application's log handlers.
@@ -115,15 +122,28 @@ def read_variables() -> tuple[str | None, ...]:
 
 def list_default_sessions() -> list[Session]:
     """Return the sessions of these clients, which the application itself cannot reach."""
-    clients = tuple(_default_clients.values())
+    clients = [each for key, each in tuple(_default_clients.items()) if isinstance(key, type)]
     return [session for each in clients for session in each._shared.list_sessions()]  # noqa: SLF001
 
 
-def _share(name: object, new_client: Callable[[], Kind]) -> Kind:
+def _share(name: tuple[object, ...], new_client: Callable[[], Kind]) -> Kind:
     client: Kind | None = _default_clients.get(name)
     if client is None or client.is_closed:
-        client = _default_clients[name] = new_client()
+        client = new_client()
+        # Under its class, the latest client leads to the family however many others are dropped.
+        latest = _default_clients.get(type(client))
+        if latest is not None and not latest.is_closed:
+            client._shared.slot = latest._shared.slot  # noqa: SLF001 - the same package
+        _default_clients[type(client)] = client
+        keep_latest(_default_clients, name, client)
     return client
+
+
+def keep_latest(kept: dict[Any, Any], key: tuple[object, ...], value: object) -> None:
+    """Store a value; beyond `MOST_KEPT` entries, drop the oldest whose key is a tuple."""
+    kept[key] = value
+    if len(kept) > MOST_KEPT:
+        kept.pop(next(each for each in tuple(kept) if isinstance(each, tuple)), None)
 
 
 def _get_working_directory() -> str:

@@ -5,42 +5,31 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any
+from weakref import WeakValueDictionary
 
 from palclient import logs
-from palclient.client.arguments import describe_process
 from palclient.client.listeners import Listeners, Tally
-from palclient.client.name_log import NameLog
-from palclient.client.route import UNSET, Connector, Route
+from palclient.client.route import UNSET, Address, Connector, Route
 from palclient.config import Config
-from palclient.core.flow import Flow
 from palclient.core.retry import RetryPolicy
-from palclient.core.topology import Knowledge, new_topology
+from palclient.core.topology import Knowledge
 from palclient.events import Event, Lost, MasterChanged
 from palclient.platforms.locks import new_lock
 from palclient.runtime.parent_check import new_parent_check
 from palclient.values import replace
 
 
-class AnySession(Protocol):
-    """What a family needs of its sessions."""
-
-    def note_new_cluster(self, knowledge: Knowledge) -> None:
-        """End the leases if these are the session's servers, where another cluster answers now."""
-
-
-Member = TypeVar("Member", bound=AnySession)
-
-
-class Family(Generic[Member]):
-    """The listeners, counts, locks and routes of a client.
+class Family:
+    """The sessions of a client, and the listeners, counts, locks and routes that they share.
 
     A client begins with one session. It gets another when its settings lead to other servers, since
-    each lease stays with the former servers until the new ones give it a seat. They close together.
+    each lease stays with the former servers until the new ones give it a seat. The sessions close
+    together. All clients behind ``palclient.checkout`` have one family.
 
     Attributes:
-        current: The session for new checkouts; None until the first one is opened.
-        follow: Returns the flow with which a session follows its settings.
+        sessions: Each a ``Session``; that module is built on this one.
+        new_follower: Makes the ``Follower`` of a session.
         lock: The lock of all tables, so that a lease moves between two of them in one step.
         loan_lock: Held while a lease looks for a borrowed seat.
         changed: Notified at every event. Its lock is ``changing``.
@@ -49,95 +38,107 @@ class Family(Generic[Member]):
 
     def __init__(
         self,
-        connector: Connector,
         policy: RetryPolicy,
         listeners: Listeners,
-        follow: Callable[[Member], Flow[None]],
+        new_follower: Callable[[Any], Any],
         *,
         keeps_orphans: bool,
     ) -> None:
         self.policy = policy
         self.listeners = listeners
-        self.follow = follow
+        self.new_follower = new_follower
         self.has_parent = (lambda: True) if keeps_orphans else new_parent_check()
         self.pid = os.getpid()
-        self.holder = describe_process()
-        self.sessions: list[Member] = []
-        self.current: Member | None = None
+        self.sessions: list[Any] = []
         self.is_closed = False
         self.tally = Tally()
-        self.names = NameLog()
         self.lock = new_lock()
         self.loan_lock = new_lock()
         self.changing: Any = new_lock()
         self.changed = threading.Condition(self.changing)
         self.watchers: set[Callable[[], None]] = set()
-        self._connector = connector
-        self._routes: dict[object, Route] = {}
+        # For the leases of a client that has license files, and no configuration.
+        self.unset_route = Route(UNSET, Address(UNSET.servername), None, policy)
+        # A route is forgotten when no session and no ``Settings`` refer to it.
+        self._routes = WeakValueDictionary[object, Route]()
         logs.register()
-        logs.show_if_asked()
 
-    def find_route(self, config: Config, typed_key: object = None, *, warns: bool = True) -> Route:
-        """Return the route for a configuration. Blocks to make a new one; raises ConfigError.
+    def list_routes(self) -> list[Route]:
+        """Return the routes that are in use."""
+        return [route for each in self._routes.valuerefs() if (route := each()) is not None]
 
-        A key that the user has just typed may be wrong, so it gets a route of its own.
+    def find_route(
+        self,
+        config: Config,
+        connector: Connector,
+        former: Route | None,
+        *,
+        warns: bool = True,
+        checks: bool = False,
+    ) -> Route:
+        """Return the route for a configuration. Blocks; raises ConfigError.
+
+        Equal settings give the same object, so ``is`` tells whether settings have changed. If the
+        configuration has an unusable access key, the key of ``former`` stays for the same servers.
+        With ``checks``, an unusable file of trusted certificates is an error.
         """
-        trusted = self._connector.choose_trusted(config)
-        name = (config.servername, trusted, config.proxy.choice, typed_key)
-        if (known := self._routes.get(name)) is not None:
-            known.take_key(config)
-            return known
-        transport = self._connector.connect(config)
-        config = replace(config, ignored=(*config.ignored, *self._connector.list_unused(config)))
-        if warns:
-            config.report_ignored()
-        route = Route(config, self._new_knowledge(config), transport, has_tls=trusted is not False)
-        return self._routes.setdefault(name, route)
+        address = connector.find_address(config)
+        if config.key_warning and former is not None and former.address == address:
+            config = replace(config, access_key=former.config.access_key)
+        config = replace(config, ignored=(*config.ignored, *connector.list_unused(config)))
+        name = (address, config.access_key and config.access_key.header)
+        if (route := self._routes.get(name)) is not None:
+            route.config = config
+            return route
+        if same := [each for each in self.list_routes() if each.address == address]:
+            route = same[0].with_key(config)
+        else:
+            route = Route(config, address, connector.connect(address, checks=checks), self.policy)
+            route.listen(self._note_new_master, self._note_new_cluster)
+            if warns:
+                config.report_ignored()
+        with self.lock:
+            return self._routes.setdefault(name, route)
 
-    def new_unset_route(self) -> Route:
-        """Return the route of a session for local licenses, which has no configuration."""
-        return Route(UNSET, self._new_knowledge(UNSET), None)
+    def _note_new_master(self, knowledge: Knowledge, event: MasterChanged) -> None:
+        self.tally.add(failovers=1)
+        self.report(event, lambda session: session.knowledge is knowledge)
 
-    def _new_knowledge(self, config: Config) -> Knowledge:
-        topology, lock = new_topology(config.servername), new_lock()
+    def _note_new_cluster(self, knowledge: Knowledge) -> None:
+        for session in tuple(self.sessions):
+            if session.knowledge is knowledge:
+                session.note_new_cluster()
 
-        def tell_sessions() -> None:
-            for session in tuple(self.sessions):
-                session.note_new_cluster(knowledge)
+    def report(self, event: Event, concerns: Callable[[Any], bool] | None = None) -> None:
+        """Log an event, and pass it to the listeners. Does not block.
 
-        knowledge = Knowledge(topology, lock, self.report, tell_sessions, self.names.check)
-        return knowledge
-
-    def note_followed(self, former: Member, successor: Member) -> None:
-        """Send new checkouts to the servers that have given a seat in place of the former ones."""
-        if self.current is former:
-            self.current = successor
-
-    def report(self, event: Event) -> None:
-        """Log an event, and pass it to the listeners. Does not block."""
+        For an event that names no lease, ``concerns`` selects the sessions whose leases hear it.
+        """
         logs.write("warning" if isinstance(event, Lost) else "info", "%r", event)
         self.wake_waiters()
-        self.listeners.deliver(event)
-        if isinstance(event, MasterChanged):
-            self.tally.add(failovers=1)
+        if concerns is None:
+            self.listeners.deliver(event)
+        else:
+            self.listeners.deliver_shared(event, concerns)
 
     def wake_waiters(self) -> None:
-        """Let those who wait for a change of a lease look at it."""
+        """Wake the threads and event loops that wait for a change of a lease."""
         # Acquired directly: KeyboardInterrupt in a method of Condition would leave it locked.
         with self.changing:
             self.changed.notify_all()
         for wake in tuple(self.watchers):
             wake()
 
-    def close_routes(self, besides: list[Route]) -> None:
+    def close_unused_routes(self) -> None:
         """Close the connections of the routes that no session uses."""
-        for route in tuple(self._routes.values()):
-            if route not in besides:
+        used = [each.route.address for each in self.sessions]
+        for route in self.list_routes():
+            if route.address not in used:
                 route.close()
 
     def forget(self) -> None:
         """In a forked child: release what belongs to the parent."""
         self.changing = new_lock()
         self.changed = threading.Condition(self.changing)
-        for route in self._routes.values():
+        for route in self.list_routes():
             route.forget()

@@ -1,12 +1,12 @@
-"""Follow the settings when the servers of a session stop answering.
+"""Follow the settings when a call is about to fail, or a lease gets no seat.
 
-One step serves every caller (`choose_session`): read the settings, ask the master there for its
-cluster id, and compare that with the cluster of the present servers.
+Calls (`FollowingCall`) and leases (`Follower`) take the same step, `look`: read the settings, and
+if they have changed, ask the master that they name for its cluster id.
 
 - The same cluster has the same seats, under whatever names. So the session only takes the new
   route, and its leases, loans, returns and running requests go on over it.
-- Another cluster gets a session of its own, the *successor*. Each lease asks it for a seat, and
-  leaves its former servers only when it has that seat.
+- Another cluster gets a session of its own. A call is repeated there. A lease asks there for a
+  seat, and leaves its former servers only when it has that seat.
 
 The cluster id comes before any request for a seat, which would otherwise take a second seat of the
 same pool.
@@ -14,277 +14,417 @@ same pool.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection
 from copy import copy
+from functools import partial
 from math import inf
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from palclient import logs
-from palclient.client.arguments import CheckoutArguments, new_id
-from palclient.client.route import Route
-from palclient.client.session import Session, Successor, open_session
+from palclient.client.arguments import new_id
+from palclient.client.explaining import describe_redirect, explain_error
+from palclient.client.origin import Move
+from palclient.client.route import MasterAnswer, Route
+from palclient.client.session import Session, open_session
 from palclient.client.settings import Settings
-from palclient.core.checkout import LEAST_POLL_S, CheckoutResult, WaitLimits, sleep
-from palclient.core.error_messages import explain_no_seat
-from palclient.core.flow import Flow, Step
+from palclient.core.checkout import LEAST_POLL_S, WaitLimits, checkout, sleep
+from palclient.core.flow import Flow, Outcome, Step
 from palclient.core.lease_table import LeaseRecord
-from palclient.core.protocol import UNAUTHORIZED, Granted, Queued
-from palclient.core.retry import RetryPolicy
-from palclient.core.routing import ask_within
-from palclient.core.server_selection import Served
-from palclient.errors import CheckoutDenied, PalError, TriadUnavailable
+from palclient.core.reports import fetch_cluster
+from palclient.errors import (
+    CheckoutDenied,
+    ConfigError,
+    PalError,
+    ProtocolError,
+    SeatsTaken,
+    TriadUnavailable,
+)
 from palclient.events import Waiting
-from palclient.models import BorrowedSeat
 from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
 Result = TypeVar("Result")
 
-# How often the settings are read while a lease is not served, and while a caller waits.
-LOOK_EVERY_S, CALLER_LOOK_EVERY_S = 3.0, 0.5
-# The longest wait for the files, and for one answer of the servers that they name.
+# How often the settings are read while a lease gets no seat, and while a caller waits.
+LOOK_EVERY_S, CALLER_LOOK_EVERY_S = 4.0, 1.0
+# How long the renewal thread waits for the files, and for one answer of the servers that they name.
 READ_S, ASK_S = 1.0, 5.0
+# How long a claim waits for the file that may have a new access key.
+KEY_READ_S = 0.1
 # How often one call follows. Each time needs another change of the files.
 MOST_FOLLOWED = 3
 
 
-def choose_session(
-    session: Session, route: Route, settings: Settings, timeout_s: float
-) -> Flow[Successor | None]:
-    """Return the successor of a session; None if ``route`` leads to the session's own servers.
+class Lead(NamedTuple):
+    """Where the settings lead: the session to ask, and the cluster id of its servers.
 
-    The session then uses that route. Raises TriadUnavailable if no master answers there.
+    Any server of a publisher can name any cluster id. ``unlicensed`` has the features of leases for
+    which these servers have not proved a license, so that their renewals would not count.
+    """
+
+    session: Session
+    cluster: str = ""
+    unlicensed: Collection[str] = ()
+
+    def has_seat_of(self, record: LeaseRecord) -> bool:
+        """Return whether these servers have granted or lent the seat that a lease has."""
+        grant = record.grant
+        is_theirs = not grant.is_local and grant.cluster == self.cluster
+        return is_theirs and grant.feature not in self.unlicensed
+
+
+def look(session: Session, settings: Settings, timeout_s: float, since: float) -> Flow[Lead]:
+    """Return where the settings lead that were read last; ``session`` if no other servers serve.
+
+    An error of the newly named servers is kept in ``Route.answer``, and logged once.
+    """
+    route = settings.route
+    if route is None or not session.route.may_lead_to(route):
+        return Lead(session)
+    had_failed = route.answer is not None and route.answer.error is not None
+    try:
+        return (yield from choose_session(session, settings, route, timeout_s, since))
+    except TriadUnavailable:
+        if not had_failed:
+            logs.write("warning", "%s", describe_redirect(session.route, settings).strip())
+        return Lead(session)
+
+
+def choose_session(
+    session: Session, settings: Settings, route: Route, timeout_s: float, since: float = inf
+) -> Flow[Lead]:
+    """Return the session for a route; that is ``session`` if the route leads to the same servers.
+
+    ``session`` then takes the route. Raises TriadUnavailable if no master answers there, or none
+    has answered an attempt that ended after ``since``.
     """
     if route is session.route:
-        return None
-    cluster = yield from session.ask_cluster(route, timeout_s)
-    if session.list_clusters() <= {cluster}:
-        if route.verifier is not None and (records := session.leases.list_all()):
-            # Any server of the publisher can name this cluster id. The leases must not be left to
-            # a server that is not licensed for their feature, whose renewals would not count.
-            yield from session.ask_cluster(route, timeout_s, records[0].grant.feature)
-        session.take_route(route, settings)
-        return None
-    found = open_session(session.family, route, settings)
-    return Successor(session=found, cluster=cluster, found_at=monotonic())
+        return Lead(session)
+    cluster, records = session.knowledge.topology.cluster or "", session.leases.list_all()
+    unlicensed: set[str] = set()
+    if route.address != session.route.address:  # else only the access key has changed
+        cluster = yield from _find_cluster(route, timeout_s, since)
+        features = {each.grant.feature for each in records if each.grant.cluster == cluster}
+        if features and route.verifier is not None:
+            asked = {new_id(): each for each in features}
+            flow = fetch_cluster(route.new_context(), asked, now=monotonic(), timeout_s=timeout_s)
+            unlicensed = features - (yield from flow)[1]
+    # Default clients share a session, and the leases of other INI files must not follow this one.
+    is_alone = all(each.origin.settings is settings for each in records)
+    if unlicensed or not is_alone or not session.list_clusters() <= {cluster}:
+        return Lead(open_session(session.family, route), cluster, unlicensed)
+    settings.note_served(session.route, route)
+    session.take_route(route)
+    return Lead(session)
 
 
-def look(session: Session, timeout_s: float = ASK_S) -> Flow[None]:
-    """Read the settings again, and set the session's route or successor. Raises nothing."""
-    settings, began, key = session.settings, monotonic(), session.config.access_key
-    yield from settings.read_flow(min(READ_S, timeout_s or READ_S))
-    if session.config.access_key != key:
-        session.leases.claim_now()
-    route, successor = settings.route, None
-    if route is not None and session.may_follow(route):
+def _find_cluster(route: Route, timeout_s: float, since: float) -> Flow[str]:
+    """Return the cluster id of the master at the end of a route. Raises TriadUnavailable."""
+    answer, now = route.answer, monotonic()
+    if answer is None or not (_is_serving(route) or answer.at > since):
+        context = route.new_context(is_isolated=True)
+        try:
+            cluster, _ = yield from fetch_cluster(
+                context, {new_id(): ""}, now=now, timeout_s=timeout_s
+            )
+            answer = MasterAnswer(monotonic(), cluster)
+        except TriadUnavailable as error:
+            answer = MasterAnswer(monotonic(), error=copy(error))
+        route.answer = answer
+    if answer.error is not None:
+        raise copy(answer.error)
+    return answer.cluster
+
+
+def _is_serving(route: Route) -> bool:
+    """Return whether a master has told its cluster id over this route a moment ago."""
+    answer = route.answer
+    return answer is not None and answer.error is None and monotonic() < answer.at + LOOK_EVERY_S
+
+
+def take_new_key(record: LeaseRecord) -> Flow[bool]:
+    """Read a lease's settings; if only the access key has changed, use it and return True."""
+    session, settings = record.origin.session, record.origin.settings
+    yield from settings.read_flow(KEY_READ_S, fresh_s=KEY_READ_S)
+    former, route = session.route, settings.route
+    if route is not None and route.address == former.address:
+        lead = yield from choose_session(session, settings, route, 0.0)
+        if lead.session is not session:
+            record.origin.transfer(record, lead.session)
+    return record.origin.session.route is not former
+
+
+def ask_for_seats(move: Move, timeout_s: float, *, queues: bool = False) -> Flow[None]:
+    """Ask once for the seats of a move, and let its lease adopt them. Raises as a checkout does."""
+    record, target = move.record, move.target
+    former = record.origin.session.route
+
+    def report_place(place: Waiting) -> None:
+        target.leases.emit(replace(place, lease_id=record.id))
+
+    request, limits = replace(move.request, queue=queues), WaitLimits(timeout_s=timeout_s)
+    context = target.context_for(record.origin.policy)
+    result = yield from checkout(
+        request, context, limits, move, now=monotonic(), on_waiting=report_place
+    )
+    if move.adopt(result.grant, result.sent_at):
+        record.origin.settings.note_served(former, target.route)
+
+
+class FollowingCall:
+    """A call that asks servers, and tries changed settings before it fails.
+
+    Attributes:
+        session: The session to ask now.
+        limits: What is left of the call's time.
+        record: The lease that the call is about, if any. It follows to the servers of its own seat.
+        may_go: Given the cluster id of other servers, returns whether the call may go there; None
+            allows all.
+        may_leave_tls: Follow also from TLS to plain HTTP, without taking any lease along.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        settings: Settings,
+        limits: WaitLimits,
+        record: LeaseRecord | None = None,
+        may_go: Callable[[str], bool] | None = None,
+    ) -> None:
+        self.session = session
+        self.limits = limits
+        self.record = record
+        self.may_go = may_go
+        self.may_leave_tls = self._has_left = False
+        self._settings = settings
+        self._asked = session.route
+
+    @property
+    def on_silence(self) -> Callable[[], bool] | None:
+        """For the ``RequestContext`` of the call's requests."""
+        return None if self._settings.is_fixed else self._note_silence
+
+    def _note_silence(self) -> bool:
+        """Have the settings read; return whether they name servers to which the call can go."""
+        self.session.follower.start(self._settings)
+        route = self._settings.route
+        if route is None or route is self.session.route:
+            # An isolated request stays on its route, also if the session has taken another.
+            return self.session.route is not self._asked
+        if not self.session.route.may_lead_to(route):
+            self._has_left = self.may_leave_tls
+        elif route.answer is not None and _is_serving(route):
+            self._has_left = self.may_go is None or self.may_go(route.answer.cluster)
+        return self._has_left
+
+    def run(self, ask: Callable[[FollowingCall], Flow[Result]]) -> Flow[Result]:
+        """Run ``ask``, and repeat it by the new settings if the servers fail or refuse it."""
+        first, began, limits = self.session.route, monotonic(), self.limits
+        # A timeout of 0 asks each server once, however long that takes.
+        ends_at = began + limits.timeout_s + limits.wait_s if limits.timeout_s else inf
+        followed, asked_at = 0, began
+        while True:
+            self._asked = self.session.route
+            self.session.follower.settings = self._settings
+            try:
+                result = yield from ask(self)
+            except (TriadUnavailable, CheckoutDenied, ProtocolError, ConfigError) as error:
+                if isinstance(error, ConfigError) and error.reason != "loan-other-servers":
+                    raise
+                followed += 1
+                left_s = min(limits.timeout_s, ends_at - monotonic())
+                has_time = followed <= MOST_FOLLOWED and (left_s > 0 or not limits.timeout_s)
+                if not (has_time and (yield from self._follow(left_s, asked_at))):
+                    raise (yield from self._explain(error, asked_at)) from error.__cause__
+            else:
+                if self.session.route is not first:
+                    self._settings.note_served(first, self.session.route)
+                return result
+            asked_at = monotonic()
+            self.limits = WaitLimits(
+                timeout_s=min(limits.timeout_s, max(LEAST_POLL_S, ends_at - asked_at)),
+                wait_s=max(0.0, began + limits.wait_s - asked_at),
+            )
+
+    def _follow(self, timeout_s: float, asked_at: float) -> Flow[bool]:
+        """Read the settings, and choose the session; return whether to repeat the call."""
+        session, settings, record, began = self.session, self._settings, self.record, monotonic()
+        has_left, self._has_left = self._has_left, False
+        yield from settings.read_flow(timeout_s or READ_S)
+        route = settings.route
+        if self.may_leave_tls and route is not None and not session.route.may_lead_to(route):
+            self.session = open_session(session.family, route)
+            return True
         left_s = timeout_s and max(LEAST_POLL_S, began + timeout_s - monotonic())
+        lead = yield from look(session, settings, left_s, asked_at)
+        if lead.session is not session and (self.may_go is None or self.may_go(lead.cluster)):
+            self.session = lead.session
+            if record is not None and lead.has_seat_of(record):
+                record.origin.transfer(record, lead.session)
+        return has_left or self.session.route is not self._asked
+
+    def _explain(self, error: PalError, asked_at: float) -> Flow[PalError]:
+        """Return the error to raise: as in a new process, that of the newly named servers."""
+        former, settings = self.session.route, self._settings
+        route = settings.route
+        answer = route.answer if route is not None and former.may_lead_to(route) else None
+        is_new = route is not None and route.address != former.address and self.may_go is None
+        if route is not None and is_new and answer and answer.error and answer.at >= asked_at:
+            why = f"in place of {former.config.servername}: {error.message.splitlines()[0]}"
+            error, advice = (
+                copy(answer.error),
+                describe_redirect(former, settings, why.rstrip(".:")),
+            )
+        else:
+            route, advice = former, describe_redirect(former, settings)
+        yield from explain_error(error, route, settings)
+        error.advice = f"{advice}{error.advice}"
+        return error
+
+
+class Follower:
+    """Follows the settings on a session's renewal thread, while a lease or caller is not served.
+
+    ``settings`` are those of the session's latest user. Returns follow them, since their leases
+    have ended.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self.settings: Settings | None = None
+        self._session = session
+        # The settings of the callers that have got no answer since the last look.
+        self._urgent: set[Settings] = set()
+        # Wakes the flow; None while it does not run.
+        self._wake: Callable[[], None] | None = None
+        # The leases that got no seat at the last look, and their requests to other servers.
+        self._waiting: list[LeaseRecord] = []
+        self._moves: dict[str, Move] = {}
+
+    def start(self, urgent: Settings | None = None) -> None:
+        """Start the flow, or wake it for a caller with ``urgent`` settings. Does not block."""
+        session = self._session
+        with session.family.lock:
+            self._urgent.update([urgent] if urgent else [])
+            wake = self._wake
+            self._wake = wake or (lambda: None)
+        if wake is not None:
+            wake()
+        elif run := session.submit(self._run()):
+            with session.family.lock:
+                if self._wake is not None:  # else the flow has ended already
+                    self._wake = run.wake
+
+    def note_unanswered(self) -> bool:
+        """Have the settings read for a request that nobody waits for. Returns False.
+
+        Servers that the client has left may never answer, and the settings have no more to say.
+        """
+        settings = self.settings
+        if settings is not None and not settings.is_fixed and self._wake is None:
+            route = settings.route
+            if route is None or route is self._session.route or route is not settings.current:
+                self.start(settings)
+        return False
+
+    def _run(self) -> Flow[None]:
         try:
-            successor = yield from choose_session(session, route, settings, left_s)
+            yield Step()
+            while groups := self._list_waiting():
+                began, leases = monotonic(), self._session.leases
+                # A short lease must be looked after several times before it ends.
+                pause_s = min(LOOK_EVERY_S, max(LEAST_POLL_S, (leases.ttl_s or inf) / 6))
+                for settings, records in groups.items():
+                    pause_s = min(pause_s, (yield from self._follow(settings, records, began)))
+                now = yield from sleep(began, began + min(pause_s, CALLER_LOOK_EVERY_S))
+                while now < began + pause_s and not self._urgent:
+                    now = (yield Step(wake_at=began + pause_s)).now
+        finally:
+            for record in self._waiting:
+                self._stop_moving(record)
+            with self._session.family.lock:
+                self._wake = None
+
+    def _list_waiting(self) -> dict[Settings, list[LeaseRecord]]:
+        """Return the settings to read, each with its leases that get no seat."""
+        leases = self._session.leases
+        for record in self._waiting:
+            if not leases.lacks_seat(record):
+                self._stop_moving(record)
+        with leases.lock:
+            groups: dict[Settings, list[LeaseRecord]] = {each: [] for each in self._urgent}
+            self._urgent.clear()
+        found = leases.list_without_seat()
+        self._waiting = [
+            each for each in found if each.origin and not each.origin.settings.is_fixed
+        ]
+        for record in self._waiting:
+            groups.setdefault(record.origin.settings, []).append(record)
+        return groups
+
+    def _stop_moving(self, record: LeaseRecord, error: PalError | None = None) -> None:
+        record.origin.redirect_error = error
+        if (move := self._moves.pop(record.id, None)) is not None:
+            move.close()
+
+    def _follow(self, settings: Settings, records: list[LeaseRecord], since: float) -> Flow[float]:
+        """Read these settings, and move their leases if possible; return the longest next pause."""
+        session = self._session
+        yield from settings.read_flow(READ_S)
+        route = settings.route
+        # A first attempt asks each server once, so that a waiting caller soon has its error.
+        lead = yield from look(session, settings, ASK_S if route and route.answer else 0.0, since)
+        if lead.session is not session:
+            return (yield from self._move_leases(lead, records))
+        is_other = route and route.address != session.route.address
+        answer = route.answer if route and is_other and session.route.may_lead_to(route) else None
+        for record in records:
+            self._stop_moving(record, answer and answer.error)
+        return inf
+
+    def _move_leases(self, lead: Lead, records: list[LeaseRecord]) -> Flow[float]:
+        """Ask other servers for a seat for each of these leases; return the longest next pause."""
+        leases, pause_s, denials = self._session.leases, inf, dict[object, PalError]()
+        for record in filter(leases.lacks_seat, records):
+            kind = (record.grant.feature, record.version, record.count, record.holder)
+            if lead.has_seat_of(record):
+                record.origin.transfer(record, lead.session)
+            elif kind in denials and not record.queues:
+                # One denial stands for all leases of its kind, or a full pool would get thousands.
+                record.origin.redirect_error = denials[kind]
+            elif record.reacquire and (error := (yield from self._ask(record, lead.session))):
+                denials[kind] = error
+                if isinstance(error, SeatsTaken) and record.queues:
+                    pause_s = min(pause_s, max(LEAST_POLL_S, error.retry_after_s or inf))
+                # Only silence says that the servers are gone. A refusal concerns its feature.
+                if _is_silence(error):
+                    break
+        return pause_s
+
+    def _ask(self, record: LeaseRecord, target: Session) -> Flow[PalError | None]:
+        """Ask once for a seat for a lease, and move the lease to it; else return the error."""
+        origin, move = record.origin, self._moves.get(record.id)
+        if move is None or move.target is not target:
+            self._stop_moving(record, origin.redirect_error)
+            is_wanted = partial(self._session.leases.lacks_seat, record)
+            move = self._moves[record.id] = Move(record, target, is_wanted)
+        try:
+            queues = record.queues and not record.is_valid(monotonic())
+            yield from ask_for_seats(move, ASK_S, queues=queues)
         except PalError as error:
-            logs.write("debug", "the servers of the new settings do not serve: %s", error)
-    session.successor = successor
+            if type(origin.redirect_error) is not type(error):
+                logs.write(
+                    "warning",
+                    "%s",
+                    describe_redirect(self._session.route, origin.settings, error).strip(),
+                )
+            origin.redirect_error = kept = copy(error)
+            return kept
+        self._stop_moving(record)
+        return None
 
 
-# --- for a caller who waits -----------------------------------------------------------------------
-
-
-def ask_following(
-    session: Session,
-    limits: WaitLimits,
-    ask: Callable[[Session, WaitLimits], Flow[Result]],
-    *,
-    may_leave: bool = True,
-) -> Flow[Result]:
-    """Run a request, and repeat it by the new settings if it finds no master or its key is refused.
-
-    ``ask`` is given the session to ask, and what is left of the limits. With ``may_leave`` that may
-    be the successor of the first session.
-    """
-    first, began, left = session, monotonic(), limits
-    # A timeout of 0 asks each server once, however long that takes.
-    ends_at = began + limits.timeout_s + limits.wait_s if limits.timeout_s else inf
-    for _ in range(MOST_FOLLOWED):
-        asked_at, config = monotonic(), session.config
-        try:
-            result = yield from ask(session, left)
-        except (TriadUnavailable, CheckoutDenied) as error:
-            if isinstance(error, CheckoutDenied) and error.reason != UNAUTHORIZED:
-                raise
-            if not session.has_successor_since(asked_at) and monotonic() < ends_at:
-                yield from look(session, min(ASK_S, limits.timeout_s, ends_at - monotonic()))
-            if may_leave and session.successor and session.has_successor_since(asked_at):
-                session = session.successor.session
-            elif session.config == config or monotonic() >= ends_at:
-                error.advice = f"{_describe_redirect(session)}{error.advice}"
-                raise
-        else:
-            first.family.note_followed(first, session)
-            return result
-        now = monotonic()
-        left = WaitLimits(
-            timeout_s=min(limits.timeout_s, max(LEAST_POLL_S, ends_at - now)),
-            wait_s=max(0.0, began + limits.wait_s - now),
-        )
-    return (yield from ask(session, left))
-
-
-def _describe_redirect(session: Session) -> str:
-    """Return a line on new settings that the session has not followed; empty if there are none."""
-    route, config = session.settings.route, session.settings.config
-    if route is None or config is None or route is session.route:
-        return ""
-    if not session.may_follow(route):
-        why = "without TLS, which a running program does not follow by itself: restart it"
-    elif session.successor is None:
-        why = "where no master has answered either"
-    else:
-        why = "but this seat is from the former servers"
-    return f"{config.path} now names {config.servername}, {why}.\n"
-
-
-def borrow_flow(
-    session: Session,
-    arguments: CheckoutArguments,
-    policy: RetryPolicy,
-    for_s: float,
-    record: LeaseRecord | None = None,
-) -> Flow[BorrowedSeat]:
-    """Borrow seats; those of ``record``, or else of a lease that fits."""
-    from palclient.client.loans import changes
-
-    session.prepare_call()
-    lease = record or changes.find_lease(session.leases, arguments.request)
-    # A loan stays with the servers that have lent it.
-    may_leave = lease is None or (lease.reacquire and not lease.grant.borrowed_until)
-
-    def ask(target: Session, limits: WaitLimits) -> Flow[BorrowedSeat]:
-        if lease is not None and lease.origin.session is not target:
-            yield from _move_now(lease, target, limits.timeout_s)
-        # The former id may have been returned, and servers then refuse it.
-        asked = replace(arguments, request=replace(arguments.request, id=new_id()), limits=limits)
-        flow = changes.borrow_flow(target, asked, policy, for_s, record, may_leave=may_leave)
-        return (yield from target.explain_errors(flow))
-
-    return ask_following(session, arguments.limits, ask, may_leave=may_leave)
-
-
-def _move_now(record: LeaseRecord, target: Session, timeout_s: float) -> Flow[None]:
-    """Give a lease a seat of the successor. Raises what a checkout raises."""
-    claim, former = _SuccessorClaim(record, target), record.origin.session
-    try:
-        yield from claim.ask(lambda: record.origin.session is former, timeout_s)
-        if claim.error is not None and record.origin.session is not target:
-            raise copy(claim.error)
-    finally:
-        claim.withdraw()
-
-
-# --- for the leases, on the renewal thread --------------------------------------------------------
-
-
-def keep_following(session: Session) -> Flow[None]:
-    """Look at the settings for as long as a lease is not served or a caller gets no answer."""
-    claims: dict[str, _SuccessorClaim] = {}
-    try:
-        while session.take_silence() or session.leases.list_unserved():
-            now = began = monotonic()
-            yield from look(session)
-            pause_s = yield from _move_leases(session, claims)
-            # A short lease must be looked after several times before it ends.
-            pause_s = min(pause_s, max(LEAST_POLL_S, (session.leases.ttl_s or inf) / 6))
-            now = yield from sleep(now, began + min(pause_s, CALLER_LOOK_EVERY_S))
-            while now < began + pause_s and not session.is_silent:
-                now = (yield Step(wake_at=began + pause_s)).now
-    finally:
-        _withdraw(claims, list(claims))
-
-
-def _move_leases(session: Session, claims: dict[str, _SuccessorClaim]) -> Flow[float]:
-    """Ask the successor for a seat for each lease that is not served; return the next pause."""
-    successor, leases = session.successor, session.leases
-    unserved = leases.list_unserved() if successor else []
-    waiting = {record.id: record for record in unserved if record.reacquire}
-    target = successor and successor.session
-    _withdraw(claims, [k for k, c in claims.items() if k not in waiting or c.target is not target])
-    if successor is None:
-        return LOOK_EVERY_S
-    pause_s, denials = LOOK_EVERY_S, dict[object, PalError]()
-    for record in waiting.values():
-        if record.grant.cluster == successor.cluster:
-            # The seat is there already: a stranger answers at the former addresses.
-            record.origin.hand_over(record, session, successor.session)
-            continue
-        claim = claims.setdefault(record.id, _SuccessorClaim(record, successor.session))
-        kind = (record.grant.feature, record.version, record.count, record.holder)
-        # One denial stands for all leases of its kind, or a full pool would get thousands.
-        if kind in denials and not record.queues:
-            record.origin.successor_error = denials[kind]
-            continue
-        poll_s = yield from claim.ask(lambda record=record: leases.is_unserved(record), ASK_S)  # type: ignore[misc]
-        pause_s = min(pause_s, poll_s)
-        if isinstance(claim.error, TriadUnavailable):
-            break
-        if claim.error is None:
-            _withdraw(claims, [record.id])
-        else:
-            denials[kind] = record.origin.successor_error = claim.error
-    return pause_s
-
-
-def _withdraw(claims: dict[str, _SuccessorClaim], lease_ids: Sequence[str]) -> None:
-    for lease_id in lease_ids:
-        claims.pop(lease_id).withdraw()
-
-
-class _SuccessorClaim:
-    """The request of one lease for seats of other servers, which are to replace its own.
-
-    It keeps its id until it is withdrawn, so that a repetition finds a grant whose answer was lost,
-    or its place in the queue. ``error`` is why the latest attempt got no seat.
-    """
-
-    def __init__(self, record: LeaseRecord, target: Session) -> None:
-        self.target = target
-        self.error: PalError | None = None
-        self._record = record
-        self._id = new_id()
-        self._may_be_held = False
-
-    def ask(self, is_wanted: Callable[[], bool], timeout_s: float) -> Flow[float]:
-        """Ask once, and move the lease if it still ``is_wanted``. Returns when to ask again."""
-        record, target, origin = self._record, self.target, self._record.origin
-        former, now = origin.session, monotonic()
-        if not is_wanted():
-            self.error = None
-            return inf
-        queues = record.queues and not record.is_valid(now)
-        request = replace(record.request(), id=self._id, reclaim=None, queue=queues)
-        was_held, self._may_be_held = self._may_be_held, True
-        # A client that closes meanwhile returns these ids.
-        target.returns.requested.add(self._id)
-        context = target.context_for(origin.policy)
-        ended = yield from ask_within(request, context, now=now, timeout_s=timeout_s)
-        reply = ended.reply if isinstance(ended, Served) else None
-        if isinstance(ended, Served) and isinstance(reply, Granted):
-            result = CheckoutResult(grant=reply.grant, sent_at=ended.sent_at)
-            if not request.mismatch(reply.grant):
-                self.error = None
-                if origin.take_granted(record, target, result, is_wanted):
-                    self._may_be_held = False
-                    former.family.note_followed(former, target)
-                return inf
-        self._may_be_held = was_held or ended.may_have_acted or isinstance(reply, Granted | Queued)
-        self.error = explain_no_seat(request, ended, master_answered=False)
-        if not isinstance(reply, Queued):
-            return inf
-        target.leases.emit(Waiting(lease_id=record.id, position=reply.position, of=reply.of))
-        return max(LEAST_POLL_S, reply.poll_s)
-
-    def withdraw(self) -> None:
-        """Return what the servers may hold for this request, unless the lease uses it."""
-        self._record.origin.successor_error = None
-        if self._may_be_held and not self.target.is_foreign:
-            with suppress(PalError):
-                self.target.give_up(self._id)
-        self.target.returns.requested.discard(self._id)
+def _is_silence(error: PalError) -> bool:
+    """Return whether no master answered; not if one answered without proof of the feature."""
+    if not isinstance(error, TriadUnavailable):
+        return False
+    return all(each.outcome != Outcome.NOT_SIGNED.value for each in error.probes)

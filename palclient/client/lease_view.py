@@ -16,7 +16,8 @@ from palclient.client.arguments import (
     make_closed_error,
     new_id,
 )
-from palclient.client.following import borrow_flow
+from palclient.client.calls import borrow_flow, return_loan_flow
+from palclient.client.explaining import describe_redirect
 from palclient.client.moving import Refresh, SourceFinder
 from palclient.client.session import Session
 from palclient.config import TypedServers
@@ -170,17 +171,18 @@ class BaseLease:
             "it was returned" if is_returned else explain_end(self.grant)
         )
         message = f"{feature}: the seat is not held: {reason} (last confirmed {ago_s:.1f} s ago)."
-        cause = "" if is_returned else self._find_cause()
-        raise LeaseLost(
-            message, reason=reason, last_confirmed_s_ago=ago_s, feature=feature, cause=cause
-        )
+        error = LeaseLost(message, reason=reason, last_confirmed_s_ago=ago_s, feature=feature)
+        if not is_returned:
+            error.cause, origin = self._find_cause(), self._record.origin
+            if origin is not None and origin.session.has_servers:
+                route, why = origin.session.route, origin.redirect_error
+                error.advice = describe_redirect(route, origin.settings, why).strip()
+        raise error
 
     def _find_cause(self) -> str:
         record = self._record
         if not self.is_local:
-            if isinstance(
-                denial := record.origin and record.origin.successor_error, CheckoutDenied
-            ):
+            if isinstance(denial := record.origin and record.origin.redirect_error, CheckoutDenied):
                 return denial.reason
             return record.denial or ("loan-ended" if self.is_borrowed else "")
         # A user whose site has the feature, or may have it, is not told to buy it.
@@ -260,12 +262,15 @@ class BaseLease:
         session, record = self._session, self._record
         request = replace(record.request(), id=new_id(), count=self.count, ttl_s=None, reclaim=None)
         arguments = CheckoutArguments(request=request, limits=limits, reacquire=False)
-        return borrow_flow(session, arguments, session.context.policy, for_s, record)
+        session.family.listeners.bind()
+        settings, policy = record.origin.settings, session.context.policy
+        return borrow_flow(session, settings, arguments, policy, for_s, record=record)
 
     def _return_borrowed_flow(self, timeout: float) -> Flow[None]:
         timeout_s = check_timeout(timeout)
         self.ensure_held()
-        return self._session.return_loan_flow(self._record, timeout_s)
+        self._session.family.listeners.bind()
+        return return_loan_flow(self._record, self._session.context.policy, timeout_s)
 
     def __repr__(self) -> str:
         name = type(self).__name__
@@ -291,7 +296,7 @@ class BaseLease:
             self._drop()
 
     def _drop(self) -> None:
-        self._session.drop(self.id)
+        self._session.leases.drop(self.id)
 
         warnings.warn(
             f"{self!r} was dropped without checkin(); it is returned now",

@@ -12,21 +12,19 @@ from typing import TYPE_CHECKING
 
 from palclient.client.arguments import make_closed_error, new_id
 from palclient.client.choosing import Choice
-from palclient.client.following import ask_following, choose_session
-from palclient.client.origin import Origin
+from palclient.client.following import KEY_READ_S, FollowingCall, choose_session, take_new_key
+from palclient.client.origin import Move, Origin
 from palclient.client.route import Route
 from palclient.client.session import Session, open_session
-from palclient.client.settings import Settings
 from palclient.config import TypedServers
 from palclient.core.checkout import (
     LEAST_POLL_S,
-    CheckoutProgress,
     WaitLimits,
     sleep,
 )
 from palclient.core.flow import Flow
 from palclient.core.lease_states import Phase
-from palclient.core.lease_table import HANDOVER_S, LeaseRecord
+from palclient.core.lease_table import CLAIM_AHEAD_S, LeaseRecord
 from palclient.core.source_choice import (
     Source,
     read_answer,
@@ -38,7 +36,8 @@ from palclient.errors import (
     PalError,
     TriadUnavailable,
 )
-from palclient.events import Reacquired
+from palclient.events import Reacquired, Waiting
+from palclient.folders import has_borrowed_files
 from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
@@ -50,53 +49,49 @@ LOAN_REFRESH_S = 2.0
 
 
 class SourceFinder(Origin):
-    """Finds a running lease another source; see ``LeaseOrigin``."""
+    """Finds another source for a running lease, when the lease table or a claim asks for one."""
 
     __slots__ = ()
 
-    def move_without_request(self, record: LeaseRecord, *, has_loans: bool) -> None:
+    def move_without_request(self, record: LeaseRecord, *, has_loans: bool = True) -> None:
         """Move a lease that has ended, or has a trial, to a source that needs no request."""
+        has_loans = has_loans and self.session.has_servers and has_borrowed_files()
         if has_loans or self.sources.has_files:
             # If the process is out of file descriptors, behave as if there were no such source.
             with suppress(ImportError, OSError):
-                _MoveWithoutRequest(record, has_loans=has_loans).try_without_request()
+                _ChoiceWithoutRequest(record, has_loans=has_loans).try_without_request()
 
     def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
-        """See ``LeaseOrigin``. A lease with a local license asks the servers that are set now."""
-        session, grant = self.session, record.grant
-        if grant.is_local:
-            # A license that was installed meanwhile goes before a seat.
-            self.move_without_request(record, has_loans=False)
-            if record.grant is not grant:
-                return False, now
-            if now < record.valid_until <= now + HANDOVER_S and self._is_renewed(record):
-                session.leases.cancel_claim(record)
-                return False, now
-        yield from session.read_key_flow()
-        now = monotonic()
-        return not grant.is_local or self._stays(record, session, now), now
+        """Read the settings; return whether to claim seats at this session's servers, and the time.
 
-    def _stays(self, record: LeaseRecord, session: Session, now: float) -> bool:
-        """Bring a lease with a local license to the servers that are set; True if it is there."""
-        settings = session.settings
-        error: PalError | None = session.config_error and (settings.error or session.config_error)
-        route = settings.route
-        if route is not None and route is not session.route and session.may_follow(route):
-            try:
-                self.hand_over(record, session, open_session(session.family, route, settings))
-            except PalError as closed:
-                error = closed
-            else:
-                return False
-        if error is not None:
+        A lease with a local license goes to the servers that are set now, since it has no seat.
+        """
+        session, grant = self.session, record.grant
+        if not grant.is_local:
+            # For a lease whose claim has failed before, the session's follower reads the settings.
+            if not session.leases.lacks_seat(record):
+                yield from take_new_key(record)
+            return True, monotonic()
+        # A license that was installed meanwhile goes before a seat.
+        self.move_without_request(record, has_loans=False)
+        if record.grant is not grant:
+            return False, now
+        if now < record.valid_until <= now + CLAIM_AHEAD_S and self._is_renewed(record):
+            session.leases.cancel_claim(record)
+            return False, now
+        yield from self.settings.read_flow(KEY_READ_S, fresh_s=KEY_READ_S)
+        route, error, now = self.settings.route, self.config_error, monotonic()
+        if route is not None and route is not session.route and session.route.may_lead_to(route):
+            self.transfer(record, open_session(session.family, route))
+        elif error is not None:
             session.leases.refuse_claim(record, "", now=now, is_final=False, error=copy(error))
-        return error is None
+        return self.session is session and error is None, now
 
     def end_loan(self, record: LeaseRecord) -> None:
         """Have the renewal thread look for the source that follows a loan."""
         session = self.session
         with session.leases.lock:
-            if record.id not in session.leases.borrowed or record.grant.is_local:
+            if session.leases.find_use(record.id) is None or record.grant.is_local:
                 return
             session.leases.cancel_claim(record)
         with suppress(PalError):
@@ -125,12 +120,12 @@ class SourceFinder(Origin):
 
 def get_local_license(record: LeaseRecord) -> LocalLicense | None:
     """Return the local license that a lease has, or had until it ended; None for other leases."""
-    use = record.origin.session.leases.borrowed.get(record.id)
+    use = record.origin.session.leases.find_use(record.id)
     return getattr(use, "found", None)
 
 
-class _Move(Choice):
-    """The choice for a lease that exists."""
+class _LeaseChoice(Choice):
+    """Tries the sources for a running lease, and moves the lease to the first that serves."""
 
     def __init__(self, record: LeaseRecord) -> None:
         super().__init__(record.origin, replace(record.request(), reclaim=None))
@@ -143,7 +138,7 @@ class _Move(Choice):
         grant, until = LocalUse.make_grant(found, replace(self.request, id=new_id()))
         with self.origin.session.leases.lock:
             session, present = self.origin.session, get_local_license(record)
-            if not self.may_move(found, grant.ttl_s) or not session.leases.has(record):
+            if not self.may_move(found, grant.ttl_s) or not session.leases.has(record.id):
                 return record.is_valid(now)
             is_same = present is not None and present.line.sign == found.line.sign
             is_news = not is_same or record.phase is not Phase.HELD
@@ -173,7 +168,7 @@ class _Move(Choice):
         return record.is_valid(now) and bool(record.grant.borrowed_until)
 
 
-class _MoveWithoutRequest(_Move):
+class _ChoiceWithoutRequest(_LeaseChoice):
     """The choice for a lease whose source has ended, or whose claim has failed."""
 
     def __init__(self, record: LeaseRecord, *, has_loans: bool) -> None:
@@ -182,16 +177,18 @@ class _MoveWithoutRequest(_Move):
         # A loan leaves no invalid moment, as a request would.
         offline = "prefer" if may_borrow else "never"
         self.allow(offline, uses_files=record.reacquire, has_loans=has_loans)
-        self.error = record.error or self.origin.session.config_error
+        self.error = record.error or self.origin.config_error
         # A lease that ran out without an overdue renewal has slept: the servers may be well.
         if record.phase is Phase.SUSPECT:
             self.error = TriadUnavailable(f"{record.grant.feature}: no master renewed the seat.")
         # A site whose new servers answer, if only with a full pool, has not lost its servers.
-        self.error = self.origin.successor_error or self.error
+        self.error = self.origin.redirect_error or self.error
         # A lease that had given its seats back has asked only its former servers so far. The trial
         # must wait for the answer of those that the settings name now.
-        session = self.origin.session
-        if record.returned_id and session.settings.route not in {None, session.route}:
+        if record.returned_id and self.origin.settings.route not in {
+            None,
+            self.origin.session.route,
+        }:
             self.error = None
         self.answer = read_answer(self.error)
 
@@ -204,26 +201,22 @@ class _MoveWithoutRequest(_Move):
         return ended is None or found.ends_at > ended.ends_at or left_s < record.grant.ttl_s
 
 
-class _MoveWithRequest(_Move):
-    """A move that may ask servers."""
+class _ChoiceWithRequest(_LeaseChoice):
+    """The choice for a running lease, by a flow that may ask servers."""
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:  # noqa: ARG002
-        """See `_Move`."""
+        """Return whether the lease may move: not while its loan is being made or returned."""
         return self.record.change is None
 
-    def take_seat(
-        self, target: Session, limits: WaitLimits, *, may_leave: bool = False
-    ) -> Flow[None]:
-        """Move the lease to seats of the servers of ``target``. Raises what a checkout raises."""
-        record = self.record
+    def take_seat(self, call: FollowingCall) -> Flow[None]:
+        """Move the lease to seats of the call's servers. Raises what a checkout raises."""
+        record, target, asked = self.record, call.session, self.record.grant
         is_home = target is self.origin.session
         if is_home and _find_held(record) is Source.SERVER:
             return
         # The id that the renewal thread claims under may have a seat already, or a place in the
         # queue. Another id would have to wait behind it.
         is_claimed = is_home and _find_held(record) is None and target.leases.is_claimed(record)
-        asked, progress = record.grant, CheckoutProgress()
-        request = record.request() if is_claimed else replace(self.request, id=new_id())
 
         def has_seat() -> bool:
             # The renewal thread may have been faster, and has then reported the move itself.
@@ -231,34 +224,30 @@ class _MoveWithRequest(_Move):
             return has_moved and _find_held(record) is Source.SERVER
 
         def is_wanted() -> bool:
-            return record.change is None and not has_seat()
+            return record.change is None and not (
+                record.grant is not asked if is_claimed else has_seat()
+            )
 
-        is_kept = False
+        def report_place(place: Waiting) -> None:
+            if has_seat():
+                raise PalError(f"{asked.feature}: the lease has got its seats meanwhile.")
+            target.leases.emit(replace(place, lease_id=record.id))
+
+        move = Move(record, target, is_wanted, keeps_id=is_claimed)
         try:
             if is_claimed:
                 target.leases.begin_claim(record)
-            result = yield from target.ask_flow(
-                request,
-                self.origin.policy,
-                progress,
-                limits,
-                lease_id=record.id,
-                may_leave=may_leave,
-                is_needless=has_seat,
-            )
-            if not is_claimed or record.grant is asked:
-                is_kept = self.origin.take_granted(record, target, result, is_wanted)
+            result = yield from self.ask_servers(call, move.request, move, report_place)
+            move.adopt(result.grant, result.sent_at)
         except PalError:
             # The lease itself may have taken the last seat.
             if not has_seat():
                 raise
         finally:
-            is_in_use = is_kept or (is_claimed and target.leases.has_id(record, request.id))
-            if progress.may_be_taken and not is_in_use:
-                target.give_up(request.id)
+            move.close()
 
 
-class Refresh(_MoveWithRequest):
+class Refresh(_ChoiceWithRequest):
     """The choice of ``lease.refresh()``.
 
     The constructor reads the configuration, with the variables as they are now. With ``typed``,
@@ -267,8 +256,7 @@ class Refresh(_MoveWithRequest):
 
     def __init__(self, record: LeaseRecord, limits: WaitLimits, typed: TypedServers | None) -> None:
         super().__init__(record)
-        session = self.origin.session
-        self._settings = Settings(session.settings.search, session.family)
+        self._settings = self.origin.settings.copy()
         self._route: Route | ConfigError
         try:
             self._route = self._settings.read_first(typed=typed)
@@ -316,34 +304,50 @@ class Refresh(_MoveWithRequest):
             yield from sleep(now, now + LEAST_POLL_S)
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """See `Choice`."""
+        """Move the lease to seats of the servers that are set now; else return the error."""
         try:
             began = monotonic()
             target = yield from self._choose_session(limits.timeout_s)
             if target is not self.origin.session and limits.timeout_s:
                 left_s = max(LEAST_POLL_S, began + limits.timeout_s - monotonic())
                 limits = replace(limits, timeout_s=left_s)
-            yield from self.take_seat(target, limits)
+            yield from FollowingCall(target, self._settings, limits, self.record).run(
+                self.take_seat
+            )
         except PalError as error:
             return error
+        self.origin.settings = self._settings
         return None
 
     def _choose_session(self, timeout_s: float) -> Flow[Session]:
         """Return the session for the servers of the settings. Raises PalError."""
-        route, session = self._route, self.origin.session
+        route, record, session, own = (
+            self._route,
+            self.record,
+            self.origin.session,
+            self.origin.settings,
+        )
         if isinstance(route, ConfigError):
             raise copy(route)
-        if route is session.route:
-            # Otherwise the next read in the background would bring the former variables back.
-            session.settings = self._settings
-        elif self.record.grant.is_local:
+        if record.grant.is_local and route is not session.route:
             # Without a seat there is none that the same servers could give twice.
-            return open_session(session.family, route, self._settings)
-        successor = yield from choose_session(session, route, self._settings, timeout_s)
-        return session if successor is None else successor.session
+            target = open_session(session.family, route)
+        else:
+            lead = yield from choose_session(session, own, route, timeout_s)
+            target = lead.session
+            if target is not session and lead.has_seat_of(record):
+                self.origin.transfer(record, target)
+        # Otherwise the next read in the background would bring the former variables back. But the
+        # client's other leases must not follow new variables or typed names to other servers.
+        if self.origin.session is target or (
+            not self._is_typed and own.has_same_variables(self._settings)
+        ):
+            own.adopt(self._settings)
+            self._settings = own
+        return target
 
 
-class _LoanEnd(_MoveWithRequest):
+class _LoanEnd(_ChoiceWithRequest):
     """The choice for a lease whose loan is about to end. If no source is at hand, it runs out."""
 
     def flow(self) -> Flow[None]:
@@ -352,24 +356,24 @@ class _LoanEnd(_MoveWithRequest):
         with suppress(PalError, ImportError, OSError):
             from palclient.client.loans.use import follow_extension
 
-            yield from session.read_key_flow()
             if not follow_extension(session, record) and _find_held(record) is Source.LOAN:
                 self.allow("never")
-                yield from self.take_any(WaitLimits(timeout_s=HANDOVER_S / 2))
+                yield from self.take_any(WaitLimits(timeout_s=CLAIM_AHEAD_S / 2))
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """See `Choice`. An error is raised, since no trial may follow a loan that is valid."""
-        yield from ask_following(self.origin.session, limits, self._ask)
+        """Move the lease to seats of the servers, or raise: no trial may replace a valid loan."""
+        origin = self.origin
+        yield from FollowingCall(origin.session, origin.settings, limits, self.record).run(
+            self._ask
+        )
         return None
 
-    def _ask(self, target: Session, limits: WaitLimits) -> Flow[None]:
-        from palclient.client.loans.changes import hand_over_flow
+    def _ask(self, call: FollowingCall) -> Flow[None]:
+        from palclient.client.loans.changes import end_loan_flow
 
-        take_free_seat = self.take_seat(target, limits, may_leave=True)
-        if target is not self.origin.session:
-            return take_free_seat
-        policy = self.origin.policy
-        return hand_over_flow(target, self.record, policy, limits.timeout_s, take_free_seat)
+        if call.session is not self.origin.session:
+            return self.take_seat(call)
+        return end_loan_flow(call, self.record, self.origin.policy, self.take_seat(call))
 
 
 def _find_held(record: LeaseRecord) -> Source | None:

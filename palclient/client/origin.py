@@ -1,17 +1,23 @@
-"""What a lease remembers of its checkout, and its move from one session to another."""
+"""What a lease remembers of its checkout, and its moves to other seats and other sessions."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+from palclient.client.arguments import CheckoutArguments, new_id
 from palclient.client.session import Session
-from palclient.core.checkout import CheckoutResult
+from palclient.client.settings import Settings
+from palclient.core.checkout import CheckoutProgress
+from palclient.core.flow import Flow
+from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.retry import RetryPolicy
-from palclient.errors import PalError
+from palclient.core.server_selection import Served, Unanswered
+from palclient.errors import ConfigError, PalError
 from palclient.events import Reacquired
+from palclient.models import Grant
 from palclient.platforms.clock import monotonic
-from palclient.values import Value
+from palclient.values import Value, replace
 
 
 class Sources(Value):
@@ -34,66 +40,134 @@ class Sources(Value):
 
 
 class Origin:
-    """The arguments of one checkout, and the session that has its lease now.
+    """The arguments and settings of one checkout, and the session that has its lease now.
 
-    ``successor_error`` is why the servers to which the settings lead now give the lease no seat,
-    while its own servers do not answer; else None.
+    ``redirect_error`` is set while the lease's own servers give it no seat, and the settings name
+    other servers that give it none either. It is the error of those other servers.
     """
 
-    __slots__ = ("offline", "policy", "session", "sources", "successor_error", "timeout_s")
+    __slots__ = (
+        "offline",
+        "policy",
+        "redirect_error",
+        "session",
+        "settings",
+        "sources",
+        "timeout_s",
+    )
 
     def __init__(
         self,
         sources: Sources,
         session: Session,
+        settings: Settings,
         policy: RetryPolicy,
-        offline: str,
-        timeout_s: float,
+        arguments: CheckoutArguments,
     ) -> None:
         self.sources = sources
         self.session = session
+        self.settings = settings
         self.policy = policy
-        self.offline = offline
-        self.timeout_s = timeout_s
-        self.successor_error: PalError | None = None
+        self.offline = arguments.offline
+        self.timeout_s = arguments.limits.timeout_s
+        self.redirect_error: PalError | None = None
 
-    def take_granted(
+    @property
+    def config_error(self) -> ConfigError | None:
+        """Why no servers are set for this lease; None if some are."""
+        if self.session.has_servers:
+            return None
+        return self.settings.error or ConfigError("SERVERNAME was not set.", reason="no-server")
+
+    def transfer(self, record: LeaseRecord, target: Session) -> None:
+        """Let the lease go on in ``target`` with the seat, loan or local license that it has."""
+        with target.leases.lock:
+            # A running change of its loan would look for the lease in the former table.
+            is_free = record.change is None and self.session is not target
+            if is_free and self.session.leases.transfer(record, target.leases, monotonic()):
+                self.enter(record, target)
+        target.watch_moved(record.id)
+
+    def enter(self, record: LeaseRecord, target: Session) -> None:
+        """Note that the table of ``target`` has the lease now. Called under the table's lock."""
+        former, self.session = self.session, target
+        target.keep()
+        target.follower.settings = self.settings
+        # The former table would not find a lease that was garbage-collected during its move, and
+        # the new one would renew it for ever.
+        if record.id in tuple(former.leases.dropped):
+            target.leases.drop(record.id)
+
+
+class Move(CheckoutProgress):
+    """A running lease's request for seats, which are to replace its present source.
+
+    The move owns the id of the request from before it is sent until the lease adopts the seats, or
+    `close` returns them. Each repetition has that id, and so finds a grant whose answer was lost,
+    or its place in the queue. ``may_be_taken`` says whether a master may hold either.
+
+    Args:
+        record: The lease.
+        target: The session whose servers are asked.
+        is_wanted: Returns whether the lease still needs these seats. It is called under the table's
+            lock, so that two threads with a grant each do not both move the lease.
+        keeps_id: Ask under the id that the lease has at these servers, instead of a new one.
+    """
+
+    __slots__ = ("_is_wanted", "record", "request", "target")
+
+    def __init__(
         self,
         record: LeaseRecord,
         target: Session,
-        result: CheckoutResult,
         is_wanted: Callable[[], bool],
-    ) -> bool:
-        """Let the lease go on with seats that the servers of ``target`` have granted.
+        *,
+        keeps_id: bool = False,
+    ) -> None:
+        super().__init__()
+        self.record = record
+        self.target = target
+        self._is_wanted = is_wanted
+        self.request = record.request()
+        if not keeps_id:
+            self.request = replace(self.request, id=new_id(), reclaim=None)
+            target.register(self.request.id)
 
-        Returns False, and changes nothing, if the lease was returned or ``is_wanted`` says no. That
-        is called under the lock, so that two threads with a grant each do not both move the lease.
-        """
-        grant = result.grant
+    @property
+    def has_lease_id(self) -> bool:
+        """Whether the lease holds seats under the id of the request, or will claim them."""
+        record = self.record
+        may_be_held = record.phase is not Phase.LOST or record.reacquire
+        return may_be_held and record.origin.session.leases.has_id(record, self.request.id)
+
+    def send(self, asking: Flow[Served | Unanswered]) -> Flow[Served | Unanswered]:
+        """Run a request with the id of this move that is not a plain checkout."""
+        was_taken, self.may_be_taken = self.may_be_taken, True
+        ended = yield from asking
+        self.may_be_taken = was_taken or isinstance(ended, Served) or ended.may_have_acted
+        return ended
+
+    def adopt(self, grant: Grant, sent_at: float) -> bool:
+        """Let the lease go on with granted seats; False if it is returned or needs none now."""
+        record, target = self.record, self.target
         with target.leases.lock:
-            leases = self.session.leases
-            if not (leases.has(record) and is_wanted()):
+            leases = record.origin.session.leases
+            if not (leases.has(record.id) and self._is_wanted()):
                 return False
             same_seat = (grant.cluster, grant.seq) == (record.grant.cluster, record.grant.seq)
             former = leases.take_out(record, monotonic(), keeps_id=grant.id == record.grant.id)
-            target.leases.hold_granted(record, grant, result.sent_at)
-            self._enter(record, target)
+            target.leases.hold_granted(record, grant, sent_at)
+            record.origin.enter(record, target)
+            self.may_be_taken = False
         if former is not None:
             former.end()
         moved = Reacquired(lease_id=record.id, grant=grant, same_seat=same_seat)
         target.watch_moved(record.id, [moved])
         return True
 
-    def hand_over(self, record: LeaseRecord, former: Session, target: Session) -> None:
-        """Move the lease with its present source to ``target``, if ``former`` still has it."""
-        with target.leases.lock:
-            if former.leases.hand_over(record, target.leases, monotonic()):
-                self._enter(record, target)
-        target.watch_moved(record.id)
-
-    def _enter(self, record: LeaseRecord, target: Session) -> None:
-        former, self.session = self.session, target
-        # The former table would not find a lease that was garbage-collected during its move, and
-        # the new one would renew it for ever.
-        if record.id in tuple(former.leases.dropped):
-            target.leases.drop(record.id)
+    def close(self) -> None:
+        """Return what the servers may hold under the id of this move, unless the lease has it."""
+        if self.may_be_taken and not self.target.is_foreign and not self.has_lease_id:
+            self.target.returns.give_up(self.request.id)
+        self.may_be_taken = False
+        self.target.returns.requested.discard(self.request.id)

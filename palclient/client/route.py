@@ -4,16 +4,25 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from copy import copy
+from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from palclient.client.name_log import NameLog
 from palclient.config import Config
 from palclient.core.flow import Call
+from palclient.core.retry import RetryPolicy
+from palclient.core.server_selection import RequestContext
 from palclient.core.signatures import Verifier
-from palclient.core.topology import Knowledge
+from palclient.core.topology import Knowledge, new_topology
+from palclient.errors import ConfigError, TriadUnavailable
+from palclient.events import MasterChanged
 from palclient.formats.proxy import Proxy
 from palclient.formats.servername import parse_servername
-from palclient.platforms.locks import Nudged
+from palclient.models import ServerName
+from palclient.platforms.locks import Nudged, new_lock
 from palclient.transport import AnyExchange, AnyTransport
 from palclient.values import replace
 
@@ -24,38 +33,88 @@ if TYPE_CHECKING:  # a program without a server loads no transport
 UNSET = Config(servername=parse_servername("1@unset.invalid"), source="", trail=())
 
 
+class Address(NamedTuple):
+    """The settings of a route, except its access key. Equal addresses lead to the same servers.
+
+    ``trusted`` is as the argument ``tls``. If it is a path, ``ca_content`` is a digest of that
+    file, and empty if the file cannot be read.
+    """
+
+    servername: ServerName
+    trusted: object = False
+    ca_content: bytes | None = None
+    proxy: Proxy | str = "none"
+    publisher_keys: tuple[bytes, ...] = ()
+
+
+class MasterAnswer(NamedTuple):
+    """How a request for the master's cluster id has ended at the instant ``at``."""
+
+    at: float
+    cluster: str = ""
+    error: TriadUnavailable | None = None
+
+
 class Route:
     """The transport to the servers of one configuration, and what is known of these servers.
 
     It is an ``AnyTransport`` itself, which adds the access key. So a key goes only to the servers
     that were configured together with it. The route of `UNSET` has no transport.
+
+    ``answer`` is set when a client that uses other servers has asked these for their cluster id.
     """
 
     def __init__(
-        self,
-        config: Config,
-        knowledge: Knowledge,
-        transport: AnyTransport | None,
-        *,
-        has_tls: bool = False,
+        self, config: Config, address: Address, transport: AnyTransport | None, policy: RetryPolicy
     ) -> None:
         self.config = config
-        self.knowledge = knowledge
-        self.has_tls = has_tls
+        self.address = address
+        self.knowledge = Knowledge(new_topology(config.servername), new_lock())
+        self.names = NameLog()
+        self.answer: MasterAnswer | None = None
         self.verifier: Verifier | None = getattr(transport, "verifier", None)
         # Of an asynchronous transport that an application injected; None otherwise.
         self.aclose = getattr(transport, "aclose", None)
         self._transport = transport
+        self._policy = policy
 
-    def take_key(self, found: Config) -> None:
-        """Use the access key of a later configuration for the same route, unless it is unusable."""
-        if not (found.key_warning and self.config.access_key):
-            keys = {"access_key": found.access_key, "key_warning": found.key_warning}
-            self.config = replace(self.config, **keys)
+    def listen(
+        self,
+        on_master: Callable[[Knowledge, MasterChanged], None],
+        on_cluster: Callable[[Knowledge], None],
+    ) -> None:
+        """Have a new master and a new cluster reported. Call this before the first request."""
+        self.knowledge = knowledge = Knowledge(
+            self.knowledge.topology,
+            new_lock(),
+            lambda event: on_master(knowledge, event),
+            lambda: on_cluster(knowledge),
+            self.names.check,
+        )
+
+    def with_key(self, config: Config) -> Route:
+        """Return a route with the access key of ``config``, and this one's connections."""
+        other = copy(self)
+        other.config = config
+        return other
+
+    def may_lead_to(self, other: Route) -> bool:
+        """Return whether a client may go from this route to ``other`` unasked.
+
+        An edit of a file must not turn TLS off.
+        """
+        return other.address.trusted is not False or self.address.trusted is False
+
+    def new_context(self, *, is_isolated: bool = False) -> RequestContext:
+        """Return a context for requests over this route; see `isolate` for ``is_isolated``."""
+        context = RequestContext(
+            knowledge=self.knowledge, policy=self._policy, random=draw_random, via=self
+        )
+        return isolate(context) if is_isolated else context
 
     @property
     def last_sent(self) -> object:
-        """See ``AnyTransport``."""
+        """A token that changes whenever a request may have reached a server."""
         return None if self._transport is None else self._transport.last_sent
 
     def exchange(self, call: Call, wakeup: Nudged) -> AnyExchange:
@@ -67,19 +126,37 @@ class Route:
         return self._transport.exchange(call, wakeup)
 
     def drop_connections(self) -> None:
-        """See ``AnyTransport``."""
+        """Close the idle connections, and reuse none that is open now."""
         if self._transport is not None:
             self._transport.drop_connections()
 
     def forget(self) -> None:
-        """See ``AnyTransport``."""
+        """In a forked child: release the parent's connections."""
         if self._transport is not None:
             self._transport.forget()
 
     def close(self) -> None:
-        """See ``AnyTransport``."""
+        """Close the idle connections, and a transport that the application has injected."""
         if self._transport is not None:
             self._transport.close()
+
+
+def isolate(context: RequestContext) -> RequestContext:
+    """Return the context for a request that is about no feature, such as a report.
+
+    With publisher keys, each server that the publisher has licensed may answer such a request, for
+    whatever feature. So the answer must not change what the client knows: a wrong term or cluster
+    id would make the client ignore the real master.
+    """
+    if context.via.verifier is None:
+        return context
+    knowledge = Knowledge(context.knowledge.topology, new_lock())
+    return replace(context, knowledge=knowledge, get_route=None)
+
+
+def draw_random() -> float:
+    """Return a random number in [0, 1) from the system, so that forked children differ."""
+    return int.from_bytes(os.urandom(6)) / 2**48
 
 
 class Connector:
@@ -95,25 +172,31 @@ class Connector:
         self._adapt = adapt
         self._publisher_keys = publisher_keys
 
-    def choose_trusted(self, config: Config) -> object:
-        """Return which certificates to trust, as the argument ``tls``; False for plain HTTP."""
-        if self._tls is None:
-            return _make_absolute(config.tls.argument)
+    def find_address(self, config: Config) -> Address:
+        """Return the address for a configuration. Reads the file of trusted certificates."""
         # Kept, so that a later change of the working directory does not select another file.
         self._tls = _make_absolute(self._tls)
-        return self._tls
+        trusted = _make_absolute(config.tls.argument) if self._tls is None else self._tls
+        content = _digest_file(trusted) if isinstance(trusted, str) and not self._adapt else None
+        return Address(
+            config.servername, trusted, content, config.proxy.choice, self._publisher_keys
+        )
 
-    def connect(self, config: Config) -> AnyTransport:
-        """Return a transport for a configuration. May read certificates; raises ConfigError."""
+    def connect(self, address: Address, *, checks: bool = False) -> AnyTransport:
+        """Return a transport for an address. May read certificates; raises ConfigError.
+
+        An unusable file of certificates is an error only with ``checks``; else each call fails.
+        """
         # Not when a request first fails: the cause may be that no file descriptor is left.
         import tenacity  # noqa: F401
 
-        from palclient.transport.tls import Trust
+        from palclient.transport.tls import Trust, check_ca_file
 
-        trusted = self.choose_trusted(config)
-        trust = None if trusted is False else Trust(trusted)
+        if checks and address.ca_content is not None:
+            check_ca_file(str(address.trusted))
+        trust = None if address.trusted is False else Trust(address.trusted)
         adapt = self._adapt
-        sender = _make_transport(trust, config.proxy.choice) if adapt is None else adapt(trust)
+        sender = _make_transport(trust, address.proxy) if adapt is None else adapt(trust)
         if (verifier := make_verifier(self._publisher_keys)) is None:
             return sender
         from palclient.transport.signed import SignedTransport
@@ -142,6 +225,15 @@ class Connector:
 def _make_absolute(trusted: Any) -> object:
     is_path = trusted and isinstance(trusted, str | os.PathLike)
     return str(Path(os.fsdecode(trusted)).absolute()) if is_path else trusted
+
+
+def _digest_file(path: str) -> bytes:
+    from palclient.text.pem import SIZE_LIMIT_BYTES
+    from palclient.text.source import read_chunks
+
+    with suppress(ConfigError):
+        return sha256(b"".join(read_chunks(path, "CA file", SIZE_LIMIT_BYTES))).digest()
+    return b""
 
 
 def _make_transport(trust: Trust | None, proxy: Proxy | str) -> AnyTransport:

@@ -12,11 +12,13 @@ from pathlib import Path
 from typing import Any
 
 from palclient import logs
+from palclient.client import wall_clock
 from palclient.client.family import Family
-from palclient.client.route import Route
+from palclient.client.route import Connector, Route
 from palclient.config import (
     PATH_VARIABLES,
     SERVERNAME_VARIABLE,
+    VARIABLES,
     Config,
     TypedServers,
     check_search,
@@ -31,133 +33,199 @@ from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import start_thread
 from palclient.values import replace
 
-# How often a flow checks whether the thread has read the files.
-POLL_S = 0.005
+# The first and the longest pause of a flow that waits for the thread which reads the files.
+FIRST_POLL_S, POLL_S = 0.0005, 0.01
+# How long a file may be gone, as while it is replaced, before a file of lower rank counts.
+GONE_S = 10.0
 
 
 class Settings:
-    """The search for a configuration, and its latest usable result.
+    """A client's search for its configuration, and the latest usable result.
 
-    The first read that succeeds fixes the arguments, the variables and the working directory. After
-    it only the content of files can change the result.
+    `read_first` fixes the variables and the working directory. After it only the content of files
+    can change the result: of the INI files, and of the file of trusted certificates.
 
     Attributes:
         search: The arguments of ``find_servername``.
         config: The latest configuration that was usable; None before the first.
         route: The route for that configuration.
-        error: Why the latest read in the background failed; None if it succeeded.
-        is_fixed: No file sets the servers, so they never change.
+        current: The route on which new calls begin. It becomes ``route`` when a call or a lease
+            has been served there, so a redirect to servers that do not run yet breaks nothing.
+        error: Why the latest read failed; None if it succeeded.
+        is_fixed: No file can change the route.
     """
 
-    def __init__(self, search: Mapping[str, Any], family: Family[Any]) -> None:
+    def __init__(self, search: Mapping[str, Any], connector: Connector, family: Family) -> None:
         self.search = search
+        self.connector = connector
+        self.family = family
         self.config: Config | None = None
         self.route: Route | None = None
+        self.current: Route | None = None
         self.error: ConfigError | None = None
         self.is_fixed = False
-        self._family = family
         self._environment = get_environment()
         # What the files said when the user typed other servers, which are not saved yet.
         self._overruled: Config | None = None
         self._is_reading = False
-        self._read_at = -inf
+        # When the latest read began, and when the latest one that succeeded ended.
+        self._read_at = self._found_at = -inf
+        self._gone_at: float | None = None
 
     def read_first(self, found: Config | None = None, typed: TypedServers | None = None) -> Route:
-        """Return the route for the settings as they are now. Blocks; raises ConfigError.
+        """Return the route for the variables and files as they are now. Blocks; raises ConfigError.
 
         ``found`` is the result of the search, if the caller has it. ``typed`` replaces the servers
         of the files, until a file changes.
         """
         search = self.search if typed is None else {**self.search, "servers": typed}
-        config = found or find_servername(**search)
-        route = self._family.find_route(config, typed and typed.access_key, warns=found is None)
+        try:
+            config = found or find_servername(**search)
+            route = self.family.find_route(config, self.connector, self.route, warns=found is None)
+        except ConfigError as error:
+            self.error = copy(error)
+            raise
         if typed is not None:
             with suppress(ConfigError):
                 self._overruled = find_servername(**self.search)
+        self._freeze(config, get_environment())
         self._keep(config, route)
         return route
 
+    def copy(self) -> Settings:
+        """Return settings with the same arguments, whose `read_first` leaves these alone."""
+        other = Settings(self.search, self.connector, self.family)
+        other.route = self.route
+        return other
+
+    def has_same_variables(self, other: Settings) -> bool:
+        """Return whether ``other`` was read with the same environment variables."""
+        own, others = self._environment.environ, other._environment.environ
+        return all(own.get(name) == others.get(name) for name in VARIABLES)
+
+    def adopt(self, other: Settings) -> None:
+        """Take over the variables and the result of a `copy` that has been read."""
+        assert other.config is not None and other.route is not None  # noqa: PT018
+        self.search, self._environment = other.search, other._environment
+        self._overruled = other._overruled
+        self._keep(other.config, other.route)
+
+    def note_served(self, former: Route, route: Route) -> None:
+        """Begin new calls on ``route`` instead of ``former``, since it has served in its place."""
+        if self.current is former:
+            self.current = route
+
     def _keep(self, config: Config, route: Route) -> None:
-        if self.config is None:
-            search, self._environment = self.search, self._freeze(config)
-            self.search = {**search, "ini": make_absolute(search["ini"])}
-            variable = self._environment.environ.get(SERVERNAME_VARIABLE, "").strip()
-            self.is_fixed = search["servers"] is not None or bool(variable and not search["ini"])
+        variable = self._environment.environ.get(SERVERNAME_VARIABLE, "").strip()
+        is_given = self.search["servers"] is not None or bool(variable and not self.search["ini"])
+        self.is_fixed = is_given and route.address.ca_content is None
         self.config = config
         self.route = route
-        self.error = None
+        self.error = self._gone_at = None
+        self._found_at = monotonic()
 
-    def _freeze(self, config: Config) -> Environment:
-        """Return an environment that keeps the present variables and folders."""
-        live = self._environment
+    def _freeze(self, config: Config, live: Environment) -> None:
+        """Keep the present variables and folders, and make the paths among them absolute."""
         variables = dict(live.environ)
         for name in PATH_VARIABLES:
             if variables.get(name, "").strip():
                 variables[name] = make_absolute(variables[name].strip())
+        self.search = {**self.search, "ini": make_absolute(self.search["ini"])}
+        self._environment = replace(live, environ=variables)
         # A search that ended before these folders has not loaded platformdirs, which takes time.
-        if not config.source.startswith((USER_DIRECTORY, SITE_DIRECTORY)):
-            return replace(live, environ=variables)
-        folders = live.config_directories(check_search(self.search["app"], None)[0])
-        return replace(live, environ=variables, config_directories=lambda _: folders)
+        if config.source.startswith((USER_DIRECTORY, SITE_DIRECTORY)):
+            folders = live.config_directories(check_search(self.search["app"], None)[0])
+            self._environment = replace(self._environment, config_directories=lambda _: folders)
 
-    def read_if_changed(self) -> None:
-        """Read the file again if it has changed, which may bring a new access key. Blocks."""
-        if self.config is not None and self.config.is_outdated():
-            self._read_again()
+    def start_reading(self, since: float) -> None:
+        """Have the files read again, unless a read began after ``since``. Does not block.
 
-    def read_flow(self, wait_s: float, *, fresh_s: float = 0.0) -> Flow[None]:
-        """Read the files again, unless that began within the last ``fresh_s`` seconds.
-
-        A thread reads them, since a file on a share may hang. The flow ends at the latest
-        ``wait_s`` seconds after that thread began, and no second thread starts while it hangs.
+        A thread reads them, since a file on a share may hang. No second thread starts meanwhile.
         """
-        now = monotonic()
-        if not (self.is_fixed or self._is_reading or now < self._read_at + fresh_s):
+        if not (self.is_fixed or self._is_reading or self._read_at > since):
             self._is_reading = True
-            self._read_at = now
+            self._read_at = monotonic()
             try:
                 start_thread(self._read_on_thread, "palclient-settings")
             except RuntimeError:  # the system has no thread left
                 self._is_reading = False
+
+    def read_flow(self, wait_s: float, *, fresh_s: float = 0.0) -> Flow[None]:
+        """Read the files again, unless a read began within the last ``fresh_s`` seconds.
+
+        The flow ends with the read, but at the latest ``wait_s`` seconds after the read began.
+        """
+        now, pause_s = monotonic(), FIRST_POLL_S
+        self.start_reading(now - fresh_s)
         until = self._read_at + wait_s
         while self._is_reading and now < until:
-            now = yield from sleep(now, min(until, now + POLL_S))
+            now = yield from sleep(now, min(until, now + pause_s))
+            pause_s = min(2 * pause_s, POLL_S)
 
     def _read_on_thread(self) -> None:
         try:
             self._read_again()
+        except ConfigError as error:
+            self._note_failure(error)
         except Exception as error:  # noqa: BLE001 - such as a warning that the program made an error
             self._note_failure(ConfigError(f"The settings cannot be read again: {error!r}"))
         finally:
             self._is_reading = False
 
     def _read_again(self) -> None:
-        """Read the files. One that is gone, half written or invalid changes nothing."""
-        try:
-            found = find_servername(**self.search, environment=self._environment)
-            self._check_not_skipped(found)
-            if self._overruled is None or _identify(found) != _identify(self._overruled):
-                self._keep(found, self._family.find_route(found))
-        except ConfigError as error:
-            self._note_failure(error)
+        """Read the files. Raises ConfigError, and changes nothing, if they are not usable."""
+        found = find_servername(**self.search, environment=self._environment)
+        self._check_not_replaced(found)
+        if self._overruled is not None and _is_unchanged(found, self._overruled):
+            return
+        is_first = self.config is None
+        route = self.family.find_route(found, self.connector, self.route, checks=not is_first)
+        if is_first:
+            self._freeze(found, self._environment)
+        self._keep(found, route)
 
     def _note_failure(self, error: ConfigError) -> None:
         if self.config is not None and self.error is None:
             logs.write("warning", "The former settings stay in force: %s", error.message)
         self.error = copy(error)
 
-    def _check_not_skipped(self, found: Config) -> None:
-        """Raise ConfigError if the search has passed over the file that was in force.
+    def _check_not_replaced(self, found: Config) -> None:
+        """Raise ConfigError if a file that was in force has been gone for less than `GONE_S`.
 
-        While that file is being replaced, a file of lower rank may name servers of long ago.
+        While that file is being replaced, a file of lower rank may name servers of long ago. The
+        time counts from the change of the file, which may be long before this first look at it.
         """
-        for step in found.trail[:-1]:
-            if self.config is not None and step.place == self.config.source:
-                raise ConfigError(f"{self.config.path}: {step.found}.")
+        if (path := _find_gone_file(self.config, found)) is None:
+            return
+        now = monotonic()
+        if self._gone_at is None:
+            self._gone_at = min(now, max(self._found_at, now - _measure_age_s(path)))
+        if now < self._gone_at + GONE_S:
+            raise ConfigError(f"{path} is gone, or names no server; it may be being replaced.")
 
 
-def _identify(config: Config) -> object:
-    return config.servername, config.mtime_ns, config.size_bytes, config.site_file
+def _is_unchanged(config: Config, former: Config) -> bool:
+    """Return whether two searches have read the same versions of their files."""
+    names = ("servername", "mtime_ns", "size_bytes", "site_file")
+    return all(getattr(config, name) == getattr(former, name) for name in names)
+
+
+def _find_gone_file(former: Config | None, found: Config) -> str | None:
+    """Return the path of a file that gave settings to ``former``, and gives ``found`` none."""
+    if former is None:
+        return None
+    if any(step.place == former.source for step in found.trail[:-1]):
+        return former.path
+    is_alone = found.source == former.source and found.site_file is None
+    return former.site_file[0] if is_alone and former.site_file else None
+
+
+def _measure_age_s(path: str) -> float:
+    """Return the seconds since a file was changed; if it is deleted, since its folder was."""
+    for each in (Path(path), *Path(path).parents):
+        with suppress(OSError):
+            return wall_clock.read_clock() - each.stat().st_mtime
+    return 0.0
 
 
 def make_absolute(path: Any) -> Any:

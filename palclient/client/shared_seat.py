@@ -16,10 +16,9 @@ from typing import Any, NamedTuple
 
 from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_keys, check_timeout
 from palclient.client.client import Client
-from palclient.client.default_clients import get_default, read_variables
+from palclient.client.default_clients import MOST_KEPT, get_default, keep_latest, read_variables
 from palclient.client.lease import Lease
 from palclient.client.settings import make_absolute
-from palclient.config import Config
 from palclient.core.checkout import WaitLimits
 from palclient.core.flow import Flow, Step
 from palclient.core.lease_states import Phase
@@ -85,12 +84,16 @@ def share_lease(
         if (seat := _Call(named, variables).find_used_seat()) and (shared := seat.join(user)):
             return SharedLease(shared, user)
         raise
-    if (config := client._shared.found) is None:  # noqa: SLF001 - private to this package
+    config, address = client._shared.found, None  # noqa: SLF001 - private to this package
+    if config is not None:
+        with suppress(ConfigError):  # the checkout raises it again, unless it has a license file
+            address = client._shared.open().route.address  # noqa: SLF001
+    if config is None or address is None:
         call = _Call(named, variables)
     else:
         # A key that was given must not change with the file of another caller.
         kind = (wanted, client._sources, os.environ.get(ACCESS_KEY_VARIABLE))  # noqa: SLF001
-        call = _Call(named, variables, kind, _describe_route(config), make_absolute(config.path))
+        call = _Call(named, variables, kind, address, make_absolute(config.path))
     checkout = partial(client.checkout, feature, **arguments)
     return SharedLease(call.find_seat().acquire(user, checkout, limits, call), user)
 
@@ -98,14 +101,14 @@ def share_lease(
 class _Call(NamedTuple):
     """What decides which calls of ``seat`` share a seat.
 
-    ``kind`` is what the calls must agree in besides their servers. ``route`` describes the servers
-    that the settings name now, and ``path`` is their file. All three are None without settings.
+    ``kind`` is what the calls must agree in besides their servers. ``address`` is that of the
+    servers that are set now, and ``path`` is their file. All three are None without settings.
     """
 
     arguments: object
     variables: object
     kind: object = None
-    route: object = None
+    address: object = None
     path: str | None = None
 
     def may_join(self, shared: LeaseUsers) -> bool:
@@ -116,7 +119,7 @@ class _Call(NamedTuple):
             if other.arguments == self.arguments and has_same_settings:
                 return True
             if self.kind is not None and other.kind == self.kind:
-                is_here = self.route == _describe_route(lease._session.config)  # noqa: SLF001
+                is_here = self.address == lease._session.route.address  # noqa: SLF001
                 if is_here or (self.path is not None and self.path == other.path):
                     return True
         return False
@@ -131,17 +134,24 @@ class _Call(NamedTuple):
     def find_seat(self) -> SharedSeat:
         """Return the seat to join or to check out. Threads that begin together get the same."""
         seat, number = self.find_used_seat(), 0
-        name = (self.kind, self.route) if self.kind else self.arguments
+        name = (self.kind, self.address) if self.kind else self.arguments
         while seat is None:
             # setdefault is atomic. A lease that has left these servers keeps its place here.
             found = _seats.setdefault((name, number), SharedSeat())
             shared, number = found.get_used(), number + 1
             seat = found if shared is None or self.may_join(shared) else None
+        if len(_seats) > MOST_KEPT:
+            _forget_old_seats()
         return seat
 
 
-def _describe_route(config: Config) -> object:
-    return config.servername, make_absolute(config.tls.argument), config.proxy.choice
+def _forget_old_seats() -> None:
+    """Remove the older entries of ``_seats`` that have no lease, and no checkout under way."""
+    for name, seat in tuple(_seats.items())[: -MOST_KEPT // 2]:
+        if (turn := seat.acquiring.lock).acquire(blocking=False):
+            if seat.get_used() is None:
+                _seats.pop(name, None)
+            turn.release()
 
 
 def return_unused_seats() -> None:
@@ -156,8 +166,8 @@ class LeaseUsers:
 
     def __init__(self, lease: Lease, user: int, call: _Call) -> None:
         self.lease = lease
-        # The calls that have got this lease.
-        self.calls = {call}
+        # As keys, the latest calls that have got this lease.
+        self.calls = {call: None}
         # By number. Removed without a lock, since a finalizer may do it.
         self.users: dict[int, None] = {user: None}
         self.wake: Callable[[], None] = lambda: None
@@ -203,7 +213,7 @@ class SharedSeat:
                     lost.refresh(**self._reduce(limits, monotonic() - began))
             waited_s = monotonic() - began
             shared = self.join(user) or self._check_out(user, checkout, limits, waited_s, call)
-            shared.calls.add(call)
+            keep_latest(shared.calls, call, None)
             return shared
         finally:
             with suppress(RuntimeError):  # the turn has not come
@@ -212,10 +222,10 @@ class SharedSeat:
     def _find_redirected(self, call: _Call) -> Lease | None:
         """Return the lease if it is lost, and the settings now name other servers than it asks."""
         shared = self.get_used()
-        if shared is None or not shared.users or shared.lease.valid or call.route is None:
+        if shared is None or not shared.users or shared.lease.valid or call.address is None:
             return None
         session, record = shared.lease._session, shared.lease._record  # noqa: SLF001
-        is_redirected = call.route != _describe_route(session.config)
+        is_redirected = call.address != session.route.address
         return shared.lease if is_redirected and record.reacquire else None
 
     def _reduce(self, limits: WaitLimits, waited_s: float) -> dict[str, float]:

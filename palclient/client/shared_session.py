@@ -1,88 +1,109 @@
-"""The sessions that a client shares with the clients that ``with_options`` returns."""
+"""A client's first use: it reads the settings and opens a session, and again in a forked child."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from copy import copy
 from typing import Any
 
-from palclient.client.arguments import make_closed_error
+from palclient import logs
+from palclient.client.arguments import describe_process, make_closed_error
 from palclient.client.family import Family
+from palclient.client.route import Connector
 from palclient.client.session import Session, open_session
 from palclient.client.settings import Settings
 from palclient.config import Config, TypedServers
 from palclient.errors import ConfigError
+from palclient.models import Holder
 from palclient.runtime import process_exit
 
 
+class FamilySlot:
+    """Holds the `Family` of this process for the clients that share one, until they are closed."""
+
+    def __init__(self, new_family: Callable[[], Family]) -> None:
+        self.new_family = new_family
+        self.mutex = process_exit.Mutex()
+        self.family: Family | None = None
+        self.is_closed = False
+
+
 class SharedSession:
-    """Reads the configuration on first use, and again in a forked child.
+    """What a client shares with the clients that its ``with_options`` returns.
 
     Attributes:
-        search: The arguments of ``find_servername``.
-        found: The latest result of that search, if the client's owner does the search itself.
+        found: The latest result of the search for settings, if the client's owner does the search.
         typed: The servers that the user has typed, if ``found`` has those.
+        settings: Set by `open`.
+        holder: Describes this process; set by `open`.
     """
 
-    def __init__(
-        self, search: Mapping[str, Any], new_family: Callable[[], Family[Session]]
-    ) -> None:
-        self.search = search
+    settings: Settings
+    holder: Holder
+
+    def __init__(self, search: Mapping[str, Any], connector: Connector, slot: FamilySlot) -> None:
+        self.slot = slot
         self.found: Config | None = None
         self.typed: TypedServers | None = None
-        self.is_closed = False
-        self._new_family = new_family
-        self._mutex = process_exit.Mutex()
-        self._family: Family[Session] | None = None
+        self._search = search
+        self._connector = connector
+        self._session: Session | None = None
         self._applied: Config | None = None
         self._waiting: list[Callable[[Session], None]] = []
 
     def open(self, *, needs_servers: bool = True) -> Session:
-        """Return the session for new checkouts. Raises ConfigError and ClientClosed.
+        """Return the session for new calls. Raises ConfigError and ClientClosed.
 
         A caller that needs no servers gets a session even if there is no configuration.
         """
-        with self._mutex.lock:
-            if self.is_closed:
+        with self.slot.mutex.lock:
+            if self.slot.is_closed:
                 raise make_closed_error()
-            session = self._get_current()
-            if session is None or session.config_error or self._applied is not self.found:
-                family = self._new_family() if session is None else session.family
-                session = family.current = self._configure(family, needs_servers=needs_servers)
-                self._family = family
-                self._announce(session)
+            session = self._session
+            if session is None or session.is_foreign:
+                self._begin_in_this_process()
+            elif self._is_in_force(session):
+                return session
+            session = self._session = self._configure(needs_servers=needs_servers)
+            self._announce(session)
             return session
 
-    def _get_current(self) -> Session | None:
-        session = None if self._family is None else self._family.current
-        return None if session is None or session.is_foreign else session
+    def _is_in_force(self, session: Session) -> bool:
+        is_current = session.route is self.settings.current and self._applied is self.found
+        return is_current and not session.is_retired
 
-    def _configure(self, family: Family[Session], *, needs_servers: bool) -> Session:
-        settings, found = Settings(self.search, family), self.found
-        try:
-            route = settings.read_first(found, self.typed)
-        except ConfigError as error:
-            if needs_servers:
-                raise
-            unset = next((each for each in family.sessions if each.config_error), None)
-            unset = unset or Session(family, family.new_unset_route(), settings)
-            unset.config_error = copy(error)
-            return unset
-        self._applied = found
-        return open_session(family, route, settings)
+    def _begin_in_this_process(self) -> None:
+        family = self.slot.family
+        if family is None or family.pid != os.getpid():
+            family = self.slot.family = self.slot.new_family()
+        logs.show_if_asked()
+        self.settings = Settings(self._search, self._connector, family)
+        self.holder = describe_process()
+
+    def _configure(self, *, needs_servers: bool) -> Session:
+        settings, found = self.settings, self.found
+        if settings.current is None or self._applied is not found:
+            try:
+                settings.current = settings.read_first(found, self.typed)
+            except ConfigError:
+                if needs_servers:
+                    raise
+                return open_session(settings.family, settings.family.unset_route)
+            self._applied = found
+        return open_session(settings.family, settings.current)
 
     def list_sessions(self) -> list[Session]:
         """Return the sessions that are open in this process; opens none."""
-        session = self._get_current()
-        return [] if session is None else list(session.family.sessions)
+        family = self.slot.family
+        return [each for each in (family.sessions if family else ()) if not each.is_foreign]
 
     def when_open(self, call: Callable[[Session], None]) -> None:
         """Pass the session to ``call``: now, or on the thread that opens it. Does not block."""
         # Appended first: a concurrent ``open`` finds the call, or its session is seen here.
         self._waiting.append(call)
-        if (session := self._get_current()) is not None:
-            self._announce(session)
+        if sessions := self.list_sessions():
+            self._announce(sessions[-1])
 
     def _announce(self, session: Session) -> None:
         with suppress(IndexError):
@@ -91,7 +112,7 @@ class SharedSession:
 
     def close(self) -> Session | None:
         """Open no more sessions. Returns the session that closes them all, or None."""
-        with self._mutex.lock:
-            self.is_closed = True
-            family, self._family = self._family, None
-            return None if family is None else family.current
+        with self.slot.mutex.lock:
+            sessions = self.list_sessions()
+            self.slot.is_closed, self.slot.family = True, None
+        return self._session if self._session in sessions else next(iter(sessions), None)

@@ -243,12 +243,17 @@ class SeatFile(Value):
         """Build the request that gives this borrowed seat back before the loan ends."""
         return ReturnRequest(ids=(self.id,), features={self.id: self.feature})
 
+    @property
+    def cluster(self) -> str:
+        """The cluster id of the servers that have lent the seat; empty until they answer."""
+        return str(json.loads(self.answer)["cluster"]) if self.answer else ""
+
     def is_from(self, sender: NodeInfo | Grant) -> bool:
         """Return whether this loan may come from the same cluster as ``sender``.
 
         That is always possible for a loan that no master has confirmed yet.
         """
-        return not self.answer or json.loads(self.answer)["cluster"] == sender.cluster
+        return self.cluster in {"", sender.cluster}
 
     def after_return(self, ended: Served | Unanswered) -> SeatFile | None:
         """Return the file to keep after an attempt to return the loan; None if it can be deleted.

@@ -93,7 +93,9 @@ def checkout(
     give_up_at = now + limits.wait_s
     if limits.wait_s > 0:
         request = replace(request, queue=True)
-    master_answered = may_have_acted = False
+    master_answered = False
+    # An earlier flow with the same id may have been granted without its answer arriving.
+    may_have_acted = progress.may_be_taken
     # Set before the first request: the flow may be closed at any yield, and its caller must then
     # return the id.
     progress.may_be_taken = True
@@ -105,6 +107,9 @@ def checkout(
                 return CheckoutResult(grant=ended.reply.grant, sent_at=ended.sent_at)
             if ended.now < give_up_at:
                 pause_s = _choose_pause_s(ended.reply, request, on_waiting)
+            elif request.queue and not limits.wait_s:
+                # The caller keeps the place in the queue, and asks again by itself.
+                _choose_pause_s(ended.reply, request, on_waiting)
         may_have_acted |= ended.may_have_acted
         if pause_s is None:
             progress.may_be_taken = may_have_acted or _may_be_held(

@@ -123,7 +123,7 @@ class Failed(Value):
         detail: The operating system's or the library's text for the failure.
         was_idle: The call reused an idle connection, which may have been dead already.
         connected: A connection was made, even if nothing was sent because TLS failed.
-        lacks_feature: The server's signed license has no line for the feature of a checkout.
+        lacks_feature: The server's signed license has none of the features of the request.
         retry_after_s: The pause that a proxy or load balancer has asked for.
     """
 

@@ -18,7 +18,7 @@ RENEWABLE = (Phase.HELD, Phase.SUSPECT)
 class LeaseOrigin(Protocol):
     """Finds a lease another source. The methods read files, and are called without a lock."""
 
-    def move_without_request(self, record: LeaseRecord, *, has_loans: bool) -> None:
+    def move_without_request(self, record: LeaseRecord) -> None:
         """Move a lease that is not valid to a source that needs no request, if there is one."""
 
     def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:

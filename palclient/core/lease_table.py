@@ -25,7 +25,6 @@ from palclient.core.protocol import (
 )
 from palclient.core.retry import JITTER, RandomSource
 from palclient.core.server_selection import Served
-from palclient.core.source_choice import Answer, read_answer
 from palclient.errors import PalError
 from palclient.events import Event, Lost, Reacquired, Recovered, Returned, Suspect
 from palclient.models import IDLE_REASON, Grant
@@ -40,8 +39,8 @@ CLAIM_PAUSE_S = 5.0
 # How long a claim waits for the return of the lease's former seats, which may be the last ones.
 AFTER_RETURN_S = 2.0
 # How long before a local license or loan ends a seat is claimed, to leave no invalid moment.
-HANDOVER_S = 10.0
-# How often a lease looks for a seat that has the trial only because its servers gave none.
+CLAIM_AHEAD_S = 10.0
+# How often a lease asks for a seat while it runs on the trial.
 TRIAL_PAUSE_S = 60.0
 
 # What most grants of a client have in common.
@@ -61,24 +60,26 @@ UNCONFIRMED = "no master confirmed it in time"
 ENDED = frozenset({"lease-unknown", "id-returned", REMOVED})
 
 
-class BorrowedLease(Protocol):
-    """A lease that uses a borrowed seat or a local license: no server renews it."""
+class ServerlessUse(Protocol):
+    """The use of a loan, a local license or a trial by one lease. No server renews such a lease."""
 
     record: LeaseRecord
     # The id under which the servers have lent the seat.
     seat_id: str
 
     def end(self) -> None:
-        """Let others use the seat, which stays borrowed."""
+        """Record the time of last use, and unlock a loan for other programs. It stays borrowed."""
 
     def forget(self) -> None:
-        """Release the seat without updating its file."""
+        """Unlock a loan without writing to its file. Takes no lock of the table."""
 
 
 class LeaseTable:
-    """The leases of one client, and the returns that no master has confirmed yet.
+    """The leases of one session, and the returns that no master has confirmed yet.
 
-    Holders name a lease by ``record.id``. Renewals, claims and returns use ``record.grant.id``.
+    A lease is either *at the servers*, which renew its seats or are asked for them, or it has a
+    `ServerlessUse`. The application names a lease by ``record.id``. Renewals, claims and returns
+    use ``record.grant.id``.
 
     Args:
         lock: Held while the table is read or changed; any context manager.
@@ -86,7 +87,7 @@ class LeaseTable:
         emit: Called with each event; must not block.
         wake: Resumes the flows of ``renewal.py``; must not block.
         find_sources: Called without the lock, with leases that are about to be lost. It moves
-            those that have another source at hand.
+            each lease that can go on with a license file, a loan or the trial.
     """
 
     def __init__(
@@ -102,14 +103,15 @@ class LeaseTable:
         self.emit = emit
         self.wake = wake
         self.find_sources = find_sources
-        self.records: dict[str, LeaseRecord] = {}
-        # By ``grant.id``, the keys of the few records in which the two differ.
+        # The leases that are at the servers, by ``record.id``.
+        self._records: dict[str, LeaseRecord] = {}
+        # ``record.id`` by ``grant.id``, for the few leases whose two ids differ.
         self._keys: dict[str, str] = {}
-        # Removed without the lock when a lease is garbage-collected: read it through ``tuple``.
-        self.borrowed: dict[str, BorrowedLease] = {}
+        # The other leases. `drop` removes one without the lock, so iterate over `list_uses`.
+        self._uses: dict[str, ServerlessUse] = {}
         # For each id that is to be returned: when to stop trying.
         self.returns: dict[str, float] = {}
-        # The ids among them whose user was idle for too long.
+        # The ids in ``returns`` that are returned because their user was idle for too long.
         self.idle_ids = frozenset[str]()
         # Leases that were garbage-collected, when no lock may be taken.
         self.dropped: deque[str] = deque()
@@ -127,12 +129,33 @@ class LeaseTable:
     @property
     def is_empty(self) -> bool:
         """Whether there is nothing to renew, watch, claim or return."""
-        return not (self.records or self.borrowed or self.returns or self.dropped)
+        return not (self._records or self._uses or self.returns or self.dropped)
 
     def list_all(self) -> list[LeaseRecord]:
         """Return the leases, whatever their source."""
         with self.lock:
-            return [*self.records.values(), *(use.record for use in tuple(self.borrowed.values()))]
+            return [*self._records.values(), *(use.record for use in self.list_uses())]
+
+    def list_uses(self) -> list[ServerlessUse]:
+        """Return the uses of loans, local licenses and trials. Takes no lock."""
+        return list(self._uses.values())
+
+    def find_use(self, lease_id: str) -> ServerlessUse | None:
+        """Return the loan, local license or trial that a lease uses; None if it uses none."""
+        return self._uses.get(lease_id)
+
+    def is_at_servers(self, lease_id: str) -> bool:
+        """Return whether a lease has seats that the servers renew, or has lost such seats."""
+        return lease_id in self._records
+
+    def has(self, lease_id: str) -> bool:
+        """Return whether a lease is in this table, whatever its source."""
+        return lease_id in self._records or lease_id in self._uses
+
+    @property
+    def has_any_at_servers(self) -> bool:
+        """Whether `is_at_servers` holds for any lease."""
+        return bool(self._records)
 
     # --- for holders of leases ---
 
@@ -147,8 +170,8 @@ class LeaseTable:
 
     def _insert(self, record: LeaseRecord) -> None:
         self._schedule(record)
-        self.ttl_s = min(self.ttl_s or inf, record.ttl_s) if self.records else record.ttl_s
-        self.records[record.id] = record
+        self.ttl_s = min(self.ttl_s or inf, record.ttl_s) if self._records else record.ttl_s
+        self._records[record.id] = record
         if record.grant.id != record.id:
             self._keys[record.grant.id] = record.id
 
@@ -161,24 +184,24 @@ class LeaseTable:
             return record
 
     def _pop(self, lease_id: str) -> LeaseRecord | None:
-        record = self.records.pop(lease_id, None)
+        record = self._records.pop(lease_id, None)
         if record is not None:
             self._keys.pop(record.grant.id, None)
         return record
 
     def _find(self, checkout_id: str) -> LeaseRecord | None:
         """Return the lease that servers know by this id now."""
-        record = self.records.get(self._keys.get(checkout_id, checkout_id))
+        record = self._records.get(self._keys.get(checkout_id, checkout_id))
         return record if record is not None and record.grant.id == checkout_id else None
 
-    def move_to_loan(self, lease: BorrowedLease, grant: Grant, until: float) -> list[Event] | None:
+    def move_to_loan(self, lease: ServerlessUse, grant: Grant, until: float) -> list[Event] | None:
         """Let a lease go on with a borrowed seat; None if its holder has returned it.
 
         The caller emits the events that are returned, when it holds no lock.
         """
         record = lease.record
         with self.lock:
-            if self._pop(record.id) is None and record.id not in self.borrowed:
+            if self._pop(record.id) is None and record.id not in self._uses:
                 return None
             before, was_local = record.phase, record.grant.is_local
             same_seat = before in RENEWABLE and _is_same_seat(grant, record.grant)
@@ -186,8 +209,8 @@ class LeaseTable:
                 self.give_up(record.grant.id, now=max(record.tried_at, record.confirmed_at))
             record.grant, record.valid_until, record.error = grant, until, None
             self._revive(record, LeaseEvent.BORROWED)
-            self._plan_handover(record, until - grant.ttl_s)
-            former, self.borrowed[record.id] = self.borrowed.get(record.id), lease
+            self._plan_claim(record, until - grant.ttl_s)
+            former, self._uses[record.id] = self._uses.get(record.id), lease
         if was_local and former is not None:
             former.end()
         self.wake()
@@ -195,13 +218,13 @@ class LeaseTable:
         return [Recovered(lease_id=record.id), moved] if before is Phase.SUSPECT else [moved]
 
     def leave_loan(self, record: LeaseRecord, checkout_id: str, ttl_s: float, now: float) -> None:
-        """Let a lease that uses a loan hold the same seats under an id that it is about to ask for.
+        """Turn a lease that uses a loan into one that the servers renew, under ``checkout_id``.
 
-        From that request on, a master may keep the seats only for the loan's ``ttl_s``, or for the
-        shorter one that the lease prefers.
+        Call this before the request that ends the loan. Once a master has that request, it keeps
+        the seats only for ``ttl_s``, or for the shorter ttl that the lease has asked for.
         """
         with self.lock:
-            del self.borrowed[record.id]
+            del self._uses[record.id]
             ttl_s, loan_end = min(ttl_s, record.requested_ttl_s or inf), record.valid_until
             changes = {"id": checkout_id, "nonce": checkout_id, "count": record.count}
             grant = replace(record.grant, **changes, ttl_s=ttl_s, borrowed_until="")
@@ -213,31 +236,31 @@ class LeaseTable:
         self.wake()
 
     def suspend(self, record: LeaseRecord, *, claim_at: float) -> None:
-        """Count no longer on the seats of a lease, and claim them again at ``claim_at``."""
+        """Make a lease invalid, since its seats may be gone, and claim them at ``claim_at``."""
         with self.lock:
-            if record.id in self.records:
+            if record.id in self._records:
                 if record.phase in RENEWABLE:
                     record.step(LeaseEvent.UNKNOWN)
                 record.claim_at = claim_at
         self.wake()
 
     def begin_change(self, record: LeaseRecord, change: object) -> bool:
-        """Let a change own the seats of a lease; False if another change owns them."""
+        """Reserve a lease for one borrowing, extension or return; False if another is running."""
         with self.lock:
             if record.change is None:
                 record.change = change
             return record.change is change
 
     def end_change(self, record: LeaseRecord, change: object) -> None:
-        """Let other changes begin, if this one owns the seats of the lease."""
+        """End the reservation that `begin_change` has made for ``change``, if it still stands."""
         with self.lock:
             if record.change is change:
                 record.change = None
 
     def shorten(self, record: LeaseRecord, by_s: float) -> None:
-        """Bring the end of a loan or local license nearer: the date has jumped, or it is gone."""
+        """End a lease's loan or local license ``by_s`` earlier, as when its file was removed."""
         with self.lock:
-            if record.id in self.borrowed:
+            if record.id in self._uses:
                 record.valid_until -= by_s
                 record.claim_at -= by_s
         self.wake()
@@ -247,23 +270,23 @@ class LeaseTable:
         with self.lock:
             record.claim_at = inf
 
-    def add_borrowed(self, lease_id: str, lease: BorrowedLease) -> None:
+    def add_use(self, lease_id: str, lease: ServerlessUse) -> None:
         """Watch a lease that uses a borrowed seat or a local license."""
         with self.lock:
-            self._plan_handover(lease.record, lease.record.confirmed_at)
-            self.borrowed[lease_id] = lease
+            self._plan_claim(lease.record, lease.record.confirmed_at)
+            self._uses[lease_id] = lease
         self.wake()
 
-    def remove_borrowed(self, lease_id: str) -> BorrowedLease | None:
-        """End a lease that uses a borrowed seat; None if it is not in the table."""
+    def remove_use(self, lease_id: str) -> ServerlessUse | None:
+        """End a lease that uses a loan or a local license; None if the table has no such lease."""
         with self.lock:
-            lease = self.borrowed.pop(lease_id, None)
+            lease = self._uses.pop(lease_id, None)
             if lease is not None:
                 lease.record.step(LeaseEvent.RETURNED)
             return lease
 
     def give_up(self, lease_id: str, *, now: float) -> None:
-        """Return this id until a master confirms it, or until no server can hold it any more."""
+        """Queue the return of an id; it is repeated until it is confirmed or the seats expire."""
         with self.lock:
             if len(self.returns) < MAX_PENDING_RETURNS:
                 self.returns[lease_id] = now + max(self.ttl_s or 0.0, DEAD_ID_S)
@@ -271,7 +294,7 @@ class LeaseTable:
 
     def abandon_all(self, reason: str, *, now: float) -> None:
         """Return all leases, since nobody needs them any more."""
-        for lease_id in tuple(self.records):
+        for lease_id in tuple(self._records):
             record = self.remove(lease_id)
             if record is not None:
                 with self.lock:
@@ -285,37 +308,37 @@ class LeaseTable:
 
         Takes no lock: the collector may run while any thread holds one.
         """
-        self.dropped.append(lease_id)
-        self.wake()
+        use = self._uses.get(lease_id)
+        if use is None or use.record.grant.is_local:
+            self.dropped.append(lease_id)
+            self.wake()
+        elif self._uses.pop(lease_id, None):
+            use.forget()
 
     def make_all_due(self, now: float) -> None:
         """Renew everything at once, after the machine slept."""
         with self.lock:
-            for record in self.records.values():
+            for record in self._records.values():
                 record.due_at = now
         self.wake()
 
     def ids(self) -> tuple[str, ...]:
         """Return all ids under which a server may hold seats."""
         with self.lock:
-            held = [record.grant.id for record in self.records.values()]
-            dropped = [key for key in tuple(self.dropped) if key not in self.records]
+            held = [record.grant.id for record in self._records.values()]
+            dropped = [key for key in tuple(self.dropped) if key not in self._records]
             return tuple(dict.fromkeys([*held, *self.returns, *dropped]))
 
     # --- from one source to another; the caller holds the lock, which a client's tables share ---
 
-    def has(self, record: LeaseRecord) -> bool:
-        """Return whether a lease is in this table."""
-        return record.id in self.records or record.id in self.borrowed
-
     def has_id(self, record: LeaseRecord, checkout_id: str) -> bool:
         """Return whether a lease of this table holds or claims seats under this id."""
-        is_local = record.grant.is_local and record.id in self.borrowed
-        return record.grant.id == checkout_id and (is_local or record.id in self.records)
+        is_local = record.grant.is_local and record.id in self._uses
+        return record.grant.id == checkout_id and (is_local or record.id in self._records)
 
     def take_out(
         self, record: LeaseRecord, now: float, *, keeps_id: bool = False
-    ) -> BorrowedLease | None:
+    ) -> ServerlessUse | None:
         """Take a lease from its source, and return its seats unless it ``keeps_id``.
 
         Returns the use of a loan or local license, which the caller ends when it holds no lock.
@@ -327,7 +350,7 @@ class LeaseTable:
         if not keeps_id:
             # A change that gets no answer from the former servers must not block the next one.
             record.change = None
-        return self.borrowed.pop(record.id, None)
+        return self._uses.pop(record.id, None)
 
     def hold_granted(self, record: LeaseRecord, grant: Grant, sent_at: float) -> None:
         """Renew the seats that a master has granted to a lease that was taken out."""
@@ -340,7 +363,7 @@ class LeaseTable:
         self._insert(record)
 
     def hold_local(
-        self, use: BorrowedLease, grant: Grant, until: float, now: float, error: PalError | None
+        self, use: ServerlessUse, grant: Grant, until: float, now: float, error: PalError | None
     ) -> None:
         """Let a lease that was taken out use a local license; see `LeaseRecord` for ``error``."""
         record = use.record
@@ -348,11 +371,11 @@ class LeaseTable:
         record.grant, record.valid_until = grant, until
         record.confirmed_at, record.ttl_s = now, grant.ttl_s
         self._revive(record, LeaseEvent.GRANTED)
-        self.add_borrowed(record.id, use)
+        self.add_use(record.id, use)
 
-    def hand_over(self, record: LeaseRecord, other: LeaseTable, now: float) -> bool:
+    def transfer(self, record: LeaseRecord, other: LeaseTable, now: float) -> bool:
         """Move a lease with its source to another table; False if it is not in this one."""
-        if not self.has(record):
+        if not self.has(record.id):
             return False
         use = self.take_out(record, now, keeps_id=not record.grant.is_local)
         if use is None:
@@ -360,7 +383,7 @@ class LeaseTable:
         else:
             # The other table may lead to the same servers, which refuse an id that was returned.
             record.grant = replace(record.grant, id=_draw_id(self.random))
-            other.borrowed[record.id] = use
+            other._uses[record.id] = use
         return True
 
     def _revive(self, record: LeaseRecord, event: LeaseEvent) -> None:
@@ -369,16 +392,17 @@ class LeaseTable:
         record.is_asked = record.queues = False
         record.step(event)
 
-    def _plan_handover(self, record: LeaseRecord, now: float) -> None:
+    def _plan_claim(self, record: LeaseRecord, now: float) -> None:
         """Say when a lease with a local license or a loan next looks for a seat."""
         if not record.grant.is_local:
             # A shorter loan would be returned in the moment that the lease begins to use it.
-            is_long = record.grant.ttl_s > HANDOVER_S
-            record.claim_at = record.valid_until - HANDOVER_S if is_long else inf
+            is_long = record.grant.ttl_s > CLAIM_AHEAD_S
+            record.claim_at = record.valid_until - CLAIM_AHEAD_S if is_long else inf
             return
-        first_at = record.valid_until - min(HANDOVER_S, record.ttl_s / 2)
+        first_at = record.valid_until - min(CLAIM_AHEAD_S, record.ttl_s / 2)
         record.claim_at = first_at if now < first_at else now + self._draw_pause_s(record)
-        if record.grant.is_trial and read_answer(record.error) in {Answer.SILENT, Answer.FULL}:
+        # Without an error the trial is in ``license_file``, which goes before the servers.
+        if record.grant.is_trial and record.error is not None:
             record.claim_at = min(record.claim_at, now + TRIAL_PAUSE_S)
 
     def note_error(self, record: LeaseRecord, error: PalError | None, now: float) -> None:
@@ -387,7 +411,7 @@ class LeaseTable:
             record.error = error
             # Also if it has just run out: a claim that stayed due would be repeated for ever.
             if record.phase in RENEWABLE:
-                self._plan_handover(record, now)
+                self._plan_claim(record, now)
         self.wake()
 
     # --- renewing ---
@@ -433,7 +457,7 @@ class LeaseTable:
                 self._mark_unknown(lease_id, sent_at)
 
     def postpone(self, ids: tuple[str, ...], now: float, pause_s: float) -> None:
-        """Pause renewals that are still due, so that no reply can cause a request storm."""
+        """Delay the leases that a renewal left due, which would else be sent again at once."""
         with self.lock:
             for lease_id in ids:
                 record = self._get_renewable(lease_id)
@@ -468,20 +492,20 @@ class LeaseTable:
         self.wake()
 
     def _get_renewable(self, lease_id: str, sent_at: float = inf) -> LeaseRecord | None:
-        """Return a record to update; None if the lease was confirmed by a later request."""
+        """Return the lease that an answer may update; None if a later request has confirmed it."""
         record = self._find(lease_id)
         if record is None or record.phase not in RENEWABLE:
             return None
         return record if sent_at >= record.confirmed_at else None
 
     def _iter_renewable(self) -> Iterator[tuple[str, LeaseRecord]]:
-        for lease_id, record in self.records.items():
+        for lease_id, record in self._records.items():
             if record.phase in RENEWABLE:
                 yield lease_id, record
 
     def _intern(self, grant: Grant) -> Grant:
-        """Return the grant with the objects of another lease for equal members, to save memory."""
-        latest = next(reversed(self.records.values()), None)
+        """Return a copy of the grant that shares equal members with another, to save memory."""
+        latest = next(reversed(self._records.values()), None)
         if latest is None:
             return grant
         common = {name: getattr(latest.grant, name) for name in COMMON_MEMBERS}
@@ -489,7 +513,7 @@ class LeaseTable:
         return replace(grant, **same)
 
     def _schedule(self, record: LeaseRecord) -> None:
-        if not self.records:
+        if not self._records:
             self.spread = self.random()
         record.due_at = renewal_due_at(record.confirmed_at, record.ttl_s, self.spread)
         record.suspect_at = record.due_at + usual_attempt_s(record.ttl_s)
@@ -507,7 +531,7 @@ class LeaseTable:
                 )
                 for _, record in self._iter_renewable()
             ]
-            ends = [record.valid_until for record in self._list_borrowed()]
+            ends = [record.valid_until for record in self._list_serverless()]
             self.changes_at = min(changes + ends, default=inf)
             return self.changes_at
 
@@ -515,7 +539,7 @@ class LeaseTable:
         """Update and report the leases that became suspect or idle, or ended."""
         self.move_expired(now)
         events: list[Event] = []
-        ended: list[BorrowedLease] = []
+        ended: list[ServerlessUse] = []
         with self.lock:
             for lease_id, record in self._iter_renewable():
                 if now >= record.idle_at:
@@ -528,7 +552,7 @@ class LeaseTable:
                 elif record.phase is Phase.HELD and now >= record.suspect_at + self.round_trip_s:
                     record.step(LeaseEvent.OVERDUE)
                     events.append(Suspect(lease_id=lease_id, expires_in_s=record.valid_until - now))
-            for record in self._list_borrowed():
+            for record in self._list_serverless():
                 if now >= record.valid_until and record.grant.is_local:
                     reason = explain_end(record.grant)
                     events.append(self._lose(record, LeaseEvent.EXPIRED, reason, claim_at=now))
@@ -536,9 +560,9 @@ class LeaseTable:
                 elif now >= record.valid_until:
                     reason = explain_end(record.grant)
                     events.append(self._lose(record, LeaseEvent.EXPIRED, reason, claim_at=inf))
-                    if record.reacquire and (lease := self.borrowed.pop(record.id, None)):
+                    if record.reacquire and (lease := self._uses.pop(record.id, None)):
                         ended.append(lease)
-                        self.records[record.id] = record
+                        self._records[record.id] = record
                         # Servers keep an ended loan for another ttl, unless it is returned.
                         self._give_back(record, lease.seat_id, now)
         for lease in ended:
@@ -548,7 +572,7 @@ class LeaseTable:
     def move_expired(self, now: float) -> None:
         """Let the leases that have just run out try their other sources."""
         with self.lock:
-            held = [*(record for _, record in self._iter_renewable()), *self._list_borrowed()]
+            held = [*(record for _, record in self._iter_renewable()), *self._list_serverless()]
             expired = [record for record in held if now >= record.valid_until]
         if expired:
             self.find_sources(expired)
@@ -564,9 +588,9 @@ class LeaseTable:
         record.returned_id, record.tried_at = checkout_id, now
         record.claim_at = now + AFTER_RETURN_S
 
-    def _list_borrowed(self) -> list[LeaseRecord]:
-        """Return the records of the borrowed seats that are held."""
-        records = [lease.record for lease in tuple(self.borrowed.values())]
+    def _list_serverless(self) -> list[LeaseRecord]:
+        """Return the leases whose loan or local license has not been reported as ended."""
+        records = [use.record for use in self.list_uses()]
         return [record for record in records if record.phase is Phase.HELD]
 
     def replace_cluster(self, cluster: str | None, now: float) -> None:
@@ -575,7 +599,7 @@ class LeaseTable:
         with self.lock:
             events: list[Event] = [
                 self._lose(record, LeaseEvent.CLUSTER_REPLACED, reason, claim_at=now)
-                for record in self.records.values()
+                for record in self._records.values()
                 if record.phase in (*RENEWABLE, Phase.CLAIMING) and record.grant.cluster != cluster
             ]
         self._report(events)
@@ -596,11 +620,11 @@ class LeaseTable:
     # --- claiming ---
 
     def next_claim(self) -> tuple[float, LeaseRecord | None]:
-        """Return the lease to claim next, and when. That of an idle user waits for a touch."""
+        """Return when the next claim is due, and its lease. An idle user's lease is left out."""
         with self.lock:
             claims = [
                 record
-                for record in self.records.values()
+                for record in self._records.values()
                 if record.phase is Phase.CLAIMING
                 or (
                     record.phase is Phase.LOST
@@ -608,34 +632,33 @@ class LeaseTable:
                     and record.tried_at < record.idle_at
                 )
             ]
-            unserved = (lease.record for lease in tuple(self.borrowed.values()))
-            claims += [record for record in unserved if record.reacquire]
+            claims += [use.record for use in self.list_uses() if use.record.reacquire]
             first = min(claims, key=self._get_claim_time, default=None)
             return (inf, None) if first is None else (self._get_claim_time(first), first)
 
     def claim_now(self) -> None:
         """End the pause between two claims, since the servers may answer differently now."""
         with self.lock:
-            for record in self.records.values():
+            for record in self._records.values():
                 if record.phase is Phase.LOST and record.claim_at < inf and not record.returned_id:
                     record.claim_at = -inf
         self.wake()
 
-    def list_unserved(self) -> list[LeaseRecord]:
-        """Return the leases for which `is_unserved` holds, those that end first at the front."""
+    def list_without_seat(self) -> list[LeaseRecord]:
+        """Return the leases for which `lacks_seat` holds, sorted by the end of their validity."""
         with self.lock:
-            found = [record for record in self.records.values() if self.is_unserved(record)]
+            found = [record for record in self._records.values() if self.lacks_seat(record)]
         return sorted(found, key=lambda record: record.valid_until)
 
-    def is_unserved(self, record: LeaseRecord) -> bool:
+    def lacks_seat(self, record: LeaseRecord) -> bool:
         """Return whether a lease wants seats of this table's servers, and does not get them.
 
-        Its renewal is overdue, or its claim has failed. A lease that has given its seats back, as
-        that of an idle user does, asks its own servers first.
+        That is so if its renewal is overdue, or its claim has failed. An idle user's lease, which
+        has given its seats back, counts only after it has claimed them again in vain.
         """
         with self.lock:
-            if record.id not in self.records or record.phase is not Phase.LOST:
-                return record.id in self.records and record.phase is Phase.SUSPECT
+            if record.id not in self._records or record.phase is not Phase.LOST:
+                return record.id in self._records and record.phase is Phase.SUSPECT
             is_wanted = record.reacquire and record.tried_at < record.idle_at
             return is_wanted and record.claim_at < inf and not record.returned_id
 
@@ -664,17 +687,15 @@ class LeaseTable:
         with self.lock:
             record.is_asked = False
 
-    def accept_claim(
-        self, record: LeaseRecord, served: Served, granted: Granted, *, is_news: bool = False
-    ) -> None:
-        """Hold a lease again whose claim was granted.
+    def accept_claim(self, record: LeaseRecord, served: Served, granted: Granted) -> None:
+        """Make a lease valid again whose claim was granted, and report that.
 
-        If ``refresh()`` was faster with the same grant, that is reported only if it ``is_news``.
+        Nothing is reported if ``refresh()`` has got the same grant first.
         """
         grant, local = granted.grant, None
         with self.lock:
             same_seat = _is_same_seat(grant, record.grant)
-            is_news = is_news or not same_seat or record.phase not in RENEWABLE
+            is_news = not same_seat or record.phase not in RENEWABLE
             is_tracked = self.has_id(record, grant.id)
             is_served = not (record.grant.is_local or record.grant.borrowed_until)
             is_wanted = (
@@ -719,7 +740,7 @@ class LeaseTable:
         if not is_final:
             self.find_sources([record])
         with self.lock:
-            if not self.has(record) or record.phase in RENEWABLE:
+            if not self.has(record.id) or record.phase in RENEWABLE:
                 return
             record.returned_id, record.tried_at = "", now
             was_claiming = record.phase is Phase.CLAIMING
@@ -746,7 +767,7 @@ class LeaseTable:
             if (record := self.remove(lease_id)) is not None:
                 self.give_up(record.grant.id, now=now)
                 self.emit(Returned(lease_id=lease_id, confirmed=False))
-            elif lease := self.remove_borrowed(lease_id):
+            elif lease := self.remove_use(lease_id):
                 lease.forget()
                 if lease.record.is_asked:
                     self.give_up(lease.record.grant.id, now=now)
@@ -771,7 +792,7 @@ def _is_same_seat(one: Grant, other: Grant) -> bool:
 
 
 def explain_end(grant: Grant) -> str:
-    """Return why a grant has ended whose time is over."""
+    """Return the reason for the ``Lost`` event of a grant whose time is over."""
     if grant.is_local:
         return "the license has ended"
     return "the time for which it was borrowed is over" if grant.borrowed_until else UNCONFIRMED

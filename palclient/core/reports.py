@@ -37,9 +37,22 @@ from palclient.core.json_fields import (
     read_text,
 )
 from palclient.core.lease_timing import ROUND_TRIPS
-from palclient.core.protocol import UNAUTHORIZED, NodeInfo, Problem, RenewRequest, decode, encode
+from palclient.core.protocol import (
+    UNAUTHORIZED,
+    NodeInfo,
+    Problem,
+    Renewed,
+    RenewRequest,
+    decode,
+    encode,
+)
 from palclient.core.routing import ask_master, ask_within
-from palclient.core.server_selection import LAST_EVENTS_S, RequestContext, Unanswered
+from palclient.core.server_selection import (
+    LAST_EVENTS_S,
+    SILENCE_POLL_S,
+    RequestContext,
+    Unanswered,
+)
 from palclient.core.topology import NodeFailed, observe
 from palclient.errors import TriadUnavailable
 from palclient.models import (
@@ -144,7 +157,11 @@ def _read_entry(value: Any) -> str:
 
 
 def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Flow[TriadStatus]:
-    """Return what each node reports of itself, or why it is ``unreachable``. Raises nothing."""
+    """Return what each node reports of itself, or why it is ``unreachable``.
+
+    Raises TriadUnavailable only if no master has answered in a quarter of the time, and
+    ``context.on_silence`` then says that other servers are to be asked.
+    """
     topology = context.knowledge.topology
     http = encode(StatusRequest())
     calls: dict[int, Call] = {}
@@ -155,14 +172,20 @@ def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Fl
         calls.update((call.id, replace(call, connect_by=call.answer_by)) for call in asked)
     found: dict[int, NodeStatus] = {}
     start, cancel = tuple(calls.values()), tuple[int, ...]()
-    again_at: float | None = now + timeout_s / 2
+    again_at = now + timeout_s / 2
+    silent_at = inf if context.on_silence is None else now + timeout_s / 4
     while calls:
-        event = yield Step(start=start, cancel=cancel, wake_at=again_at, via=context.via)
+        wake_at = min(again_at, silent_at)
+        event = yield Step(
+            start=start, cancel=cancel, wake_at=None if wake_at == inf else wake_at, via=context.via
+        )
         start, cancel = (), ()
         if isinstance(event, Woke):
-            if again_at is not None and event.now >= again_at:
+            if event.now >= silent_at:
+                silent_at = yield from _note_silence(context, found.values(), calls, event.now)
+            if event.now >= again_at:
                 # Retry on new connections: the idle ones may be dead while the nodes are healthy.
-                again_at, start = None, _repeat_calls(calls)
+                again_at, start = inf, _repeat_calls(calls)
                 calls.update((call.id, call) for call in start)
             continue
         call = calls.pop(event.call_id)
@@ -177,6 +200,18 @@ def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Fl
         if not node_status.reachable:
             context.knowledge.learn(NodeFailed(node=index, term=None))
     return TriadStatus(nodes=nodes, master=_find_master(nodes))
+
+
+def _note_silence(
+    context: RequestContext, found: Iterable[NodeStatus], open_ids: Iterable[int], now: float
+) -> Flow[float]:
+    """Call ``on_silence`` unless a master has answered; return when to do so again, or raise."""
+    if context.on_silence is None or any(each.is_serving for each in found):
+        return inf
+    if context.on_silence():
+        yield Step(cancel=tuple(open_ids), wake_at=now)
+        raise TriadUnavailable("No master has answered the status request.")
+    return now + SILENCE_POLL_S
 
 
 def _repeat_calls(calls: Mapping[int, Call]) -> tuple[Call, ...]:
@@ -295,19 +330,25 @@ def _read_names(event: Event, cluster: str | None) -> tuple[str, ...]:
 
 
 def fetch_cluster(
-    context: RequestContext, unused_id: str, feature: str, *, now: float, timeout_s: float
-) -> Flow[str]:
-    """Return the cluster id that the master reports. Raises TriadUnavailable.
+    context: RequestContext, features: Mapping[str, str], *, now: float, timeout_s: float
+) -> Flow[tuple[str, set[str]]]:
+    """Return the master's cluster id, and the features that it is licensed for among those asked.
 
-    It asks by renewing ``unused_id``, a checkout id without seats: only a master answers a renewal,
-    and a renewal needs no access key. A status request would not do, since before the first
-    election a server reports a cluster id that is only provisional.
+    ``features`` maps checkout ids without seats to a feature each, or to an empty text for none.
+    The request renews these ids: only a master answers a renewal, and a renewal needs no access
+    key. A status request would not do, since before the first election a server reports a cluster
+    id that is only provisional. Raises TriadUnavailable.
     """
-    request = RenewRequest(ids=(unused_id,), features={unused_id: feature} if feature else {})
+    named = {key: name for key, name in features.items() if name}
+    request = RenewRequest(ids=tuple(features), features=named)
     ended = yield from ask_within(request, context, now=now, timeout_s=timeout_s)
     if isinstance(ended, Unanswered):
+        if ended.lacks_feature:
+            return "", set()
         raise error_messages.explain_unavailable(request, ended)
-    return ended.reply.sender.cluster
+    # With publisher keys, the results for features that the server lacks have been removed.
+    results = ended.reply.results if isinstance(ended.reply, Renewed) else named
+    return ended.reply.sender.cluster, {named[key] for key in named.keys() & results}
 
 
 class UsageReply(Value):

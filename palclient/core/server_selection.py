@@ -385,9 +385,11 @@ class MasterSearch:
             node.failures, self.context.random, elapsed_s=now - self.began
         )
         self.schedule.ask_again(attempt.call.node, now + max(delay_s, least_s))
-        self.context.knowledge.learn(
-            NodeFailed(node=attempt.call.node, term=attempt.master_term, ids=ids)
-        )
+        # A server that lacks one feature is still the master for the client's other features.
+        if not node.lacks_feature:
+            self.context.knowledge.learn(
+                NodeFailed(node=attempt.call.node, term=attempt.master_term, ids=ids)
+            )
         self._note_failed(attempt.master_term)
         self.schedule.ask_others(now)
 

@@ -146,11 +146,6 @@ class Verifier:
         known = ",".join(self._licenses)
         return (("Nonce", nonce), *([("Known-License", known)] if known else []))
 
-    @property
-    def has_used_license(self) -> bool:
-        """Whether a server has proved its license for a feature that this client asked for."""
-        return bool(self._used)
-
     def checked(self, answer: Answered, nonce: str, request: HttpRequest) -> Answered | Failed:
         """Check the signature and license behind an answer, and return the answer if they hold.
 
@@ -169,13 +164,14 @@ class Verifier:
         if isinstance(found, str):
             return _reject(answer, found)
         objection = _check_grant(found, answer, self._today()) if is_grant else ""
-        if objection:
-            return _reject(answer, objection)
         features = _read_features(request)
-        covered = found.covered(answer, features, self._used)
+        is_lacking = bool(features) and found.seats.keys().isdisjoint(features.values())
+        if objection:
+            return _reject(answer, objection, lacks_feature=is_lacking)
+        # A report is for any feature: a license may have lost all that this client once used.
+        covered = found.covered(answer, features, () if request.method == "GET" else self._used)
         if isinstance(covered, str):
-            is_new = request.method == "PUT" and self._used.isdisjoint(features.values())
-            return _reject(answer, covered, lacks_feature=is_new)
+            return _reject(answer, covered, lacks_feature=is_lacking)
         self._used |= found.seats.keys() & features.values()
         # The file of a borrowed seat needs the bytes that were signed.
         return self.completed(covered) if is_grant and not is_borrowed else covered

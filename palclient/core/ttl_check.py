@@ -71,7 +71,7 @@ def check_fit(
         on_too_short: Called with ttl and failover time, in seconds, if the ttl is too short.
         now: The current instant.
     """
-    while not leases.records or leases.ttl_s is None:
+    while not leases.has_any_at_servers or leases.ttl_s is None:
         event = yield Step()
         now = event.now
     is_stable = False

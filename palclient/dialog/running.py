@@ -19,14 +19,12 @@ def recall_arguments(lease: Lease) -> dict[str, Any]:
     """Return the arguments of ``checkout`` that say where a lease looks for its license."""
     origin: Origin = lease._record.origin
     sources = origin.sources
-    arguments = {
-        key: origin.session.settings.search[key] for key in ("servers", "ini", "app", "ini_names")
-    }
+    arguments = {key: origin.settings.search[key] for key in ("servers", "ini", "app", "ini_names")}
     if isinstance(typed := arguments["servers"], TypedServers):
         arguments["servers"] = typed.servername
     return arguments | {
         "version": lease._record.version,
-        "access_key": origin.session.settings.search["access_key"],
+        "access_key": origin.settings.search["access_key"],
         "publisher_keys": [key.hex() for key in sources.keys],
         "license_file": sources.license_file,
         "trial_file": sources.trial_file,
@@ -53,7 +51,7 @@ def refresh(
 def name_servers(lease: Lease) -> str:
     """Return the SERVERNAME of the servers that gave the seat; empty if none is set any more."""
     session = lease._session
-    return "" if session.config_error else str(session.config.servername)
+    return str(session.config.servername) if session.has_servers else ""
 
 
 def recall_denial(lease: Lease) -> PalError | None:

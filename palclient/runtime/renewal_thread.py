@@ -160,6 +160,12 @@ class RenewalThread:
             self._is_stopped = True
             self._end()
 
+    def rest(self) -> None:
+        """End the thread now if it has no lease and no return; ``start`` starts another."""
+        with self._lock:
+            if self._leases.is_empty:
+                self._end()
+
     def join(self, within_s: float) -> None:
         """Wait for the end of the thread, which a log handler of the application may block."""
         if self._has_ended is not None and self._thread_id != threading.get_ident():

@@ -46,6 +46,7 @@ class Transport(HttpxTransport):
     def drop_connections(self) -> None:
         """Reuse no connection that is open now: after a sleep the peers may have closed them."""
         self.connections.drop_idle()
+        self._workers.end_idle()
 
     def forget(self) -> None:
         """In a forked child: release the parent's connections without affecting the parent."""

@@ -114,6 +114,11 @@ class Trust:
         return ssl.create_default_context()
 
 
+def check_ca_file(path: str) -> None:
+    """Raise ConfigError unless the file has certificates that can be trusted. Blocks."""
+    load_ca_file(path, ssl.create_default_context)
+
+
 def _copy(given: ssl.SSLContext) -> ssl.SSLContext | None:
     """Return a context that trusts the same authorities; None if they are not known."""
     # NotImplementedError: a context of truststore.

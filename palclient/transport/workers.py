@@ -148,7 +148,12 @@ class Workers:
     def close(self) -> None:
         """Keep no idle threads from now on."""
         self._is_closed = True
-        for lane in tuple(self._lanes.values()):
+        self.end_idle()
+
+    def end_idle(self) -> None:
+        """End each thread as soon as it has no call. Later calls get new threads."""
+        lanes, self._lanes = self._lanes, {}
+        for lane in tuple(lanes.values()):
             lane.close()
 
     def forget(self) -> None:

@@ -35,6 +35,7 @@ from palclient import (
     cli,
 )
 from palclient.client.loans import files as borrowed_files
+from palclient.client.loans.use import use_seat
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.diagnosis import gather
@@ -201,9 +202,10 @@ def test_a_seat_that_is_taken_while_the_client_closes_is_free_again(
 
         if when == "before":
             client.close()
-        lease = session.start_borrowed(request, new_lease, [], LeaseRecord)
-    assert lease is None
-    assert session.leases.borrowed == {}
+        lease = use_seat(session, request, new_lease, [], LeaseRecord)
+        with pytest.raises(ClientClosed):
+            session.start_serverless(request.id, lease)
+    assert session.leases._uses == {}
     with Client(triad.servername) as client:
         client.checkout("X", offline="prefer").checkin()
         client.return_borrowed("X")

@@ -240,7 +240,7 @@ def test_a_lease_that_ends_returns_the_loan_that_was_not_answered(pool, closes):
     client = pool.program()
     lease = pool.checkout(client)
     fail(pool, "lost", lease.borrow, for_s=DAY_S)
-    with patch("palclient.client.loans.handover.Handover._take_back", side_effect=OSError):
+    with patch("palclient.client.loans.take_back.TakeBack._ask", side_effect=OSError):
         pool.network.is_cut = False
         client.close() if closes else lease.checkin()
         wait_until(pool.is_free, "the seat is free")

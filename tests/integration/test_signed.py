@@ -289,9 +289,10 @@ def test_a_server_licensed_for_another_feature_tells_nothing_about_the_triad() -
     with client_of(master) as client:
         lease, text = client.checkout("X"), master.text
         assert client.status().nodes[0].state == "master"
-        master.text = OTHER_FEATURE
-        assert "none of the features" in client.status().nodes[0].detail
-        honest = master.master.answer
+        master.text, honest, term = OTHER_FEATURE, master.master.answer, lease.term
+        # Its report is shown, as to a new process, but the client learns nothing from it.
+        master.master.answer = lambda request: honest(request).replace(b'"term":1', b'"term":9')
+        assert (client.status().nodes[0].term, lease.term) == (9, term)
         master.master.answer = lambda _: http_reply(
             b"404 Not Found", f"{{{ABOUT},{problem('feature-unknown', 404)}}}"
         )

@@ -1,6 +1,8 @@
 """A running program follows its INI file: the real client and server, on a virtual clock."""
 
 import logging
+import os
+import re
 import shutil
 from datetime import UTC, datetime, timedelta
 from random import Random
@@ -20,7 +22,8 @@ from palclient import (
     Waiting,
 )
 from palclient.client import family, session, settings
-from palclient.core.flow import Step
+from palclient.client.choosing import Choice
+from palclient.core.flow import Outcome, Step
 from palclient.issuing import Feature, PublisherKey, Server, issue_license, issue_on
 from tests.property.moving_site import Administrator, own_default_clients  # noqa: F401 - a fixture
 from tests.property.virtual_office import SERVERNAME, TTL_S, Computer, Exchange, Office, Program
@@ -222,14 +225,26 @@ def test_an_unexpected_failure_of_a_read_is_logged_once(day, monkeypatch, caplog
     assert ["ZeroDivisionError" in each for each in warnings] == [True]
 
 
-def test_a_file_of_lower_rank_does_not_count_while_the_file_in_force_is_gone(day, monkeypatch):
+@pytest.mark.parametrize("is_deleted", [True, False])
+@pytest.mark.parametrize("gone_s", [0, 6, 11])
+def test_a_file_of_lower_rank_counts_ten_seconds_after_the_file_in_force_has_gone(
+    day, monkeypatch, gone_s, is_deleted
+):
+    """The time counts from the change, although the client learns of it only when a call fails."""
     monkeypatch.setattr("palclient.environment.find_application_directory", lambda: str(day.folder))
-    keys = day.admin.arguments["publisher_keys"]
-    (day.folder / "first.ini").write_text(day.admin.ini.read_text())
-    lease = day.checkout(Client(ini_names=("first.ini", "site.ini"), publisher_keys=keys))
+    keys, first = day.admin.arguments["publisher_keys"], day.folder / "first.ini"
+    first.write_text(day.admin.ini.read_text())
+    client = Client(ini_names=("first.ini", "site.ini"), publisher_keys=keys)
+    client.usage()
     new, day.old.is_off = day.admin.move(ONE), True
-    (day.folder / "first.ini").unlink()
-    assert (day.stays_valid(lease), new.in_use()) == (False, 0)
+    day.office.wait(100)
+    first.unlink() if is_deleted else first.write_text("")
+    gone_at, changed = day.office.now, (0, day.office.wall_s)
+    day.office.wait(gone_s)
+    os.utime(day.folder if is_deleted else first, changed)
+    day.checkout(client, timeout=20)
+    assert new.in_use() == 1
+    assert 0 <= day.office.now - gone_at - max(10, gone_s) < 1.5
 
 
 def test_a_file_that_hangs_delays_no_renewal_and_takes_one_thread(day, monkeypatch):
@@ -467,7 +482,7 @@ def test_refresh_does_not_wait_behind_its_own_lease_at_the_new_servers(day):
 
 
 def test_refresh_is_not_denied_the_seat_that_its_lease_has_just_taken(day, monkeypatch):
-    lease, day.old.is_off, ask = day.checkout(), True, session.Session.ask_flow
+    lease, day.old.is_off, ask = day.checkout(), True, Choice.ask_servers
     day.office.wait(TTL_S / 2)
     day.admin.move(ONE)
 
@@ -475,7 +490,7 @@ def test_refresh_is_not_denied_the_seat_that_its_lease_has_just_taken(day, monke
         yield Step(wake_at=day.office.now + 5)
         return (yield from ask(*arguments, **keywords))
 
-    monkeypatch.setattr(session.Session, "ask_flow", ask_late)
+    monkeypatch.setattr(Choice, "ask_servers", ask_late)
     lease.refresh()
     assert (lease.valid, len(day.heard(Reacquired))) == (True, 1)
 
@@ -522,8 +537,8 @@ def test_a_lease_is_not_left_to_a_server_that_is_not_licensed_for_it(day):
 def test_a_late_grant_does_not_return_the_seat_of_a_lease_in_another_table(day):
     lease = day.checkout()
     record, former = lease._record, lease._session
-    other = session.Session(former.family, former.route, former.settings)
-    record.origin.hand_over(record, former, other)
+    other = session.Session(former.family, former.route)
+    record.origin.transfer(record, other)
     late = SimpleNamespace(now=day.office.now, sent_at=day.office.now)
     former.leases.accept_claim(record, late, SimpleNamespace(grant=lease.grant))
     assert (day.stays_valid(lease), day.old.in_use()) == (True, 1)
@@ -540,3 +555,335 @@ def test_a_checkout_that_the_new_servers_deny_has_the_loan_of_the_former_ones(da
     day.old.is_off = False
     lease.return_borrowed()
     assert (lease.valid, lease.is_borrowed, day.old.in_use()) == (True, False, 1)
+
+
+def lose_grants(monkeypatch, site):
+    """Let no answer to a checkout come back from a server; return the list of the lost ones."""
+    answer, lost = Exchange.answer, []
+
+    def lose(exchange, at, reply):
+        is_lost = exchange.call.request.method == "PUT" and exchange.call.endpoint.host == site
+        lost.append(at) if is_lost else answer(exchange, at, reply)
+
+    monkeypatch.setattr(Exchange, "answer", lose)
+    return lost
+
+
+def sell(day, site, *features):
+    """Restart a server with a license for other features."""
+    server_key = PublisherKey.load(site.settings.server_key).public
+    servers = [Server(name="127.0.0.1", hostid="ANY", port=27000, key=server_key)]
+    sold = {"vendor": site.vendor, "servers": servers, "features": list(features)}
+    site.stop()
+    site.license.write_text(issue_license(day.office.key, **sold))
+    site.start()
+
+
+def list_warnings(caplog):
+    return [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
+
+
+def test_after_a_second_redirect_the_first_target_is_left(day):
+    lease = day.checkout()
+    lease.touch()
+    day.office.wait(IDLE_S + 5)
+    first, day.old.is_off = day.admin.move(ONE), True
+    first.take("theirs", for_s=3600)
+    with lease.busy():
+        day.office.wait(20)
+        second = day.admin.move(ONE)
+        day.office.wait(6)
+        assert (lease.valid, second.in_use()) == (True, 1)
+        # Its place in the queue of the first target would get this seat.
+        first.give("theirs")
+        assert first.in_use() == 0
+
+
+@pytest.mark.parametrize("end", ["old servers are back", "checkin", "close"])
+def test_a_seat_of_the_new_servers_whose_answer_was_lost_is_returned(day, monkeypatch, end):
+    lease, new = day.checkout(), day.admin.move(TWO)
+    lost, day.old.is_off = lose_grants(monkeypatch, day.admin.names[0]), True
+    day.office.wait(TTL_S / 2)
+    assert (bool(lost), new.in_use()) == (True, 1)
+    if end == "close":
+        monkeypatch.setattr(session.Session, "close_later", close_at_once(day))
+        day.client.close()
+    else:
+        day.old.is_off = end == "checkin"
+        lease.checkin(wait=False) if end == "checkin" else None
+    day.office.wait(12)
+    assert (new.in_use(), lease.valid) == (0, end == "old servers are back")
+
+
+def close_at_once(day):
+    def close_later(own):
+        day.office.add_task(day.office.running, own.close_flow(), own.transport, lambda *_: None)
+
+    return close_later
+
+
+@pytest.mark.parametrize("call", ["refresh", "borrow"])
+def test_a_call_that_moves_a_lease_returns_a_seat_whose_answer_was_lost(day, monkeypatch, call):
+    lease, new = day.checkout(), day.admin.move(TWO)
+    lost, day.old.is_off = lose_grants(monkeypatch, day.admin.names[0]), call == "borrow"
+    with pytest.raises(TriadUnavailable):
+        lease.refresh(timeout=3) if call == "refresh" else lease.borrow(for_s=600, timeout=3)
+    day.office.wait(1)
+    assert (bool(lost), new.in_use(), lease.valid) == (True, 0, True)
+
+
+def test_a_checkout_returns_a_lost_grant_also_if_its_repetition_is_refused(day, monkeypatch):
+    lose_grants(monkeypatch, "127.0.0.1")
+    day.later(0.5, lambda: day.admin.secure(has_tls=False))
+    day.later(0.6, lambda: day.admin.write(day.admin.ini.read_text().replace("key-0", "key-1")))
+    with pytest.raises(PalError):
+        day.checkout(timeout=4)
+    day.office.wait(1)
+    assert day.old.in_use() == 0
+
+
+@pytest.mark.parametrize("is_same_server", [True, False])
+def test_a_feature_that_the_new_servers_lack_costs_no_other_lease(day, is_same_server):
+    sell(day, day.old, Feature("M", seats=1), Feature("F", seats=1))
+    module = day.office.keep(day.client.checkout("M"))
+    day.office.wait(5)
+    program = day.checkout()
+    if is_same_server:
+        day.admin.rename()
+        sell(day, day.old, Feature("F", seats=1))
+    else:
+        day.admin.move(ONE)
+        day.old.is_off = True
+    day.office.wait(2 * TTL_S)
+    assert [each.lease_id for each in day.heard(palclient.Lost)] == [module.id]
+    assert (program.valid, day.admin.site.in_use()) == (True, 1)
+    assert [each.feature for each in day.client.usage()] == ["F"]
+    with pytest.raises(LeaseLost) as caught:
+        module.ensure_held()
+    assert caught.value.cause == "feature-unknown"
+    assert f"now names 27000@{day.admin.names[0]}" in str(caught.value)
+
+
+def test_a_renewal_that_is_refused_for_one_feature_delays_no_other(day):
+    sell(day, day.old, Feature("M", seats=1), Feature("F", seats=1))
+    day.office.keep(day.client.checkout("M"))
+    day.office.wait(5)
+    program = day.checkout()
+    sell(day, day.old, Feature("F", seats=1))
+    day.office.wait(TTL_S)
+    assert program.id not in [each.lease_id for each in day.heard(palclient.Suspect)]
+    assert (program.valid, str(program.master)) == (True, SERVERNAME)
+
+
+def test_usage_works_after_the_license_has_lost_the_only_feature_that_was_used(day):
+    day.checkout().checkin()
+    sell(day, day.old, Feature("G", seats=1))
+    assert [each.feature for each in day.client.usage(timeout=0)] == ["G"]
+
+
+@pytest.mark.parametrize("call", ["usage", "status"])
+@pytest.mark.parametrize("change", ["move", "rename"])
+@pytest.mark.parametrize("trouble", ["refused", "silent"])
+def test_a_report_follows_within_its_timeout(day, monkeypatch, call, change, trouble):
+    getattr(day.client, call)()
+    if change == "move":
+        day.admin.move(ONE)
+        day.old.is_off = True
+    else:
+        day.admin.rename()
+    if trouble == "silent":
+        fail = Exchange.fail
+        is_kept = {Outcome.TIMED_OUT}.__contains__
+        monkeypatch.setattr(
+            Exchange, "fail", lambda *what, **how: is_kept(what[2]) and fail(*what, **how)
+        )
+    began, report = day.office.now, getattr(day.client, call)(timeout=2)
+    assert report.master if call == "status" else report[0].feature == "F"
+    assert day.office.now - began < 1
+    assert day.client.config.servername.endpoints[0].host == day.admin.names[0]
+
+
+def test_a_status_shows_the_new_servers_although_they_do_not_serve(day):
+    day.client.status()
+    day.admin.move(ONE).is_off = day.old.is_off = True
+    [node], config = day.client.status().nodes, day.client.config
+    assert (node.endpoint.host, str(config.servername)) == (
+        day.admin.names[0],
+        SERVERNAME,
+    )
+
+
+def test_calls_that_succeed_read_no_file(day, monkeypatch):
+    day.client.status()
+    monkeypatch.setattr(settings, "start_thread", None)
+    monkeypatch.setattr(settings.Config, "is_outdated", None)
+    lease = day.checkout()
+    lease.borrow(for_s=600)
+    lease.return_borrowed()
+    assert (day.client.usage()[0].in_use, bool(day.client.status().master)) == (1, True)
+
+
+@pytest.mark.parametrize("call", ["checkout", "borrow"])
+def test_a_call_that_the_former_servers_deny_is_tried_at_the_new_ones(day, call):
+    day.client.usage()
+    day.old.take("theirs", count=2, for_s=3600)
+    new = day.admin.move(ONE)
+    day.checkout() if call == "checkout" else day.client.borrow("F", for_s=600)
+    assert new.in_use() == 1
+
+
+def test_a_denial_of_the_former_servers_does_not_hide_that_the_new_ones_are_silent(day):
+    """A new process would get the trial."""
+    client = day.with_trial()
+    client.usage()
+    day.client.usage()
+    day.old.take("theirs", count=2, for_s=3600)
+    day.admin.move(ONE).is_off = True
+    assert day.checkout(client, timeout=2).is_trial
+    with pytest.raises(TriadUnavailable, match=f"in place of {SERVERNAME}: F: .*-4"):
+        day.checkout(timeout=2)
+
+
+def test_new_servers_that_do_not_serve_are_named_once_in_the_log_and_in_each_error(day, caplog):
+    day.admin.secure()
+    lease, new = day.checkout(), day.admin.move(ONE)
+    day.old.is_off, new.has_tls = True, False
+    day.office.wait(2 * TTL_S)
+    words = f"(?s)now names 27000@{day.admin.names[0]}.*by TLS"
+    with pytest.raises(LeaseLost, match=words):
+        lease.ensure_held()
+    with pytest.raises(TriadUnavailable, match=f"(?s)by TLS.*{day.admin.names[0]}: no TLS"):
+        day.client.usage(timeout=1)
+    assert len([each for each in list_warnings(caplog) if re.search(words, each)]) == 1
+
+
+def test_a_full_pool_at_the_new_servers_is_logged_once(day, caplog):
+    leases = [day.checkout(), day.checkout()]
+    day.admin.move(ONE).take("theirs", for_s=3600)
+    day.old.is_off = True
+    day.office.wait(2 * TTL_S)
+    assert len([each for each in list_warnings(caplog) if "now names" in each]) == 1
+    for lease in leases:
+        with pytest.raises(LeaseLost, match=r"now names .*\(-4\)"):
+            lease.ensure_held()
+
+
+def test_an_error_tells_of_a_file_that_has_become_invalid(day):
+    day.client.usage()
+    day.admin.write("[License]\nSERVERNAME=a;b;c\n")
+    day.old.is_off = True
+    with pytest.raises(TriadUnavailable, match=r"former settings stay in force.*semicolons"):
+        day.client.usage(timeout=1)
+
+
+@pytest.mark.parametrize("by", ["client", "lease", "its end"])
+def test_a_loan_of_the_new_servers_is_returned_there(day, by):
+    """Another program has borrowed the seat after the redirect."""
+    day.client.usage()
+    new = day.admin.move(ONE)
+    Client(**day.admin.arguments).borrow("F", for_s=300)
+    if by == "client":
+        day.client.return_borrowed("F")
+        assert new.in_use() == 0
+        return
+    lease = day.checkout(offline="prefer")
+    day.old.is_off = by == "its end"
+    lease.return_borrowed() if by == "lease" else None
+    assert day.stays_valid(lease, 400)
+    assert (lease.is_borrowed, new.in_use(), day.old.in_use()) == (False, 1, 0)
+
+
+def test_a_loan_is_not_returned_to_servers_that_have_not_lent_it(day):
+    day.client.borrow("F", for_s=3000)
+    day.admin.move(ONE)
+    day.old.is_off = True
+    with pytest.raises(TriadUnavailable, match="from the former servers"):
+        day.client.return_borrowed("F", timeout=3)
+
+
+def test_a_lease_keeps_the_seat_of_its_loan_after_a_new_access_key(day, caplog):
+    lease = day.checkout()
+    lease.borrow(for_s=3000)
+    day.admin.secure(has_tls=False)
+    lease.return_borrowed()
+    assert (lease.state, day.heard(palclient.Lost)) == (palclient.LeaseState.HELD, [])
+    assert not [each for each in list_warnings(caplog) if "lease is not valid" in each]
+
+
+def test_an_unusable_key_in_the_file_leaves_the_former_key_in_force(day):
+    day.admin.secure(has_tls=False)
+    lease = day.checkout()
+    lease.touch()
+    day.office.wait(IDLE_S + 5)
+    day.admin.key = "two words"
+    day.admin.write()
+    lease.touch()
+    day.office.wait(1)
+    assert lease.valid
+
+
+@pytest.mark.parametrize("cause", ["no server", "no feature"])
+def test_a_lease_on_its_trial_asks_for_a_seat_once_a_minute_whatever_the_cause(day, cause):
+    day.admin.ini.unlink() if cause == "no server" else sell(day, day.old, Feature("G", seats=1))
+    lease = day.checkout(day.with_trial())
+    day.office.wait(100)
+    assert lease.is_trial
+    day.admin.write() if cause == "no server" else sell(day, day.old, Feature("F", seats=1))
+    day.office.wait(61)
+    assert (lease.is_local, day.old.in_use()) == (False, 1)
+
+
+def test_a_lease_on_its_trial_does_not_keep_a_checkout_from_the_renamed_server(day):
+    sell(day, day.old, Feature("G", seats=2))
+    client = day.with_trial()
+    day.checkout(client)
+    day.admin.rename()
+    assert day.office.keep(client.checkout("G")).valid
+
+
+def test_the_function_checkout_may_leave_tls_but_takes_no_lease_along(day, monkeypatch):
+    """A file of higher rank appears, which only a look at all places finds."""
+    monkeypatch.setattr("palclient.environment.find_application_directory", lambda: str(day.folder))
+    keys, names = day.admin.arguments["publisher_keys"], ("first.ini", "site.ini")
+    day.admin.secure()
+    lease = day.office.keep(palclient.checkout("F", ini_names=names, publisher_keys=keys))
+    day.old.has_tls = False
+    (day.folder / "first.ini").write_text(day.admin.ini.read_text().replace("TLS=yes", ""))
+    other = day.office.keep(palclient.checkout("F", ini_names=names, publisher_keys=keys))
+    day.office.wait(2 * TTL_S)
+    assert (other.valid, lease.valid) == (True, False)
+
+
+@pytest.mark.parametrize("change", ["move", "rename"])
+def test_leases_that_share_a_session_each_follow_their_own_file(day, change):
+    keys, other_ini = day.admin.arguments["publisher_keys"], day.folder / "other.ini"
+    other_ini.write_text(day.admin.ini.read_text())
+    staying = day.office.keep(palclient.checkout("F", ini=other_ini, publisher_keys=keys))
+    following = day.office.keep(palclient.checkout("F", **day.admin.arguments))
+    assert staying._session is following._session
+    day.admin.move(TWO) if change == "move" else day.admin.rename()
+    day.old.is_off = change == "move"
+    day.office.wait(2 * TTL_S)
+    assert (staying.valid, following.valid, day.admin.site.in_use()) == (False, True, 1)
+
+
+def test_idle_sessions_are_retired_and_one_with_a_lease_is_not(day):
+    lease, first = day.checkout(), day.client._shared.open()
+    for _ in range(session.MOST_IDLE + 3):
+        day.old.is_off = day.admin.site.is_off = True
+        day.admin.move(ONE)
+        day.checkout().checkin()
+        day.old.is_off = False
+    # Not idle at the last look: the session of the lease, the one that was asked, and the new one.
+    assert len(first.family.sessions) == session.MOST_IDLE + 3
+    assert (first in first.family.sessions, day.stays_valid(lease)) == (True, True)
+
+
+def test_a_checkout_that_began_on_a_session_that_is_retired_meanwhile_is_closed_with_it(day):
+    own, flow = day.client._begin_checkout(
+        palclient.Lease, None, feature="F", version="0", count=1, timeout=5
+    )
+    own.retire()
+    day.office.keep(day.office._call(flow, own.transport))
+    day.client.close()
+    assert day.old.in_use() == 0

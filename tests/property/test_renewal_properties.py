@@ -196,13 +196,13 @@ class RenewalFlows(RuleBasedStateMachine):
             if isinstance(event, Reacquired)
         }
         self.checked = len(self.renewer.events)
-        for lease_id, record in self.renewer.leases.records.items():
+        for lease_id, record in self.renewer.leases._records.items():
             is_valid = record.is_valid(now)
             assert not is_valid or now < self.promises.until[lease_id]
             assert not is_valid or self.was_valid.get(lease_id, True) or lease_id in news
             self.was_valid[lease_id] = is_valid
         assert all(
-            record.phase is not Phase.RETURNED for record in self.renewer.leases.records.values()
+            record.phase is not Phase.RETURNED for record in self.renewer.leases._records.values()
         )
 
     def teardown(self) -> None:

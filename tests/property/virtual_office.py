@@ -186,7 +186,7 @@ class Office:
             threads.run: self._call,
             folders.find_state_directory: lambda _: self.running.computer.folder,
             arguments.new_id: lambda: format_id(f"{rng.getrandbits(128):032x}"),
-            session._random: rng.random,
+            route.draw_random: rng.random,
         }
         by_id = {id(real): virtual for real, virtual in swaps.items()}
         modules = [each for name, each in sys.modules.items() if "palclient.client." in name]

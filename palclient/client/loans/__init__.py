@@ -24,6 +24,6 @@ Where to change what:
 
     on disk          files (names and locks); their content is in core/borrowing
     without servers  use (find a loan that fits, let a lease use it, list the loans)
-    with servers     changes (borrow, return, settle), extension, handover (from a loan to a lease),
+    with servers     changes (borrow, return, settle), extension, take_back (loan to lease),
                      lease_change (who owns a change), requests (deadlines and repetition)
 """

@@ -5,7 +5,7 @@ say what will be asked before it is sent, and nothing counts on seats that a mas
 
     change          stored before the request        without an answer
     new loan        a file without an answer         the next checkout or loan returns it
-    lease to loan   the same, and it stays locked    the lease takes the seats back (`Handover`)
+    lease to loan   the same, and it stays locked    the lease takes the seats back (`TakeBack`)
     extension       both ids, in the notes           the former end holds; the request is repeated
     loan to lease   `is_returning`; it stays locked  the lease has one ttl; the request is repeated
     return          `is_returning`                   the next checkout or loan repeats it
@@ -16,18 +16,18 @@ they say.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from palclient import logs
 from palclient.client import wall_clock
-from palclient.client.arguments import CheckoutArguments, new_id
+from palclient.client.arguments import new_id
+from palclient.client.following import FollowingCall
 from palclient.client.loans import use as loans
 from palclient.client.loans.extension import extend, settle_extension
 from palclient.client.loans.files import GONE, StoredSeat, get_owner, new_file, read_seats
-from palclient.client.loans.handover import Handover
 from palclient.client.loans.lease_change import LeaseChange
 from palclient.client.loans.requests import (
     LoanServers,
@@ -35,7 +35,9 @@ from palclient.client.loans.requests import (
     explain_no_loan,
     explain_other_triad,
 )
-from palclient.client.loans.use import BorrowedUse, BorrowingSession
+from palclient.client.loans.take_back import TakeBack
+from palclient.client.loans.use import BorrowedUse
+from palclient.client.session import Session
 from palclient.core.borrowing import Borrowed, BorrowRequest, LoanNotes, SeatFile
 from palclient.core.flow import Flow
 from palclient.core.lease_states import Phase
@@ -62,21 +64,18 @@ STAYS_BORROWED = "The seat stays borrowed; try again later."
 
 
 def borrow_flow(
-    session: BorrowingSession,
-    arguments: CheckoutArguments,
+    call: FollowingCall,
+    asked: CheckoutRequest,
     policy: RetryPolicy,
     for_s: float,
     record: LeaseRecord | None,
-    *,
-    may_leave: bool,
 ) -> Flow[BorrowedSeat]:
     """Borrow seats, and keep them in a file.
 
     The seats of ``record``, or else of a lease that fits, become the borrowed ones if the master
     agrees (B7). If the user has a loan for that lease already, it is extended.
     """
-    asked = arguments.request
-    servers = LoanServers(session, policy, arguments.limits.timeout_s, may_leave=may_leave)
+    session, servers = call.session, _find_servers(call, policy)
     # A loan whose answer was lost may hold the very seat that is asked for now.
     yield from _return_unfinished(servers, asked.feature)
     asked = replace(asked, nonce=get_owner().nonce(asked.id))
@@ -93,24 +92,27 @@ def borrow_flow(
         return extended or (yield from _borrow(servers, request, record, change))
 
 
+def _find_servers(call: FollowingCall, policy: RetryPolicy) -> LoanServers:
+    return LoanServers(call.session, policy, call.limits.timeout_s, call.on_silence)
+
+
 def find_lease(leases: LeaseTable, asked: CheckoutRequest) -> LeaseRecord | None:
     """Return a lease whose seats can become those of this loan."""
     now, wanted = monotonic(), (asked.feature, asked.count, asked.holder)
-    with leases.lock:
-        # A loan that is in use comes last: it is extended.
-        lent = [use.record for use in _list_uses(leases)]
-        fitting = [
-            record
-            for record in (*leases.records.values(), *lent)
-            if record.may_borrow
-            and record.is_valid(now)
-            and (record.grant.feature, record.count, record.holder) == wanted
-        ]
+    # A lease that uses a loan comes last in this list: its loan would be extended.
+    fitting = [
+        record
+        for record in leases.list_all()
+        if record.may_borrow
+        and record.is_valid(now)
+        and not record.grant.is_local
+        and (record.grant.feature, record.count, record.holder) == wanted
+    ]
     return min(fitting, key=lambda record: record.change is not None, default=None)
 
 
 def _list_uses(leases: LeaseTable) -> list[BorrowedUse]:
-    return [use for use in tuple(leases.borrowed.values()) if isinstance(use, BorrowedUse)]
+    return [use for use in leases.list_uses() if isinstance(use, BorrowedUse)]
 
 
 def _extend_own_loan(
@@ -118,7 +120,7 @@ def _extend_own_loan(
 ) -> Flow[BorrowedSeat | None]:
     """Extend the loan that a lease uses, or an unused one that fits it; None if there is none."""
     session = servers.session
-    if isinstance(use := session.leases.borrowed.get(record.id), BorrowedUse):
+    if isinstance(use := session.leases.find_use(record.id), BorrowedUse):
         return (yield from extend(servers, use.stored.path, request))
     if not record.may_borrow:
         return None
@@ -145,10 +147,10 @@ def _extend_own_loan(
             stored.release()
 
 
-def _move(session: BorrowingSession, record: LeaseRecord, stored: StoredSeat) -> bool:
+def _move(session: Session, record: LeaseRecord, stored: StoredSeat) -> bool:
     """Let a lease go on with a seat that is locked for it; False if it has been returned."""
     events = loans.move(session, record, stored)
-    session.report_move(record.id, events or [])
+    session.watch_moved(record.id, events or [])
     return events is not None
 
 
@@ -157,7 +159,7 @@ def _borrow(
 ) -> Flow[BorrowedSeat]:
     """Make a new loan, of the seats of ``record`` if it has any."""
     session, asked = servers.session, request.checkout
-    if record is not None and record.id in session.leases.records:
+    if record is not None and session.leases.is_at_servers(record.id):
         request = replace(request, replaces=record.grant.id)
     stored, is_passed_on = None, False
     try:
@@ -188,7 +190,7 @@ def _borrow(
     except BaseException:
         if record is not None and request.replaces and stored and _is_unconfirmed(stored):
             # The master may have made the lease a loan, or may still do so.
-            Handover(session, record, stored).repeat_in_background(change)
+            TakeBack(session, record, stored).repeat_in_background(change)
             is_passed_on = True
         raise
     finally:
@@ -234,13 +236,16 @@ def _ask_for_loan(
 
 
 def return_flow(
-    session: BorrowingSession,
+    session: Session,
     feature: str,
-    policy: RetryPolicy,
-    timeout_s: float,
-    users: Sequence[BorrowingSession],
+    users: Sequence[Session],
+    return_used: Callable[[LeaseRecord], Flow[None]],
+    return_unused: Callable[[StoredSeat], Flow[None]],
 ) -> Flow[tuple[BorrowedSeat, ...]]:
-    """Return the borrowed seats of a feature. A lease of one of the ``users`` goes on with them.
+    """Return the loans of a feature, and describe them.
+
+    ``return_used`` returns a loan that a lease in one of the sessions ``users`` uses, and
+    ``return_unused`` any other loan.
 
     Raises:
         ConfigError: There is none, or it is in use, or is of another computer, user or triad.
@@ -256,49 +261,35 @@ def return_flow(
     returned: list[BorrowedSeat] = []
     for stored in found:
         returned.append(loans.describe(session.verifier, stored))
-        servers = LoanServers(session, policy, timeout_s)
-        uses = [
-            (user, use.record)
-            for user in users
-            for use in _list_uses(user.leases)
-            if use.stored.path == stored.path
-        ]
-        if not uses or loans.has_ended(stored):
-            yield from _return_unused(servers, stored)
-            continue
-        user, record = uses[0]
-        yield from return_lease_flow(user, record, policy, timeout_s)
+        uses = [use for user in users for use in _list_uses(user.leases)]
+        records = [use.record for use in uses if use.stored.path == stored.path]
+        is_used = records and not loans.has_ended(stored)
+        yield from return_used(records[0]) if is_used else return_unused(stored)
     return tuple(returned)
 
 
-def return_lease_flow(
-    session: BorrowingSession, record: LeaseRecord, policy: RetryPolicy, timeout_s: float
-) -> Flow[None]:
+def return_lease_flow(call: FollowingCall, record: LeaseRecord, policy: RetryPolicy) -> Flow[None]:
     """Return the loan of a lease, which goes on with its seats. Raises as `return_flow` does."""
-    return _return_used(LoanServers(session, policy, timeout_s), record)
+    return _return_used(_find_servers(call, policy), record)
 
 
-def hand_over_flow(
-    session: BorrowingSession,
-    record: LeaseRecord,
-    policy: RetryPolicy,
-    timeout_s: float,
-    take_free_seat: Flow[object],
+def end_loan_flow(
+    call: FollowingCall, record: LeaseRecord, policy: RetryPolicy, take_free_seat: Flow[object]
 ) -> Flow[None]:
     """End a loan that is about to run out, and let its lease go on with a seat of the servers.
 
     The lease keeps the seats of the loan. If other programs use them too, or the server is older
     than 0.4.0, ``take_free_seat`` moves the lease instead. Raises PalError.
     """
+    session = call.session
     use, former = _get_use(session, record), record.grant
     if use.seat.tells_sharing:
         with suppress(ConfigError):
-            servers = LoanServers(session, policy, timeout_s, may_leave=True)
-            yield from _return_used(servers, record, use.seat.id)
+            yield from _return_used(_find_servers(call, policy), record, use.seat.id)
             return
     if loans.follow_extension(session, record) or record.grant is not former:
         return
-    if session.leases.borrowed.get(record.id) is use:
+    if session.leases.find_use(record.id) is use:
         yield from take_free_seat
     if record.grant is former:
         return
@@ -337,8 +328,9 @@ def _explain_unreturnable(path: Path, foreign: str = "") -> ConfigError:
     )
 
 
-def _return_unused(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
-    """Return a loan that no lease of this session uses."""
+def return_unused(call: FollowingCall, stored: StoredSeat, policy: RetryPolicy) -> Flow[None]:
+    """Return a loan that no lease of this client uses. Raises as `return_flow` does."""
+    servers = _find_servers(call, policy)
     try:
         yield from servers.wait_for_turn(stored.begin_change, stored.seat.feature)
         if isinstance(seat := stored.content, str):
@@ -384,24 +376,24 @@ def _return_used(servers: LoanServers, record: LeaseRecord, only_id: str = "") -
     with LeaseChange(servers, record) as change:
         yield from change.begin()
         stored = yield from _leave_loan(servers, record, only_id)
-        handover, seat = Handover(session, record, stored), stored.seat
+        take_back, seat = TakeBack(session, record, stored), stored.seat
         try:
             stored.write(replace(seat, is_returning=True))
-            yield from handover.attempt(servers)
+            yield from take_back.attempt(servers)
         except BaseException as error:
-            if handover.may_have_acted or not _resume_loan(session, record, stored, seat):
-                handover.repeat_in_background(change)
+            if take_back.move.may_be_taken or not _resume_loan(session, record, stored, seat):
+                take_back.repeat_in_background(change)
                 if isinstance(error, PalError):
                     error.advice = f"The return is repeated in the background. {error.advice}"
             raise
-        handover.end()
+        take_back.end()
     # With an older server the lease is claiming its seats now.
     yield from servers.wait_for(lambda: record.phase is not Phase.CLAIMING)
 
 
-def _get_use(session: BorrowingSession, record: LeaseRecord) -> BorrowedUse:
+def _get_use(session: Session, record: LeaseRecord) -> BorrowedUse:
     """Return how a lease uses its loan. Raises ConfigError if it has none."""
-    use = session.leases.borrowed.get(record.id)
+    use = session.leases.find_use(record.id)
     if not isinstance(use, BorrowedUse):
         feature = record.grant.feature
         raise _explain_nothing_borrowed(f"This lease of {feature} uses no borrowed seat.")
@@ -432,12 +424,12 @@ def _leave_loan(servers: LoanServers, record: LeaseRecord, only_id: str) -> Flow
 
 
 def _take_from_lease(
-    session: BorrowingSession, record: LeaseRecord, stored: StoredSeat, only_id: str
+    session: Session, record: LeaseRecord, stored: StoredSeat, only_id: str
 ) -> None:
     """Lock a loan for its return, and end the lease's use of it. Raises ConfigError."""
     if only_id and _is_extended(stored, only_id):
         raise ConfigError(f"The loan of {record.grant.feature} was extended meanwhile.")
-    with session.loan_lock:
+    with session.family.loan_lock:
         use = _get_use(session, record)
         if not stored.take():
             if not stored.join(stored.group):
@@ -448,16 +440,14 @@ def _take_from_lease(
             # The administrator has removed the loan, or the user its file.
             stored.content = use.seat
         with session.leases.lock:
-            if session.leases.borrowed.get(record.id) is use:
+            if session.leases.find_use(record.id) is use:
                 session.leases.leave_loan(record, new_id(), stored.seat.ttl_s, monotonic())
                 return
         stored.release()
         raise _explain_nothing_borrowed(f"The lease of {record.grant.feature} has ended meanwhile.")
 
 
-def _resume_loan(
-    session: BorrowingSession, record: LeaseRecord, stored: StoredSeat, seat: SeatFile
-) -> bool:
+def _resume_loan(session: Session, record: LeaseRecord, stored: StoredSeat, seat: SeatFile) -> bool:
     """Let a lease go on with a loan whose return was never sent; False if the file stays marked."""
     try:
         if stored.content != seat:
@@ -470,14 +460,14 @@ def _resume_loan(
     events = loans.move(session, record, stored) if is_shared else None
     if events is None:
         stored.release()
-    session.report_move(record.id, [] if was_held else events or [])
+    session.watch_moved(record.id, [] if was_held else events or [])
     return True
 
 
 # --- what others have left ------------------------------------------------------------------------
 
 
-def settle_flow(session: BorrowingSession, feature: str, policy: RetryPolicy) -> Flow[bool]:
+def settle_flow(session: Session, feature: str, policy: RetryPolicy) -> Flow[bool]:
     """Bring the loans of a feature in line with the servers; return whether that freed seats.
 
     Ends those that the administrator has removed (B8), and finishes the changes that got no answer.

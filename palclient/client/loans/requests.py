@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from palclient import logs
-from palclient.client.loans.use import BorrowingSession
+from palclient.client.session import Session
 from palclient.core import error_messages
 from palclient.core.borrowing import SeatFile
 from palclient.core.checkout import sleep
@@ -34,18 +34,17 @@ POLL_S = 0.02
 class LoanServers:
     """Asks the master for ``timeout_s`` seconds in total; with 0, each node once a request.
 
-    With ``may_leave`` a request ends early if the settings lead to other servers, which serve.
+    ``on_silence`` lets the ``FollowingCall`` that waits for the requests go to other servers.
     """
 
     def __init__(
         self,
-        session: BorrowingSession,
+        session: Session,
         policy: RetryPolicy,
         timeout_s: float = SETTLE_S,
-        *,
-        may_leave: bool = False,
+        on_silence: Callable[[], bool] | None = None,
     ) -> None:
-        self._may_leave = may_leave
+        self._on_silence = on_silence or session.follower.note_unanswered
         self.session = session
         self.policy = policy
         self._once = timeout_s <= 0
@@ -53,7 +52,7 @@ class LoanServers:
 
     def ask(self, request: Request) -> Flow[Served | Unanswered]:
         """Send a request."""
-        context = self.session.context_for(self.policy, may_leave=self._may_leave)
+        context = self.session.context_for(self.policy, self._on_silence)
         return ask_master(
             request, context, now=monotonic(), deadline=self._deadline, once=self._once
         )
@@ -109,12 +108,12 @@ class LoanServers:
                 yield Step()
                 while True:
                     try:
-                        yield from self.session.read_key_flow()
                         return (yield from attempt(LoanServers(self.session, self.policy)))
                     except ClientClosed:
                         raise
                     except Exception as error:  # noqa: BLE001 - also of the application's transport
                         logs.write("debug", "a change of a loan is not settled yet: %s", error)
+                    self.session.follower.note_unanswered()
                     yield from sleep(now := monotonic(), now + pause_s)
                     pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
             finally:

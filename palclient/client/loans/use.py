@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 from palclient.client import wall_clock
 from palclient.client.loans.files import StoredSeat, get_owner, read_seats, remove_leftovers
-from palclient.client.returns import Returns
+from palclient.client.session import Session
 from palclient.core.borrowing import SeatFile
-from palclient.core.flow import Flow
 from palclient.core.lease_states import Phase
-from palclient.core.lease_table import LeaseRecord, LeaseTable
+from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
-from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import RequestContext
 from palclient.core.signatures import Verifier
 from palclient.errors import ConfigError
 from palclient.events import Event
@@ -26,37 +23,6 @@ from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
 NewLease = TypeVar("NewLease")
-
-
-class BorrowingSession(Protocol):
-    """What loans need of a session."""
-
-    leases: LeaseTable
-    returns: Returns
-
-    @property
-    def verifier(self) -> Verifier | None:
-        """What checks signed answers; None if unsigned ones count."""
-
-    @property
-    def is_foreign(self) -> bool:
-        """Whether this is a forked child, and the session belongs to its parent."""
-
-    @property
-    def loan_lock(self) -> AbstractContextManager[object]:
-        """Held while a lease looks for a borrowed seat."""
-
-    def report_move(self, lease_id: str, events: list[Event]) -> None:
-        """Report that a lease has moved to a borrowed seat."""
-
-    def context_for(self, policy: RetryPolicy, *, may_leave: bool = False) -> RequestContext:
-        """Return the request context for the flows of a caller."""
-
-    def read_key_flow(self) -> Flow[None]:
-        """Take a new access key from the settings."""
-
-    def submit(self, flow: Flow[None]) -> object:
-        """Have the renewal thread run a flow whose first step is empty, or else close the flow."""
 
 
 def list_borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
@@ -109,8 +75,7 @@ def find_problem(verifier: Verifier | None, seat: SeatFile) -> str:
 class BorrowedUse:
     """A lease that uses a borrowed seat. ``stored`` holds the lock on that use."""
 
-    def __init__(self, session: BorrowingSession, stored: StoredSeat, record: LeaseRecord) -> None:
-        self._session = session
+    def __init__(self, stored: StoredSeat, record: LeaseRecord) -> None:
         self.stored = stored
         self.record = record
         # The loan as the lease knows it. Another program may have extended it since.
@@ -134,7 +99,7 @@ class BorrowedUse:
             self.stored.update(note_use)
         if has_run_out and self._is_shared and self.stored.take():
             # Servers keep an ended loan for another ttl, unless it is returned.
-            self._session.leases.give_up(self.seat.id, now=monotonic())
+            self.record.origin.session.leases.give_up(self.seat.id, now=monotonic())
         self.stored.release()
 
     def forget(self) -> None:
@@ -143,11 +108,10 @@ class BorrowedUse:
 
 
 def use_seat(
-    session: BorrowingSession,
+    session: Session,
     request: CheckoutRequest,
     new_lease: Callable[[LeaseRecord], NewLease],
     reasons: list[str],
-    *,
     new_record: Callable[..., LeaseRecord],
 ) -> NewLease | None:
     """Check out a borrowed seat that fits; None if there is none.
@@ -161,23 +125,23 @@ def use_seat(
     record = new_record(grant, request, sent_at=monotonic(), until=until)
     # Create the lease first: after KeyboardInterrupt its finalizer releases the seat.
     lease = new_lease(record)
-    session.leases.add_borrowed(record.id, BorrowedUse(session, stored, record))
+    session.leases.add_use(record.id, BorrowedUse(stored, record))
     return lease
 
 
-def move_to_unused_loan(session: BorrowingSession, records: Iterable[LeaseRecord]) -> None:
+def move_to_unused_loan(session: Session, records: Iterable[LeaseRecord]) -> None:
     """Move leases that are about to be lost to borrowed seats, as far as there are any (B8)."""
     features = {each.content.feature for each in read_seats() if isinstance(each.content, SeatFile)}
     for record in records:
         if record.grant.feature not in features or follow_extension(session, record):
             continue
         # Otherwise a second thread would find the file locked, and give the lease up.
-        with session.loan_lock:
-            is_due = record.id in session.leases.records or (
-                record.id in session.leases.borrowed
-                and (record.grant.is_local or not record.is_valid(monotonic()))
+        with session.family.loan_lock:
+            use = session.leases.find_use(record.id)
+            has_ended = use is not None and (
+                record.grant.is_local or not record.is_valid(monotonic())
             )
-            use = session.leases.borrowed.get(record.id)
+            is_due = has_ended or session.leases.is_at_servers(record.id)
             # A clock that was set back must not let a lease join the loan that has just run out.
             ended = [use.stored.path] if isinstance(use, BorrowedUse) else []
             stored = take_seat(session, record.request(), [], besides=ended) if is_due else None
@@ -186,13 +150,13 @@ def move_to_unused_loan(session: BorrowingSession, records: Iterable[LeaseRecord
             events = move(session, record, stored)
             if events is None:
                 stored.release()
-        session.report_move(record.id, events or [])
+        session.watch_moved(record.id, events or [])
 
 
-def follow_extension(session: BorrowingSession, record: LeaseRecord) -> bool:
+def follow_extension(session: Session, record: LeaseRecord) -> bool:
     """Give a lease the new end of its loan, if that was extended; return whether it was."""
-    with session.loan_lock:
-        use = session.leases.borrowed.get(record.id)
+    with session.family.loan_lock:
+        use = session.leases.find_use(record.id)
         if not isinstance(use, BorrowedUse):
             return False
         found = StoredSeat(use.stored.path, use.seat)
@@ -203,25 +167,25 @@ def follow_extension(session: BorrowingSession, record: LeaseRecord) -> bool:
         use.stored.content = seat
         with session.leases.lock:
             # A lease that has lost its loan meanwhile no longer holds the lock on it.
-            is_same = session.leases.borrowed.get(record.id) is use
+            is_same = session.leases.find_use(record.id) is use
             events = move(session, record, use.stored) if is_same else None
     if events is not None:
-        session.report_move(record.id, events)
+        session.watch_moved(record.id, events)
     return events is not None
 
 
-def move(session: BorrowingSession, record: LeaseRecord, stored: StoredSeat) -> list[Event] | None:
+def move(session: Session, record: LeaseRecord, stored: StoredSeat) -> list[Event] | None:
     """Let a lease use a seat that is locked for it. See ``LeaseTable.move_to_loan``."""
     grant, until = _read_grant(session, stored, replace(record.request(), id=record.id))
-    former = session.leases.borrowed.get(record.id)
-    events = session.leases.move_to_loan(BorrowedUse(session, stored, record), grant, until)
+    former = session.leases.find_use(record.id)
+    events = session.leases.move_to_loan(BorrowedUse(stored, record), grant, until)
     if events is not None and isinstance(former, BorrowedUse) and former.stored is not stored:
         former.forget()
     return events
 
 
 def _read_grant(
-    session: BorrowingSession, stored: StoredSeat, request: CheckoutRequest
+    session: Session, stored: StoredSeat, request: CheckoutRequest
 ) -> tuple[Grant, float]:
     """Return the grant for a lease that uses a seat, and the instant of its end."""
     seat, now = stored.seat, monotonic()
@@ -233,7 +197,7 @@ def _read_grant(
 
 
 def take_seat(
-    session: BorrowingSession,
+    session: Session,
     request: CheckoutRequest,
     reasons: list[str],
     *,
@@ -278,7 +242,7 @@ def _lock_for(stored: StoredSeat, request: CheckoutRequest) -> str:
     return "another program uses it" + ("" if seat.tells_sharing else older)
 
 
-def is_used_by_group(session: BorrowingSession, request: CheckoutRequest) -> bool:
+def is_used_by_group(session: Session, request: CheckoutRequest) -> bool:
     """Return whether another program uses a borrowed seat that this request may share."""
     for stored in read_seats():
         seat = stored.content
@@ -294,7 +258,7 @@ def is_used_by_group(session: BorrowingSession, request: CheckoutRequest) -> boo
     return False
 
 
-def _find_misfit(session: BorrowingSession, stored: StoredSeat, request: CheckoutRequest) -> str:
+def _find_misfit(session: Session, stored: StoredSeat, request: CheckoutRequest) -> str:
     """Return why a request cannot use a seat now; empty if it can."""
     seat = stored.content
     if isinstance(seat, str):

@@ -115,7 +115,7 @@ class _Objection(NamedTuple):
 
 
 class LocalUse:
-    """A lease that uses a local license; see ``BorrowedLease``."""
+    """A lease that uses a local license; see ``ServerlessUse``."""
 
     seat_id = ""
 

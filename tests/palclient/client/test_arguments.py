@@ -83,7 +83,9 @@ def test_invalid_names_from_the_environment_are_adapted(
     monkeypatch.setenv("DISPLAY", "x" * 300)
     monkeypatch.setattr("sys.argv", ["/opt/two\nlines"])
     monkeypatch.setattr("socket.gethostname", lambda: "")
-    holder = Client("1@a")._shared.open().family.holder
+    shared = Client("1@a")._shared
+    shared.open()
+    holder = shared.holder
     check_holder(holder)
     assert (holder.user, holder.host, holder.app) == ("ann?", "unknown", "two?lines")
 

@@ -296,7 +296,7 @@ def test_a_batch_that_does_not_pass_the_network_is_halved_until_it_does(ttl_s: f
     assert direct == [40, 20, 20]
     renewer.until(50 * ttl_s)
     assert renewer.times_of(Lost) == []
-    assert all(record.phase is Phase.HELD for record in renewer.leases.records.values())
+    assert all(record.phase is Phase.HELD for record in renewer.leases._records.values())
     # A larger batch is tried again, and ever more rarely.
     direct = [len(ids_of(call)) for _, call in renewer.asked("renewals") if call.node == 0]
     assert 3 <= direct.count(40) <= 5
@@ -777,10 +777,10 @@ def test_the_end_of_a_borrowed_seat_is_reported_without_a_request() -> None:
     """B2: nobody renews it."""
     renewer = VirtualRenewer()
     renewer.hold("a")
-    record = renewer.leases.records.pop("a")
+    record = renewer.leases._records.pop("a")
     record.valid_until, record.reacquire = renewer.start + 86400.0, False
     record.grant = replace(record.grant, borrowed_until="2030-01-02T00:00:00+00:00")
-    renewer.leases.add_borrowed("a", Borrowed(record=record))
+    renewer.leases.add_use("a", Borrowed(record=record))
     assert [each.state(renewer.net.now) for each in renewer.leases.list_all()] == [LeaseState.HELD]
     renewer.until(86500.0)
     assert renewer.events == [
@@ -788,7 +788,7 @@ def test_the_end_of_a_borrowed_seat_is_reported_without_a_request() -> None:
     ]
     assert [each.state(renewer.net.now) for each in renewer.leases.list_all()] == [LeaseState.LOST]
     assert renewer.net.asked == []
-    assert renewer.leases.remove_borrowed("a") is not None
+    assert renewer.leases.remove_use("a") is not None
     assert renewer.leases.is_empty
 
 

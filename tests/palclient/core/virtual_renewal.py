@@ -64,7 +64,7 @@ class VirtualRenewer:
             )
             asked = request(lease_id=lease_id)
             self.leases.add(LeaseRecord(own, asked, sent_at=self.net.now, reacquire=reacquire))
-        return self.leases.records[first]
+        return self.leases._records[first]
 
     def until(self, after_s: float) -> None:
         """Run the flows until this time."""
@@ -77,7 +77,7 @@ class VirtualRenewer:
 
     def _is_idle(self, index: int) -> bool:
         """Return whether the flow waits for nothing but a wake-up."""
-        phases = {record.phase for record in self.leases.records.values()}
+        phases = {record.phase for record in self.leases._records.values()}
         has_work = (
             not phases.isdisjoint(RENEWABLE),
             not phases.isdisjoint(RENEWABLE),

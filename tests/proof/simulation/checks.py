@@ -173,7 +173,7 @@ class Checks:
         record = client.records.get(lease_id)
         if (
             record is not None
-            and lease_id in client.leases.records
+            and lease_id in client.leases._records
             and record.is_valid(client.local_now)
             and sent_at > record.confirmed_at
             and body["term"] >= client.knowledge.topology.term
@@ -201,7 +201,7 @@ class Checks:
         for lease_id, record in client.records.items():
             # a returned lease must not be valid
             deadline = (
-                self._deadlines.get(lease_id, 0.0) if lease_id in client.leases.records else 0.0
+                self._deadlines.get(lease_id, 0.0) if lease_id in client.leases._records else 0.0
             )
             if record.is_valid(now) and (now > deadline or record.valid_until > deadline):
                 self.fail(
@@ -332,7 +332,7 @@ class Checks:
             lease_id
             for client in self.clients
             if not client.is_dead
-            for lease_id in (*client.leases.records, *client.leases.returns)
+            for lease_id in (*client.leases._records, *client.leases.returns)
         } | {
             seat.id
             for client in self.clients

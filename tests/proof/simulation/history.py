@@ -481,7 +481,7 @@ class History:
         Every one of these requests must be granted.
         """
         for client in self.clients:
-            for lease_id in list(client.leases.records):
+            for lease_id in list(client.leases._records):
                 client.checkin(lease_id)
         newcomer = VirtualClient(NEWCOMER, self.world, self.nodes, self.servername, self._clock())
         self.clients.append(newcomer)

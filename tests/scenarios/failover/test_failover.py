@@ -172,7 +172,7 @@ def played_keep(given: list[str], options: dict[str, str]) -> list[str]:
         elif isinstance(event, Reacquired):
             more = ", the same seat" if event.same_seat else ", another seat"
         events.append(f"{at:8.3f} -> {type(event).__name__} {getattr(event, 'lease_id', '')}{more}")
-    records = list(renewer.leases.records.values())
+    records = list(renewer.leases._records.values())
     valid = sum(record.is_valid(renewer.net.now) for record in records)
     lines = sorted(renewer.triad.log + events, key=lambda text: float(text.split()[0]))
     return [*lines, f"{float(options['until']):8.3f} {valid} of {len(records)} held"]

@@ -1,76 +1,75 @@
-"""Hand the seats of a loan over to a running lease, and end the loan (B9)."""
+"""End a loan, and let the running lease keep its seats (B9)."""
 
 from __future__ import annotations
 
 from math import inf
 
 from palclient import logs
+from palclient.client.following import take_new_key
 from palclient.client.loans.files import StoredSeat
 from palclient.client.loans.lease_change import LeaseChange
 from palclient.client.loans.requests import LoanServers, explain_failure
-from palclient.client.loans.use import BorrowingSession
+from palclient.client.origin import Move
+from palclient.client.session import Session
 from palclient.core.borrowing import TakeBackRequest, TakenBack
 from palclient.core.flow import Flow
-from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord
+from palclient.core.protocol import UNAUTHORIZED, Problem
 from palclient.core.server_selection import Served, Unanswered
 from palclient.errors import PalError
 from palclient.platforms.clock import monotonic
 
-NOT_HANDED_OVER = "its loan must be returned before it can ask for a seat, and no master answers"
+NOT_RETURNED = "its loan must be returned before it can ask for a seat, and no master answers"
 
 
-class Handover:
+class TakeBack:
     """A lease whose seats the servers may hold under the id of a loan that is to end.
 
     To return that id would free the seats while the lease is valid. So the lease asks for its seats
     and ends the loan in one request. Until then the loan's file is unusable and locked, so that no
     other program returns it either.
-
-    Attributes:
-        may_have_acted: Whether a master may have served one of the requests.
     """
 
-    def __init__(self, session: BorrowingSession, record: LeaseRecord, stored: StoredSeat) -> None:
+    def __init__(self, session: Session, record: LeaseRecord, stored: StoredSeat) -> None:
         self._session, self._record, self._stored = session, record, stored
         self._seat = stored.seat
-        self._request = TakeBackRequest(checkout=record.request(), replaces=self._seat.id)
+        self.move: Move = Move(record, session, lambda: self._is_wanted, keeps_id=True)
+        self._request = TakeBackRequest(checkout=self.move.request, replaces=self._seat.id)
         self._was_asked = self._is_suspended = self._is_done = False
-        self.may_have_acted = False
 
     @property
     def _is_wanted(self) -> bool:
         """Whether the lease still wants seats under the id that it had at the beginning."""
-        record = self._record
-        is_kept = record.id in self._session.leases.records
-        may_be_held = record.phase is not Phase.LOST or record.reacquire
-        return is_kept and may_be_held and record.grant.id == self._request.checkout.id
+        return self._session.leases.is_at_servers(self._record.id) and self.move.has_lease_id
 
     def attempt(self, servers: LoanServers) -> Flow[None]:
         """End the loan, and remove its files. Raises PalError if no master answers."""
-        if self._was_asked or not self._is_wanted or not (yield from self._take_back(servers)):
+        if self._was_asked or not self._is_wanted or not (yield from self._ask(servers)):
             try:
                 yield from servers.give_back(self._seat.id, self._seat.feature)
             except PalError:
                 if self._is_suspended and self._is_wanted:
                     leases, record = self._session.leases, self._record
-                    leases.refuse_claim(record, NOT_HANDED_OVER, now=monotonic(), is_final=True)
+                    leases.refuse_claim(record, NOT_RETURNED, now=monotonic(), is_final=True)
                 raise
         self._is_done = True
         self._stored.remove()
         self._session.returns.requested.discard(self._seat.id)
 
-    def _take_back(self, servers: LoanServers) -> Flow[bool]:
+    def _ask(self, servers: LoanServers) -> Flow[bool]:
         """Ask for the seats. Returns whether that has ended the loan; else it can be returned."""
         leases, record = self._session.leases, self._record
-        had_acted, self.may_have_acted = self.may_have_acted, True
-        ended = yield from servers.ask(self._request)
+        ended = yield from self.move.send(servers.ask(self._request))
+        reply = ended.reply if isinstance(ended, Served) else None
+        is_refused = isinstance(reply, Problem) and reply.name == UNAUTHORIZED
+        if is_refused and (yield from take_new_key(record)):
+            ended = yield from self.move.send(servers.ask(self._request))
         if isinstance(ended, Unanswered):
-            self.may_have_acted = had_acted or ended.may_have_acted
             raise explain_failure(self._request, ended)
         self._was_asked = True
         if isinstance(ended.reply, TakenBack):
-            self._hold(ended, ended.reply)
+            if not self.move.adopt(ended.reply.granted.grant, ended.sent_at):
+                self.move.close()
             # A loan that was never confirmed may still arrive, and take the seats of the lease.
             if ended.reply.has_replaced or self._seat.answer:
                 return ended.reply.has_replaced
@@ -86,13 +85,6 @@ class Handover:
             )
         return False
 
-    def _hold(self, served: Served, reply: TakenBack) -> None:
-        leases, grant = self._session.leases, reply.granted.grant
-        if self._is_wanted:
-            leases.accept_claim(self._record, served, reply.granted, is_news=True)
-        else:
-            leases.give_up(grant.id, now=served.now)
-
     def repeat_in_background(self, change: LeaseChange) -> None:
         """Have the change repeat the attempt in the background, and call `end`."""
         # A client that closes returns these ids, after it has ended its leases.
@@ -105,4 +97,5 @@ class Handover:
         if must_claim and not self._session.is_foreign and self._is_wanted:
             # Before the files are unlocked: another program may then return the loan.
             self._session.leases.suspend(self._record, claim_at=-inf)
+        self.move.close()
         self._stored.release()

@@ -1,0 +1,153 @@
+"""The calls besides a checkout that ask servers, as flows for threads and event loops alike."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from palclient.client.arguments import CheckoutArguments, new_id
+from palclient.client.following import FollowingCall, ask_for_seats
+from palclient.client.origin import Move
+from palclient.client.route import Route
+from palclient.client.session import Session
+from palclient.client.settings import Settings
+from palclient.core import reports
+from palclient.core.checkout import LEAST_POLL_S, WaitLimits
+from palclient.core.flow import Flow
+from palclient.core.identity import compare_identity
+from palclient.core.lease_table import LeaseRecord
+from palclient.core.retry import RetryPolicy
+from palclient.core.server_selection import RequestContext
+from palclient.errors import PalError, TriadUnavailable
+from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
+from palclient.platforms.clock import monotonic
+from palclient.values import replace
+
+
+def status_flow(session: Session, settings: Settings, timeout_s: float) -> Flow[TriadStatus]:
+    """Return the state of every node; without a master, of the nodes that the settings name now.
+
+    A status takes no seat and shows servers that do not serve, so it needs no cluster id first.
+    """
+    former, began = session.route, monotonic()
+
+    def find_other() -> Route | None:
+        route = settings.route
+        is_other = route is not None and route.address != former.address
+        return route if route is not None and is_other and former.may_lead_to(route) else None
+
+    def note_silence() -> bool:
+        settings.start_reading(began)
+        return find_other() is not None
+
+    status, context = None, former.new_context(is_isolated=True)
+    with suppress(TriadUnavailable):  # ``note_silence`` has ended it
+        context = replace(context, on_silence=None if settings.is_fixed else note_silence)
+        status = yield from _fetch_status(context, timeout_s)
+    if status is not None and (status.master is not None or monotonic() >= began + timeout_s):
+        return status
+    yield from settings.read_flow(timeout_s / 2, fresh_s=monotonic() - began)
+    route = find_other()
+    if route is None and status is not None:
+        return status
+    route, left_s = route or former, max(LEAST_POLL_S, began + timeout_s - monotonic())
+    status = yield from _fetch_status(route.new_context(is_isolated=True), left_s)
+    if status.master is not None:
+        settings.note_served(former, route)
+    return status
+
+
+def _fetch_status(context: RequestContext, timeout_s: float) -> Flow[TriadStatus]:
+    status = yield from reports.fetch_status(context, now=monotonic(), timeout_s=timeout_s)
+    route: Route = context.via
+    route.names.check_silent(compare_identity(route.config.servername, status.nodes))
+    return status
+
+
+def usage_flow(call: FollowingCall, policy: RetryPolicy) -> Flow[tuple[FeatureUsage, ...]]:
+    """Return the usage report of the master."""
+
+    def ask(call: FollowingCall) -> Flow[tuple[FeatureUsage, ...]]:
+        context = call.session.context_for(policy, call.on_silence, is_isolated=True)
+        return reports.fetch_usage(context, now=monotonic(), timeout_s=call.limits.timeout_s)
+
+    return call.run(ask)
+
+
+def borrow_flow(
+    session: Session,
+    settings: Settings,
+    arguments: CheckoutArguments,
+    policy: RetryPolicy,
+    for_s: float,
+    *,
+    record: LeaseRecord | None = None,
+) -> Flow[BorrowedSeat]:
+    """Borrow seats: the seats of the lease ``record``, or of a lease that fits, or further ones."""
+    from palclient.client.loans import changes
+
+    sessions = (session, *session.family.sessions)
+    fitting = (changes.find_lease(each.leases, arguments.request) for each in sessions)
+    lease = record or next(filter(None, fitting), None)
+    call = FollowingCall(session, settings, arguments.limits)
+    if lease is not None:
+        call = _begin_call(lease, arguments.limits)
+
+    def ask(call: FollowingCall) -> Flow[BorrowedSeat]:
+        if lease is not None and lease.origin.session is not call.session:
+            yield from _move_now(lease, call.session, call.limits.timeout_s)
+        # The former id may have been returned, and servers then refuse it.
+        request = replace(arguments.request, id=new_id())
+        return (yield from changes.borrow_flow(call, request, policy, for_s, record))
+
+    return call.run(ask)
+
+
+def _begin_call(record: LeaseRecord, limits: WaitLimits) -> FollowingCall:
+    """Return a call about a lease. A loan, or ``reacquire="never"``, ties it to its cluster."""
+    origin, grant = record.origin, record.grant
+    is_tied = grant.borrowed_until or not record.reacquire
+    may_go = (lambda cluster: cluster == grant.cluster) if is_tied else None
+    return FollowingCall(origin.session, origin.settings, limits, record, may_go)
+
+
+def _move_now(record: LeaseRecord, target: Session, timeout_s: float) -> Flow[None]:
+    """Give a lease a seat of other servers. Raises what a checkout raises."""
+    former = record.origin.session
+    move = Move(record, target, lambda: record.origin.session is former)
+    try:
+        yield from ask_for_seats(move, timeout_s)
+    except PalError:
+        # The renewal thread may have moved the lease meanwhile, to the last free seat.
+        if record.origin.session is not target:
+            raise
+    finally:
+        move.close()
+
+
+def return_borrowed_flow(
+    call: FollowingCall, feature: str, policy: RetryPolicy, others: Sequence[Session]
+) -> Flow[tuple[BorrowedSeat, ...]]:
+    """Return the loans of a feature. A lease of this client or of ``others`` keeps its seats."""
+    from palclient.client.loans import changes
+    from palclient.client.loans.files import StoredSeat
+
+    def return_used(record: LeaseRecord) -> Flow[None]:
+        return return_loan_flow(record, policy, call.limits.timeout_s)
+
+    def return_unused(stored: StoredSeat) -> Flow[None]:
+        # Only the servers that have lent a seat can take it back.
+        lender = stored.seat.cluster
+        call.may_go = lambda cluster: lender in {"", cluster}
+        return call.run(lambda call: changes.return_unused(call, stored, policy))
+
+    users = [*call.session.family.sessions, *others]
+    return changes.return_flow(call.session, feature, users, return_used, return_unused)
+
+
+def return_loan_flow(record: LeaseRecord, policy: RetryPolicy, timeout_s: float) -> Flow[None]:
+    """Return the loan of a lease, which goes on with its seats."""
+    from palclient.client.loans.changes import return_lease_flow
+
+    call = _begin_call(record, WaitLimits(timeout_s=timeout_s))
+    return call.run(lambda call: return_lease_flow(call, record, policy))

@@ -1,0 +1,92 @@
+"""Add to an error what no server knows: this computer's settings, and this process's seats."""
+
+from __future__ import annotations
+
+from palclient.client.route import Route
+from palclient.client.settings import Settings
+from palclient.config import Config, find_site_config
+from palclient.core import reports
+from palclient.core.error_messages import ADVICE
+from palclient.core.flow import Flow
+from palclient.core.protocol import UNAUTHORIZED
+from palclient.errors import (
+    CheckoutDenied,
+    NoServerReachable,
+    PalError,
+    SeatsTaken,
+    TriadUnavailable,
+)
+from palclient.platforms.clock import monotonic
+from palclient.runtime.process_exit import list_seat_owners
+from palclient.transport import is_urgent
+
+
+def explain_error(error: PalError, route: Route, settings: Settings) -> Flow[None]:
+    """Add to the error of a request over ``route`` what is wrong with SERVERNAME or the key."""
+    config = settings.config or route.config
+    if isinstance(error, TriadUnavailable):
+        findings = yield from reports.explain_names(error, route.new_context(), now=monotonic())
+        route.names.check_silent(findings)
+        if not is_urgent.get():  # a file on a share may hang, and must not delay renewals
+            _name_site_servers(error, config)
+        if isinstance(error, NoServerReachable) and route.config.proxy.hint:
+            error.advice += f" {route.config.proxy.hint}"
+    elif isinstance(error, SeatsTaken):
+        _name_own_seats(error, route.knowledge.topology.cluster)
+    elif isinstance(error, CheckoutDenied) and error.reason == UNAUTHORIZED and config.key_warning:
+        error.advice = f"{config.key_warning}\n{error.advice}"
+
+
+def describe_redirect(former: Route, settings: Settings, why: PalError | str | None = None) -> str:
+    """Return lines that say why the present settings have not replaced the route ``former``.
+
+    ``why`` is the error of the newly named servers, by default their last one, or a phrase. The
+    result is empty if the settings are valid and still name the servers of ``former``.
+    """
+    route = settings.route
+    if route is None or route.address == former.address:
+        return f"The former settings stay in force: {settings.error}\n" if settings.error else ""
+    if not former.may_lead_to(route):
+        why = "without TLS, which a running program does not follow by itself: restart it"
+    elif why is None and route.answer is not None:
+        why = route.answer.error or "but this seat is from the former servers"
+    config, why = route.config, why or "where no master has answered either"
+    is_same_name = config.servername == former.config.servername
+    change = "has new settings for" if is_same_name else "now names"
+    what = f"{config.path or 'The configuration'} {change} {config.servername}"
+    return f"{what}, {why}.\n" if isinstance(why, str) else f"{what}, which failed: {why}\n"
+
+
+def _name_site_servers(error: TriadUnavailable, config: Config) -> None:
+    """Name the site's SERVERNAME, if the user's own file hides it. Reads the site's file."""
+    if (site := find_site_config(config)) is not None:
+        error._site_servername = str(site.servername)  # noqa: SLF001
+        error.advice = (
+            f"The site's file {site.path} sets SERVERNAME={site.servername}, but this user's own"
+            f" file {config.path} overrides it. To use the site's servers, remove SERVERNAME from"
+            f" the user's file.\n{error.advice}"
+        )
+
+
+def _name_own_seats(error: SeatsTaken, cluster: str | None) -> None:
+    """Say so if this process holds seats of the full pool: it might wait for its own seat."""
+    if not (own := _count_own_seats(error.feature, cluster)):
+        return
+    others = error.advice
+    if error.reason == "seats-taken" and error.in_use is not None and own >= error.in_use:
+        others = others.replace(ADVICE["seats-taken"], "")
+    error.advice = (
+        f"This process already has {'a seat' if own == 1 else f'{own} seats'} of {error.feature},"
+        " and each checkout() takes another. Call checkin() on the earlier lease first, or use"
+        f" palclient.seat(), which shares one seat within a process. {others}"
+    ).rstrip()
+
+
+def _count_own_seats(feature: str, cluster: str | None) -> int:
+    """Return how many seats of a feature all clients of this process hold at one cluster."""
+    # In a forked child, the sessions of the parent have the parent's seats.
+    own = [each for each in list_seat_owners() if not getattr(each, "is_foreign", True)]
+    records = [record for each in own for record in each.leases.list_all()]  # type: ignore[attr-defined]
+    now = monotonic()
+    grants = [record.grant for record in records if record.is_valid(now)]
+    return sum(each.count for each in grants if (each.feature, each.cluster) == (feature, cluster))
