@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from time import sleep
 from typing import Any, NamedTuple
@@ -223,12 +223,30 @@ def _explain_no_master(triad: TriadStatus, *, is_saved: bool) -> str:
         )
     if len(triad.nodes) == 1 and (is_saved or not triad.nodes[0].reachable):
         return "No server serves licenses."
+    if reason := _explain_running(triad.nodes):
+        return f"No server serves licenses: {reason}."
     reason = (
         "two of the three must be running and reach each other"
         if len(triad.nodes) > 1
         else "SERVERNAME names this one alone"
     )
     return f"No server serves licenses: {reason}."
+
+
+def _explain_running(nodes: Sequence[NodeStatus]) -> str:
+    """Say why nobody serves, if the cause is not just that too few servers run."""
+    running = [node for node in nodes if node.reachable]
+    kinds = {kind for node in running for kind, _ in node.warnings}
+    if any(node.quorum for node in running):
+        details = "; if that lasts, see the warnings" if kinds & {"etcd", "triad"} else ""
+        return f"the servers reach each other, but have not elected a master yet{details}"
+    if len(running) < 2:
+        return ""
+    if "etcd" in kinds:
+        return f"{len(running)} servers run, but their etcd does not work; the warnings say why"
+    if "triad" in kinds:
+        return f"{len(running)} servers run, but do not form a triad; the warnings say why"
+    return ""
 
 
 def _print_usage(usage: Iterable[FeatureUsage], *, is_in_parts: bool) -> None:

@@ -224,7 +224,10 @@ QUORUM = CheckKind(
             "Remove the cause that the server names. If it reaches no other server, start those, or"
             " open the network between the three."
         ),
-        "not-ready": _warning("The server has just started. Repeat this in a minute."),
+        "not-ready": _warning(
+            "The server is not ready for a failover. Repeat this in a minute, and then see its"
+            " warnings."
+        ),
         "cut-link": _warning(
             "Open the network between these two servers, in both directions: see both firewalls."
             " Until then nobody gets a seat if the other server fails."

@@ -8,7 +8,6 @@ from typing import Any
 
 from starlette.responses import Response
 
-from palserver import clock
 from palserver.console.holders import HolderList, Holdings
 from palserver.console.page_request import PageRequest
 from palserver.licensing.option_rules import rules_of
@@ -66,7 +65,7 @@ class Overview:
         ``all`` for a summary without a limit.
         """
         node, may_see = self._node, may_see_usage(request)
-        is_served = node.state() in {"master", "standby"}
+        is_served = node.state() in {"master", "standby", "starting"}
         features, licenses = [], []
         if may_see and is_served:
             features = list(_features(request, await self._holders.read()))
@@ -132,6 +131,8 @@ def _servers(node: Node, conditions: Mapping[str, Condition]) -> Iterator[dict[s
             state = "absent"
         port, _, host = name.partition("@")
         health, warnings = conditions.get(node.name if is_own else name, ("", ()))
+        if state == "standby" and health == "starting":
+            state = health
         yield {
             "name": node.name if is_own else name,
             "role": role.value if is_triad else "single server",
@@ -172,7 +173,7 @@ def _standby_pools(node: Node) -> dict[str, dict[str, Any]]:
     has_overdraft = any(line.is_overdraft for lines in config.lines.values() for line in lines)
     rules = rules_of(config.options, config.lines) if config.options and has_overdraft else None
     for name, lines in config.lines.items():
-        pools[name] = summary(lines, clock.wall_s(), rules.max_overdraft(name) if rules else None)
+        pools[name] = summary(lines, node.agreed_s(), rules.max_overdraft(name) if rules else None)
     return pools
 
 
@@ -181,7 +182,7 @@ def _licenses(node: Node, *, is_admin: bool) -> list[dict[str, Any]]:
 
     Rival orders have no sum, so their lines are always shown.
     """
-    wall_s, rows = clock.wall_s(), []
+    wall_s, rows = node.agreed_s(), []
     for name, lines in node.files.lines.items():
         if is_admin or has_rivals(lines):
             for line in lines:

@@ -9,7 +9,7 @@ epoch of a clock that runs steadily stays the same.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from palserver.model.alerts import Alert
@@ -47,12 +47,14 @@ class ClockTrust:
     """Follows one wall clock. ``saved`` is from the last run.
 
     Attributes:
-        others: The clocks of the other servers, by name.
+        others: The clocks of the other servers that run, by name.
+        voters: The clocks of the other two servers of a triad as last seen, even if one is down.
     """
 
     def __init__(self, wall_s: float, elapsed_s: float, saved: SavedClock | None = None) -> None:
         self.own = Epochs(wall_s - elapsed_s, wall_s - elapsed_s)
         self.others: Mapping[str, Epochs] = {}
+        self.voters: Sequence[Epochs] = ()
         self._doubted_until = 0.0
         # The trusted clock has stood still while the server was down.
         self._lacks_downtime = False
@@ -76,6 +78,21 @@ class ClockTrust:
         """The clock by which things may be deleted: no later than this one, nor than a majority."""
         clocks = sorted(map(min, (self.own, *self.others.values())))
         return min(*self.own, clocks[(len(clocks) - 1) // 2])
+
+    def majority_against(self, epoch_s: float) -> Epochs | None:
+        """Return the time of the other two servers, if they agree and neither shows ``epoch_s``.
+
+        Their time then decides whether a license has started or ended. For example, this clock
+        shows 2031 and both others show 2030: a license that ends with 2030 is still served. If all
+        three clocks differ, or only two are known, the result is None and this clock decides.
+        """
+        if len(self.voters) != 2:
+            return None
+        one, other = self.voters
+        is_alone = all(abs(each.wall_s - epoch_s) > JUMP_S for each in self.voters)
+        if not is_alone or abs(one.wall_s - other.wall_s) > JUMP_S:
+            return None
+        return Epochs(min(one.wall_s, other.wall_s), min(one.trusted_s, other.trusted_s))
 
     def follow(self, wall_s: float, elapsed_s: float) -> None:
         """Compare the wall clock with elapsed time, and begin or end the doubt of a jump."""
@@ -111,6 +128,12 @@ class ClockTrust:
                 text=f"The clock has jumped {_describe(self.own.wall_s - self.own.trusted_s)}."
                 f" If it is wrong, correct it before it shows {until} UTC. Until then, borrowed"
                 " seats and the usage history go by the earlier time.",
+            )
+        if self.majority_against(self.own.wall_s):
+            yield Alert(
+                kind="clock",
+                text="The clocks of the other two servers agree, so licenses and borrowed seats go"
+                " by their time. Correct this server's clock.",
             )
         for name, other in sorted(self.others.items()):
             if abs(ahead_s := other.wall_s - self.own.wall_s) > JUMP_S:

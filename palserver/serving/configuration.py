@@ -19,6 +19,9 @@ from palserver.wire.guard import Guard
 
 def with_clock(config: NodeConfig, trust: ClockTrust) -> NodeConfig:
     """Return the configuration with the present state of the clock."""
+    if majority := trust.majority_against(trust.own.wall_s):
+        ahead_s = majority.wall_s - min(majority)
+        return replace(config, wall_epoch_s=majority.wall_s, ahead_s=ahead_s)
     epoch_s = trust.own.wall_s
     return replace(config, wall_epoch_s=epoch_s, ahead_s=epoch_s - trust.safe_epoch_s)
 

@@ -134,13 +134,20 @@ class Node:
         for remark in (*files.remarks, *self.settings.remarks):
             log.warning("%s", remark)
         for feature, lines in files.lines.items():
-            log.info("%s: %s", feature, describe_seats(lines, clock.wall_s()))
+            log.info("%s: %s", feature, describe_seats(lines, self.agreed_s()))
         log.info("Options file: %s", files.options.path if files.options else "none")
         self._warn()
 
+    def agreed_s(self) -> float:
+        """Return the time by which licenses end: this clock's, unless two other servers differ."""
+        wall_s = clock.wall_s()
+        elapsed_s = clock.elapsed_s()
+        majority = self.trust.majority_against(wall_s - elapsed_s)
+        return majority.wall_s + elapsed_s if majority else wall_s
+
     def _follow_day(self) -> None:
         """Go over to the license lines that count now, such as a renewal in another file."""
-        files = self.files.at(clock.wall_s())
+        files = self.files.at(self.agreed_s())
         if files.has_lines_of(self.files):
             self.files = files
         else:
@@ -287,7 +294,9 @@ class Node:
         hint = self._hint()
         if not hint.quorum:
             return "no_quorum"
-        return "standby" if hint.master else "electing"
+        if not hint.master:
+            return "electing"
+        return "standby" if self.store.view().is_ready else "starting"
 
     def is_store_late(self) -> bool:
         """Whether clients must be held back, so that the store gets the time to keep its term."""
@@ -295,7 +304,7 @@ class Node:
 
     def health(self) -> str:
         """Return `state`, or why a server in that state grants nothing."""
-        if not has_valid_line(self.files.lines, clock.wall_s()):
+        if not has_valid_line(self.files.lines, self.agreed_s()):
             return "unlicensed"
         if clock.wall_s() >= self.files.certificate_until_s:
             return "certificate_expired"
@@ -324,7 +333,7 @@ class Node:
             *self.growing_ttl.alerts,
             *self.plain_clients.alerts(self.settings, is_master=bool(self.master)),
             *(alert for alerts in self.notices.values() for alert in alerts),
-            *self.files.alerts_at(clock.wall_s()),
+            *self.files.alerts_at(self.agreed_s()),
             *family_alerts(self.files.one_family, self.addresses),
         ]
         return [replace(e, text=name_keys(e.text, self.settings)) for e in dict.fromkeys(alerts)]

@@ -46,7 +46,8 @@ Where to change what:
                       configuration (flags and license), prefix (which folder in etcd)
     who is master     election (who runs for master, and who gives way),
                       session (the lease, the master key, and how long a successor waits),
-                      roster (who is present, and in which role)
+                      roster (who is present, and in which role),
+                      readiness (when a server shows ``standby``)
     the seats         replica (load, follow, write behind the fence, repair),
                       rows (their form in etcd, merging), lineage (which writes a table has),
                       local_copy (triad.db), growth (from one server to three, and back)

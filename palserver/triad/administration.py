@@ -49,7 +49,7 @@ class TriadAdministration(Administration):
     async def execute(self, command: str, arguments: Mapping[str, Any]) -> Mapping[str, object]:
         """Run a command here, at the master, or everywhere."""
         master = self._node.store.roster.master
-        if command == "remove" and self._node.state() == "standby":
+        if command == "remove" and self._node.state() in {"standby", "starting"}:
             outcomes = await self._relay.ask([master], command, arguments)
             if not outcomes:
                 advice = "`palclient status` shows whether the seat is free. If not, repeat this."

@@ -44,4 +44,6 @@ def heard_conditions(store: EtcdStore) -> dict[str, Condition]:
         elif not peer.served_digests:
             older = "It runs an older palserver, whose warnings only `palclient status` shows."
             heard[peer.name] = Condition("", [older])
+        else:
+            heard[peer.name] = Condition("starting", [])
     return heard

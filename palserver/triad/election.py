@@ -156,8 +156,7 @@ class Election:
         # With PRIMARY_IS_MASTER the primary takes over when it is back. But a repair must end
         # first. And an election is a write: if etcd is full, nobody could follow this master, and
         # held seats would no longer be renewed.
-        primary_takes_over = roster.own.primary_is_master and roster.is_primary_ready
-        return primary_takes_over and not roster.repairer and not self.health.is_full
+        return roster.is_primary_due and not roster.repairer and not self.health.is_full
 
     def _is_candidate(self) -> bool:
         """Whether this server may run for master now, to serve or to repair."""

@@ -23,6 +23,7 @@ __all__ = [
     "Etcd",
     "EtcdError",
     "Json",
+    "cluster_of",
     "raft_term_of",
     "revision_of",
 ]
@@ -298,6 +299,11 @@ class Etcd:
 def revision_of(answer: Json) -> int:
     """Return the revision of the cluster at the time of an answer."""
     return int(answer["header"]["revision"])
+
+
+def cluster_of(answer: Json) -> str:
+    """Return etcd's id for the cluster of the answering member."""
+    return str(answer["header"].get("cluster_id", ""))
 
 
 def raft_term_of(answer: Json) -> int:

@@ -9,9 +9,14 @@ import asyncio
 import ssl
 from contextlib import suppress
 from enum import Enum, auto
+from typing import Any
 
+import httpx
+
+from palserver.triad.gateway import tls_extensions
 from palserver.triad.member_config import CA_FILE, Member
 
+ASK_S = 2.0
 CONNECT_S = 3.0
 ALERT_S = 0.5
 """With TLS 1.3 a member refuses a client's certificate only after the client's handshake."""
@@ -52,6 +57,15 @@ async def shake_hands(member: Member, tls: ssl.SSLContext) -> Outcome:
         is_refusal = any(each in str(error) for each in ("BAD_CERTIFICATE", "UNKNOWN_CA"))
         return Outcome.REFUSES if is_refusal else Outcome.UNKNOWN
     return Outcome.TRUSTED
+
+
+async def ask_peer_port(member: Member, path: str, tls: ssl.SSLContext) -> Any:
+    """Return the JSON that a member has at a ``path`` of its port for peers; None without any."""
+    url = httpx.URL(f"{member.url(for_peers=True)}/{path}")
+    with suppress(httpx.HTTPError, OSError, ValueError):
+        async with httpx.AsyncClient(verify=tls, trust_env=False, timeout=ASK_S) as http:
+            return (await http.get(url, extensions=tls_extensions(url))).json()
+    return None
 
 
 def explain_distrust(own: Member, other: Member, outcome: Outcome) -> str:

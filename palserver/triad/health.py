@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from palserver import clock
@@ -25,6 +25,16 @@ FULL = (
     " defrag --cluster and alarm disarm, and switch on its automatic compaction."
 )
 
+TWO_LOST = (
+    "If two machines are gone for good or have lost their data, set up etcd anew: stop all three"
+    " servers, give each the license for the present machines, delete the folder etcd in each state"
+    " folder, and start them again, the surviving one first. The seats are kept."
+)
+TWO_LOST_OF_OWN_ETCD = (
+    'If two members are gone for good or have lost their data, set up etcd anew: see "Restore a'
+    ' triad" in the manual. The seats are kept.'
+)
+
 log = logging.getLogger("palserver")
 
 
@@ -34,6 +44,9 @@ class Health:
     Attributes:
         is_full: etcd has reached its quota, and refuses writes.
         failure: Why the last round failed; empty if it did not.
+        own_url: The URL of the member on this machine; empty if there is none.
+        recipe: What to do after the loss of two members. That depends on who runs etcd.
+        member_faults: Returns what is known to be wrong with a member that this server runs.
     """
 
     def __init__(self, etcd: Etcd) -> None:
@@ -46,6 +59,9 @@ class Health:
         self._was_slow = False
         self.is_full = False
         self.failure = ""
+        self.own_url = ""
+        self.recipe = TWO_LOST_OF_OWN_ETCD
+        self.member_faults: Callable[[], Sequence[str]] = tuple
 
     def note_answer(self, took_s: float) -> None:
         """Note how long a request took. One late answer is no sign: etcd may have elected."""
@@ -58,7 +74,31 @@ class Health:
         """Why etcd cannot be used, with the remedy; empty if it can."""
         if self.is_full:
             return FULL
-        return _explain(self.failure, self._statuses) if self.failure else ""
+        return self._explain_failure() if self.failure else ""
+
+    def _explain_failure(self) -> str:
+        failure = self.failure
+        errors = [each for each in self._statuses.values() if isinstance(each, EtcdError)]
+        no_quorum = (
+            "etcd has no quorum: two of its three members must run and reach each other. Start a"
+            f" second one, or repair the network between them. {self.recipe}"
+        )
+        if any("no leader" in str(each) for each in (failure, *errors)):
+            return no_quorum
+        if errors and len(errors) == len(self._statuses) and not any(each.code for each in errors):
+            if faults := self.member_faults():
+                return faults[0]
+            # From its start until its first quorum, a member takes connections but answers nothing.
+            if str(self._statuses.get(self.own_url)).startswith("no answer"):
+                return no_quorum
+            return (
+                "No etcd member answers: etcd is down, unreachable or too slow."
+                " Check also the firewall, and any settings and certificates for etcd."
+            )
+        if failure.startswith("no answer"):
+            advice = "Check its members, disks and network."
+            return f"etcd is slow or has no quorum: {failure}. {advice}"
+        return f"etcd cannot be used: {failure}."
 
     def problems(self) -> Iterator[str]:
         """Yield `cause`, and the faults that may lead to an outage: slow or silent members."""
@@ -164,17 +204,3 @@ class Health:
         for alarm in (await etcd.call("maintenance/alarm", {"action": "GET"})).get("alarms", ()):
             if alarm.get("alarm") == "NOSPACE":
                 await etcd.call("maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
-
-
-def _explain(failure: str, statuses: Mapping[str, Json | EtcdError]) -> str:
-    errors = [each for each in statuses.values() if isinstance(each, EtcdError)]
-    if any("no leader" in str(each) for each in (failure, *errors)):
-        return "etcd has no quorum. Start its members, or repair the network between them."
-    if errors and len(errors) == len(statuses) and not any(each.code for each in errors):
-        return (
-            "No etcd member answers: etcd is down, unreachable or too slow."
-            " Check also the firewall, and any settings and certificates for etcd."
-        )
-    if failure.startswith("no answer"):
-        return f"etcd is slow or has no quorum: {failure}. Check its members, disks and network."
-    return f"etcd cannot be used: {failure}."

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
 
 from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.triad.etcd import Etcd, EtcdError, Json
+from palserver.triad.health import TWO_LOST
 from palserver.triad.member_config import Member
 
 LIMIT_S = 30.0
@@ -47,6 +50,22 @@ async def replace_lost_member(
                     " a new etcd on all three, without --join.",
                 ) from error
             await asyncio.sleep(RETRY_S)
+
+
+def explain_lost_partners(member: Member, listed: Any, members: Sequence[Member]) -> str:
+    """Return the recipe for two lost machines, if ``member`` can never have a quorum again.
+
+    ``listed`` is that member's own list of its cluster, and ``members`` are those of the license.
+    etcd changes its list only with a quorum, so two unknown members cannot be let in.
+    """
+    named = {each.url(for_peers=True) for each in members}
+    with suppress(LookupError, TypeError):
+        if sum(named.isdisjoint(each["peerURLs"]) for each in listed) >= 2:
+            return (
+                f"The etcd member of {member.host} belongs to a cluster with two machines that the"
+                f" license does not name, and cannot vote with the new ones. {TWO_LOST}"
+            )
+    return ""
 
 
 def _third(listed: Sequence[Json], staying: set[str]) -> Json | None:

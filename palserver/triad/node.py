@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from palclient.errors import ConfigError
 from palserver import clock
 from palserver.events.event import Event
 from palserver.licensing.served_lines import licensed_lines
 from palserver.model import timing
 from palserver.model.alerts import Condition
+from palserver.model.clock_trust import Epochs
 from palserver.model.digests import digest_configuration, with_access_keys
 from palserver.model.requests import ClientCall
 from palserver.model.seats import SeatRecord
 from palserver.serving.master import Pending
 from palserver.serving.node import Node
 from palserver.site.loaded_files import Files
+from palserver.site.machine import host_of
 from palserver.site.settings import Settings
 from palserver.site.wording import name_keys
 from palserver.state.debug_log import DebugLog
@@ -27,8 +30,10 @@ from palserver.triad import configuration
 from palserver.triad.conditions import heard_conditions, tell_condition
 from palserver.triad.gateway import end_task
 from palserver.triad.growth import grow, open_copy
+from palserver.triad.health import TWO_LOST, TWO_LOST_OF_OWN_ETCD
 from palserver.triad.histories import SharedHistory
 from palserver.triad.prefix import PrefixFinder
+from palserver.triad.readiness import OwnVote, find_own_url
 from palserver.triad.store import EtcdStore
 
 LAST_COPY_S = 1.0
@@ -51,10 +56,24 @@ def open_store(settings: Settings, files: Files) -> EtcdStore:
         lease_s=configuration.lease_s(files.license),
         dead_s=timing.held_s(max(ttl_s, timing.DEAD_S)),
     )
+    own_url = _find_own_member(settings, files, etcd.urls)
+    store.vote = OwnVote(etcd, own_url)
+    store.health.own_url = own_url
+    store.health.recipe = TWO_LOST if settings.with_etcd else TWO_LOST_OF_OWN_ETCD
     if not settings.etcd_prefix:
         vendors = configuration.list_vendors(files)
         store.prefix = PrefixFinder(etcd, settings.state_dir, vendors, store.own.servers)
     return store
+
+
+def _find_own_member(settings: Settings, files: Files, urls: Sequence[str]) -> str:
+    """Return the URL of the etcd member on this machine; empty if ``urls`` has none."""
+    # Members that palserver has configured are also told apart if they share a host.
+    with suppress(ConfigError):
+        if (url := configuration.find_members(settings, files)[0].url()) in urls:
+            return url
+    others = [host_of(each) for each in files.license.servers if each is not files.server]
+    return find_own_url(urls, host_of(files.server), others)
 
 
 class TriadNode(Node):
@@ -69,6 +88,7 @@ class TriadNode(Node):
     ) -> None:
         self._etcd_tls = files.etcd_tls
         self._connected: set[str] = set()
+        self._last_clocks: dict[str, Epochs] = {}
         super().__init__(settings, files, store, debug_log, port=port)
         self.history.file.create()
         store.own = replace(store.own, history=self.history.file.id)
@@ -79,6 +99,7 @@ class TriadNode(Node):
         self._last_master = ""
         store.on_change = self.follow_roster
         store.clocks.own = self.trust.own
+        store.health.member_faults = lambda: [each.text for each in self.notices.get("member", ())]
 
     def configure(self, files: Files) -> None:
         """See `Node`."""
@@ -174,6 +195,14 @@ class TriadNode(Node):
         self.trust.others = {
             each.name: clocks.seen[each.server] for each in peers if each.server in clocks.seen
         }
+        # A failover must not leave a wrong clock without its second opponent. So the clock of a
+        # server that has left still counts, until the license no longer names that server.
+        self._last_clocks = {
+            server: each
+            for server, each in (self._last_clocks | clocks.seen).items()
+            if server in self.store.own.servers and server != self.store.own.server
+        }
+        self.trust.voters = list(self._last_clocks.values())
         super().follow_clock()
         clocks.own = self.trust.own
 
@@ -211,6 +240,8 @@ class TriadNode(Node):
             masters = roster.lineage.meta.masters.values()
             self._last_master = next((name for name, until_s in masters if not until_s), "")
         self._log_links()
+        # Before the parked requests are served: a new master may have the wrong clock.
+        self.follow_clock()
         self._follow_store()
 
     def _log_links(self) -> None:

@@ -16,6 +16,7 @@ import os
 import re
 import shutil
 import socket
+import ssl
 import subprocess
 import sys
 from collections.abc import AsyncIterator
@@ -36,7 +37,8 @@ from palserver.site.settings import Settings
 from palserver.triad import configuration, versions
 from palserver.triad.etcd import Etcd, EtcdError, Json
 from palserver.triad.gateway import end_task
-from palserver.triad.handshakes import explain_distrust, shake_hands
+from palserver.triad.handshakes import ask_peer_port, explain_distrust, shake_hands
+from palserver.triad.health import TWO_LOST
 from palserver.triad.member_config import (
     Member,
     configuration_of,
@@ -44,7 +46,7 @@ from palserver.triad.member_config import (
     follow_members,
     listen_address,
 )
-from palserver.triad.membership import replace_lost_member
+from palserver.triad.membership import explain_lost_partners, replace_lost_member
 
 ASK_S = 3.0
 POLL_S = 0.25
@@ -84,12 +86,9 @@ _find_refused = re.compile(
 
 _OUTDATED = (
     "Its data is outdated. If another machine has its place, and it is to take that back, delete"
-    " the folder etcd in its state folder."
+    f" the folder etcd in its state folder. {TWO_LOST}"
 )
-_NO_QUORUM = (
-    "If two machines have lost their data, stop all three servers, delete the folder etcd in each"
-    " state folder, and start them again. They keep their seats."
-)
+_NO_DATA = f"It has no data, and can join only while both other members run. {TWO_LOST}"
 
 log = logging.getLogger("palserver")
 
@@ -162,14 +161,27 @@ class OwnMember:
             await self._stop()
 
     async def _watch_trust(self) -> None:
-        """Warn while this member and another one refuse each other's certificates."""
+        """Warn while members refuse each other's certificates, or belong to different clusters."""
         while tls := self._files.etcd_tls:
             own, peers = self._own, self._peers
             outcomes = await asyncio.gather(*(shake_hands(each, tls.current) for each in peers))
             texts = [explain_distrust(own, *each) for each in zip(peers, outcomes, strict=True)]
+            texts += await self._find_lost_partners(tls)
             self._distrust = [Alert(kind="etcd", text=text) for text in texts if text]
             self._warn(self._faults)
             await asyncio.sleep(HANDSHAKE_S)
+
+    async def _find_lost_partners(self, tls: ssl.SSLContext) -> list[str]:
+        """Return `explain_lost_partners` for each member, unless this member has a quorum."""
+        members = self.members
+        etcd = Etcd(self.urls, "", timeout_s=ASK_S, tls=tls)
+        try:
+            if await _list_members(etcd, self._own.url()):
+                return []
+        finally:
+            await etcd.close()
+        lists = await asyncio.gather(*(ask_peer_port(each, "members", tls) for each in members))
+        return [explain_lost_partners(*each, members) for each in zip(members, lists, strict=True)]
 
     def _warn(self, faults: list[Alert]) -> None:
         self._faults = faults
@@ -232,7 +244,10 @@ class OwnMember:
             return "had begun a new cluster, but the others already have one."
         said = self._read_log(offset)
         self._is_outdated = bool(_find_outdated(said))
-        cause = _OUTDATED if self._is_outdated else _find_cause(said)
+        cause = _find_cause(said)
+        if credentials:
+            description = await asyncio.to_thread(versions.describe_program, self._program)
+            cause = f"{cause} {versions.explain_ed25519(description)}"
         return f"has ended with status {process.returncode}. {cause}"
 
     async def _check_version(self) -> None:
@@ -301,7 +316,7 @@ class OwnMember:
         except ConfigError:
             raise
         except PalError as error:
-            raise PalError(error.message, advice=_NO_QUORUM) from error
+            raise PalError(error.message, advice=TWO_LOST) from error
         finally:
             await etcd.close()
         shutil.rmtree(self._data, ignore_errors=True)
@@ -403,7 +418,11 @@ def _refusal_alerts(host: str, said: str) -> list[Alert]:
 
 
 def _find_cause(said: str) -> str:
-    """Return etcd's own words for a fatal error, or else where to look."""
+    """Return why etcd has ended, by its log: with a remedy, in its own words, or where to look."""
+    if _find_outdated(said):
+        return _OUTDATED
+    if "has already been bootstrapped" in said:
+        return _NO_DATA
     for line in filter(_find_fatal, said.splitlines()):
         with suppress(ValueError, KeyError):
             entry = json.loads(line)

@@ -29,6 +29,7 @@ class Presence:
         served_digests: Digests of what it really serves, with rival orders. Empty up to 0.3.0.
         history: The id of its usage history.
         is_ready: It has loaded the table, and could take over.
+        has_vote: The etcd member on its machine votes, or it has none. Up to 0.5.0 always true.
         brings: The term and number of the last write in its local copy, if etcd lacks that write.
             It asks for a repair with this.
         awaits: Before the first election, the absent servers that it has seen with a seat table.
@@ -43,6 +44,7 @@ class Presence:
     served_digests: str = ""
     history: str = ""
     is_ready: bool = False
+    has_vote: bool = True
     brings: list[int] = field(default_factory=list)
     awaits: list[str] = field(default_factory=list)
 
@@ -181,6 +183,29 @@ class Roster:
         if primary is None or not primary.is_ready:
             return False
         return self.has_order_mismatch or primary.servers[0] == primary.server
+
+    @property
+    def is_primary_due(self) -> bool:
+        """Whether this server, as master, must hand over to the primary for PRIMARY_IS_MASTER.
+
+        That waits until the primary's etcd member votes. The status would otherwise show one master
+        and two standbys, although the triad could lose neither standby.
+        """
+        is_wanted = self.own.primary_is_master and self.is_primary_ready
+        return is_wanted and self.others[self.order[0]].has_vote
+
+    @property
+    def depends_on_master(self) -> bool:
+        """Whether a third server runs, but only the master makes a quorum with this server.
+
+        That happens while the SERVER lines of a new license have reached only some of the servers.
+        """
+        if any(each.server != self.master for each in self.peers):
+            return False
+        master = self.others.get(self.master)
+        return master is not None and any(
+            server != self.master and server in self.others for server in master.servers
+        )
 
     def _differing_parts(self, other: Presence) -> tuple[str, ...]:
         if other.served_digests:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from palserver import clock
 from palserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER
-from palserver.triad.etcd import Entry, Etcd, Json, raft_term_of, revision_of
+from palserver.triad.etcd import Entry, Etcd, Json, cluster_of, raft_term_of, revision_of
 from palserver.triad.lineage import LAST_WRITE, META, Lineage
 from palserver.triad.replica import lineage_of
 from palserver.triad.roster import Presence, Roster
@@ -75,6 +75,7 @@ class Session:
         lease: The id of the lease; 0 without one.
         lease_s: Its length as granted: etcd raises a length that is below its minimum.
         entries: The keys that `read` found last, at ``revision``.
+        etcd_cluster: The id of the etcd cluster that has answered that read.
         renewed_at: When the last renewal that `read` has confirmed was sent.
         token: The token of this server's last election, won or not.
         has_twin: Another process announces itself with this server's SERVER line.
@@ -92,6 +93,7 @@ class Session:
         self.lease = 0
         self.lease_s = 0
         self.revision = 0
+        self.etcd_cluster = ""
         self.renewed_at = LONG_AGO
         self.entries: Mapping[str, Entry] = {}
         self.token = ""
@@ -154,6 +156,7 @@ class Session:
         answer = await etcd.read(*map(etcd.keys, (LIVE, LAST_WRITE, META)))
         entries = etcd.entries(answer)
         self.revision = revision_of(answer)
+        self.etcd_cluster = cluster_of(answer)
         # etcd renews a lease in the memory of its leader, without a quorum. A leader that was
         # deposed and does not know it still confirms renewals, while the new leader lets the lease
         # end. This read does need a quorum. So a renewal counts only if it was answered in the raft

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 
@@ -32,6 +32,7 @@ from palserver.triad.lineage import Lineage, WriteId
 from palserver.triad.local_copy import LocalCopy
 from palserver.triad.member_config import new_leader_s
 from palserver.triad.prefix import PrefixFinder
+from palserver.triad.readiness import BEHIND, NO_PARTNER, NO_VOTE, Lag, OwnVote
 from palserver.triad.replica import Replica
 from palserver.triad.roster import Presence, Roster
 from palserver.triad.session import LIVE, Session
@@ -58,6 +59,8 @@ class EtcdStore:
         prefix: Finds the triad's folder in etcd; None if ``--etcd-prefix`` names it.
         on_read: Called whenever `roster` is new.
         names: The ``port@host`` of each server that a license has named since the start.
+        health: Why etcd does not work, if it does not.
+        vote: Whether the etcd member on this machine votes. `open_store` gives it that member.
     """
 
     def __init__(
@@ -74,7 +77,9 @@ class EtcdStore:
         self.prefix: PrefixFinder | None = None
         self.names: dict[str, str] = {}
         self._copy = copy
-        self._health = Health(etcd)
+        self.health = Health(etcd)
+        self.vote = OwnVote(etcd, "")
+        self._lag = Lag()
         self._replica = Replica(etcd, copy, dead_s)
         self._snapshot_reset = SnapshotResetDetector(copy.lineage)
         self._wake = asyncio.Event()
@@ -82,6 +87,7 @@ class EtcdStore:
         self._roster_watch = BackgroundLoop(self._watch_roster)
         self._health_loop = BackgroundLoop(self._check_health)
         self._absence_loop = BackgroundLoop(self._ask_absent_servers)
+        self._vote_loop = BackgroundLoop(self._check_vote)
         self._watched_url = etcd.url
         # The replica's last write, and since when the replica has been stuck there behind etcd.
         self._stuck_at = WriteId()
@@ -90,7 +96,7 @@ class EtcdStore:
         self._election = Election(
             session=self.session,
             replica=self._replica,
-            health=self._health,
+            health=self.health,
             absent_servers=self.absent_servers,
             table_watch=self._table_watch,
             wake=self.wake,
@@ -129,7 +135,7 @@ class EtcdStore:
         except EtcdError as error:
             # The write may have happened or not, so the master no longer knows the table.
             self._election.end_term()
-            self._health.is_full |= error.is_out_of_space
+            self.health.is_full |= error.is_out_of_space
             raise StoreError(f"etcd has not confirmed a write: {error}.", advice=advice) from error
 
     def is_master(self) -> bool:
@@ -152,7 +158,7 @@ class EtcdStore:
     def view(self) -> View:
         """See `Store`. The quorum ends with the lease, even while a round still waits for etcd."""
         if self._view.quorum and clock.elapsed_s() >= self._election.valid_until:
-            self._health.failure = self._health.failure or "no answer within the lease"
+            self.health.failure = self.health.failure or "no answer within the lease"
             self._view = self._new_view()
         return self._view
 
@@ -161,8 +167,9 @@ class EtcdStore:
         self._election.close()
         with suppress(EtcdError):
             await self.session.leave()
-        for watch in self._table_watch, self._roster_watch, self._health_loop, self._absence_loop:
-            await watch.stop()
+        watches = self._table_watch, self._roster_watch
+        for loop in (*watches, self._health_loop, self._absence_loop, self._vote_loop):
+            await loop.stop()
         await self.etcd.close()
         self._copy.close()
 
@@ -177,12 +184,12 @@ class EtcdStore:
             began = clock.elapsed_s()
             try:
                 await self._round()
-                self._health.failure = ""
+                self.health.failure = ""
                 pause_s = self._next_round_at(began) - clock.elapsed_s()
             except EtcdError as error:
-                self._health.failure = str(error)
+                self.health.failure = str(error)
                 pause_s = self._round_s / 2
-                self._health.is_full |= error.is_out_of_space
+                self.health.is_full |= error.is_out_of_space
             except (ValueError, TypeError, KeyError) as error:
                 raise ConfigError(
                     f"Cannot read the keys in etcd: {error!r}.",
@@ -217,13 +224,13 @@ class EtcdStore:
             self._joined_as = self.own.server, self.lease_s
             await session.leave()
         if not session.lease or clock.elapsed_s() >= session.renewed_at + self._round_s / 2:
-            await session.renew(self.lease_s, may_write=not self._health.is_full)
+            await session.renew(self.lease_s, may_write=not self.health.is_full)
         await self._read()
         await self._keep_loops_running()
-        if not self._health.is_full:
+        if not self.health.is_full:
             await session.announce(self.roster.own)
         await self._election.act()
-        if not self._health.is_full:
+        if not self.health.is_full:
             await self.clocks.tell(self.own.server)
 
     async def _follow_prefix(self, prefix: PrefixFinder) -> None:
@@ -245,7 +252,7 @@ class EtcdStore:
         known = self._replica.lineage.last_write
         asked_at = clock.elapsed_s()
         roster = await self.session.read(self.own)
-        self._health.note_answer(clock.elapsed_s() - asked_at)
+        self.health.note_answer(clock.elapsed_s() - asked_at)
         self.clocks.note(asked_at)
         # If etcd lacks that write, it has lost grants. `brings` asks the triad for a repair then,
         # and nobody serves until it is done.
@@ -253,7 +260,10 @@ class EtcdStore:
         is_ready = self._replica.stored is not None and not brings
         # Before the first election, all servers must hear of an absent one that has granted seats.
         awaits = [] if roster.lineage.last_write.token else sorted(self.absent_servers.with_table)
-        own = replace(roster.own, is_ready=is_ready, brings=brings, awaits=awaits)
+        own = replace(
+            roster.own, is_ready=is_ready, has_vote=self.vote.counts, brings=brings, awaits=awaits
+        )
+        self._lag.note(self._replica.lineage, roster.lineage.last_write, self.etcd.timeout_s)
         self._election.update_term(replace(roster, own=own))
         self._publish()
         self.on_read()
@@ -278,6 +288,8 @@ class EtcdStore:
                 await self._table_watch.stop()
         self._roster_watch.ensure_running()
         self._absence_loop.ensure_running()
+        if self.vote.url:
+            self._vote_loop.ensure_running()
         # The table of another triad is not followed: its copy would later be taken for this triad's
         # own.
         if self._election.is_standby and not self.roster.has_foreign_table:
@@ -291,8 +303,15 @@ class EtcdStore:
 
     async def _check_health(self) -> None:
         await asyncio.sleep(self._round_s)
-        await self._health.check(may_clean=self.session.holds_key or not self.view().master)
+        await self.health.check(may_clean=self.session.holds_key or not self.view().master)
         self._publish()
+
+    async def _check_vote(self) -> None:
+        await self.vote.check(self.session.etcd_cluster, does_etcd_work=not self.health.failure)
+        if self.vote.counts != self.roster.own.has_vote:
+            self._publish()
+        if self.vote.counts:
+            await asyncio.sleep(self._round_s)
 
     async def _ask_absent_servers(self) -> None:
         await self.absent_servers.ask(self.roster.absent)
@@ -326,21 +345,46 @@ class EtcdStore:
             term=lineage.last_write.term,
             master=None if master is Role.TERTIARY else master,
             quorum=bool(present),
-            cause=self._health.cause or waiting_cause(roster, self.names, self.absent_servers),
+            cause=self.health.cause or waiting_cause(roster, self.names, self.absent_servers),
             hears=tuple(role for role in Role if role in present),
             failover_s=max(self.lease_s, self.session.lease_s) + new_leader_s(self.lease_s),
             heartbeat_interval_s=(self.lease_s + 1) / 4,
             alerts=self._alerts(lineage),
-            advice=tuple(self._health.advice()),
+            advice=tuple(self.health.advice()),
             has_other_keys=roster.has_other_keys,
+            is_ready=self.vote.counts and (roster.role is Role.TERTIARY or self._could_take_over),
         )
+
+    @property
+    def _could_take_over(self) -> bool:
+        """Whether this server would be elected if the master stopped now.
+
+        An election is a write, so a full etcd has none.
+        """
+        roster = self.roster
+        has_table = roster.own.is_ready and not self._lag.is_late
+        return has_table and not roster.depends_on_master and not self.health.is_full
+
+    def _readiness_warnings(self) -> Iterator[str]:
+        """Say why no machine may be stopped, unless that is a normal part of a server's start."""
+        if self.health.failure:
+            return
+        if self.vote.is_overdue:
+            yield NO_VOTE
+        roster = self.roster
+        if roster.role is not Role.TERTIARY and roster.peers and not roster.has_foreign_table:
+            if self._lag.is_late and roster.own.is_ready:
+                yield BEHIND
+            if roster.depends_on_master:
+                yield NO_PARTNER
 
     def _alerts(self, lineage: Lineage) -> tuple[Alert, ...]:
         roster = self.roster
         wall_s = clock.wall_s()
-        etcd = [*self._health.warnings(), *repair_alerts(roster, lineage.meta, wall_s)]
+        etcd = [*self.health.warnings(), *repair_alerts(roster, lineage.meta, wall_s)]
         triad = list(roster.differences())
         triad += growth_alerts(roster, self.names, self.absent_servers, wall_s)
+        triad += self._readiness_warnings()
         triad += self._snapshot_reset.warnings()
         if self.session.has_twin:
             triad.append("Another process runs with the same SERVER line. Stop one of them.")

@@ -15,19 +15,20 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-import httpx
-
 from palclient.errors import PalError
-from palserver.triad.gateway import tls_extensions
+from palserver.triad.handshakes import ask_peer_port
 from palserver.triad.member_config import Member
 
 CORRUPTING = ("3.5.0", "3.5.1", "3.5.2")
 SOUND = (3, 5, 18)
 
-ASK_S = 2.0
+READS_ED25519 = (3, 4, 19)
+"""The etcd project has built its earlier releases with Go 1.12, which does not know Ed25519."""
+
 PROGRAM_S = 30.0
 
 _find_version = re.compile(r"\d{1,4}\.\d{1,4}\.\d{1,4}").search
+_find_go_minor = re.compile(r"Go Version: go1\.(\d{1,4})").search
 
 
 class Running(NamedTuple):
@@ -88,14 +89,35 @@ def check_fit(own: str, others: Mapping[str, Running]) -> None:
     )
 
 
+def explain_ed25519(description: str) -> str:
+    """Say that the etcd program with this `describe_program` cannot read Ed25519 certificates.
+
+    The result is empty if it can, or if its version is unknown. Distributions have built early
+    releases with a newer Go, and those builds work.
+    """
+    version = version_in(description.partition("\n")[0])
+    go = _find_go_minor(description)
+    if not version or _numbers(version) >= READS_ED25519 or (go and int(go[1]) >= 13):
+        return ""
+    return (
+        f"etcd {version} cannot read Ed25519 certificates, which the servers derive from their"
+        f" keys. Install etcd {_text(READS_ED25519)} or later, best the latest release of 3.5."
+    )
+
+
 def program_version(program: Path) -> str:
     """Return the version of an etcd program; empty if it does not tell. Blocks."""
+    return version_in(describe_program(program).partition("\n")[0])
+
+
+def describe_program(program: Path) -> str:
+    """Return what ``etcd --version`` prints; empty if the program cannot be run. Blocks."""
     with suppress(OSError, subprocess.SubprocessError):
         command = [str(program), "--version"]
         done = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROGRAM_S, check=False
         )
-        return version_in(done.stdout.partition(b"\n")[0])
+        return done.stdout.decode(errors="replace")
     return ""
 
 
@@ -107,10 +129,8 @@ async def ask_peers(members: Iterable[Member], tls: ssl.SSLContext) -> dict[str,
     found: dict[str, Running] = {}
 
     async def ask(member: Member) -> None:
-        url = httpx.URL(f"{member.url(for_peers=True)}/version")
-        with suppress(httpx.HTTPError, OSError, ValueError, LookupError, TypeError):
-            async with httpx.AsyncClient(verify=tls, trust_env=False, timeout=ASK_S) as http:
-                answer = (await http.get(url, extensions=tls_extensions(url))).json()
+        answer = await ask_peer_port(member, "version", tls)
+        with suppress(LookupError, TypeError):
             if version := version_in(answer["etcdserver"]):
                 found[member.name] = Running(version, version_in(answer["etcdcluster"]))
 

@@ -7,7 +7,6 @@ from collections.abc import Iterator, Mapping
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from palserver import clock
 from palserver.serving.node import Node
 from palserver.web.scheduler import Scheduler
 
@@ -43,7 +42,7 @@ class NodeCollector(Collector):
             "palserver_license_expiry_timestamp_seconds",
             "When the next line of a feature ends, or the last one ended.",
             {
-                feature: _next_end([line.until_s for line in lines])
+                feature: _next_end([line.until_s for line in lines], node.agreed_s())
                 for feature, lines in node.files.lines.items()
             },
         )
@@ -66,5 +65,5 @@ def _by_feature(name: str, meaning: str, values: Mapping[str, float]) -> Metric:
     return gauge
 
 
-def _next_end(ends: list[float]) -> float:
-    return min((end for end in ends if end > clock.wall_s()), default=max(ends))
+def _next_end(ends: list[float], now_s: float) -> float:
+    return min((end for end in ends if end > now_s), default=max(ends))

@@ -3,6 +3,9 @@
 import pytest
 
 from palserver.model.clock_trust import ClockTrust, Epochs
+from palserver.model.node_config import NodeConfig
+from palserver.model.roles import Role
+from palserver.serving.configuration import with_clock
 from tests.palserver.virtual_site import DAY_S, HOUR_S, Site
 
 YEAR_S = 365 * DAY_S
@@ -127,3 +130,21 @@ def test_a_jump_to_the_time_of_another_server_is_a_correction_unless_that_has_ju
     trust.others = {"lic2": Epochs(0.0, 0.0)}
     trust.follow(0.0, 0.0)
     assert list(trust.alerts()) == []
+
+
+@pytest.mark.parametrize(
+    "voters, wall_s, safe_s",
+    [
+        ([(9000, 9000), (9030, 9030)], 9000, 9000),
+        ([(-9000, -9000), (-9000, -9000)], -9000, -9000),
+        ([(9000, 9000), (9000, 500)], 9000, 500),
+        ([(50, 50), (100, 100)], 0, 0),
+        ([(9000, 9000), (9100, 9100)], 0, 0),
+        ([(9000, 9000)], 0, 0),
+    ],
+)
+def test_two_other_clocks_that_agree_date_and_end_the_loans(voters, wall_s, safe_s):
+    trust = ClockTrust(0.0, 0.0)
+    trust.voters = [Epochs(*each) for each in voters]
+    config = with_clock(NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), trust)
+    assert (config.wall_epoch_s, config.safe_epoch_s) == (wall_s, safe_s)

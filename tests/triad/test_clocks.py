@@ -58,3 +58,16 @@ def test_a_renewal_in_a_second_file_takes_over_on_all_servers(tmp_path, etcd):
         master.kill()
         assert (triad.take(count=2).status, triad.take().status) == (201, 409)
         assert triad.wait_for_master().renews(held)
+
+
+def test_two_clocks_that_agree_decide_whether_the_license_has_ended(tmp_path, etcd):
+    with Triad(tmp_path, etcd, program=("-c", WITH_CLOCK)) as triad:
+        triad.write_license(F=f"{datetime.now(UTC) + timedelta(days=30):%d-%b-%Y} 5")
+        master = triad.start()
+        set_clock(master, 365 * DAY_S)
+        wait_until(lambda: "go by their time" in master.warnings(), "the warning", LIMIT_S)
+        assert (triad.take().status, "expired" in master.warnings()) == (201, False)
+        for node in triad.nodes:
+            set_clock(node, 0 if node is master else 365 * DAY_S)
+        wait_until(lambda: "expired" in master.warnings(), "the license has ended", LIMIT_S)
+        assert triad.take().body["code"] == -10

@@ -1,0 +1,30 @@
+"""The line with which ``palclient status`` says why nobody serves."""
+
+import pytest
+
+from palclient.cli.status import _explain_no_master
+from palclient.models import Endpoint, NodeStatus, TriadStatus
+
+
+@pytest.mark.parametrize(
+    "states, kind, words",
+    [
+        ("no_quorum unreachable unreachable", "etcd", "two of the three must be running"),
+        ("no_quorum no_quorum unreachable", "license", "two of the three must be running"),
+        ("no_quorum no_quorum unreachable", "etcd", "2 servers run, but their etcd does not work"),
+        ("no_quorum no_quorum no_quorum", "triad", "3 servers run, but do not form a triad"),
+        ("electing electing unreachable", "license", "have not elected a master yet."),
+        ("electing electing unreachable", "triad", "if that lasts, see the warnings"),
+    ],
+)
+def test_servers_that_run_are_not_said_to_be_missing(states, kind, words):
+    nodes = [
+        NodeStatus(
+            endpoint=Endpoint(host=f"lic{number}"),
+            state=state,
+            quorum=state == "electing",
+            warnings=() if state == "unreachable" else ((kind, "Something."),),
+        )
+        for number, state in enumerate(states.split())
+    ]
+    assert words in _explain_no_master(TriadStatus(nodes=tuple(nodes), master=None), is_saved=False)
