@@ -99,7 +99,7 @@ class Administration:
             self.former.try_files(plan.reread, asks_again=asks_again),
         )
         use = Use(count_held(self._node.held()))
-        judged = judge_change(self.disk.served, found, use, others, clock.wall_s())
+        judged = judge_change(self.disk.served, found, use, others, self._node.agreed_s())
         changes = [*judged.changes, *keys.changes, *_list_settings(plan)]
         return judged._replace(changes=changes, harms=[*judged.harms, *keys.harms])
 
@@ -129,8 +129,10 @@ class Administration:
                     late = self._reread_warnings.for_result(denied, self.disk.found.signers)
                     late += await self._foresee(self.disk.plan)
                     late += family_alerts(files.one_family, node.addresses)
-                    alerts = [*late, *self.disk.notes, *files.alerts_at(clock.wall_s())]
-                    return describe_files(files, judged, alerts, self.disk.plan.waiting)
+                    alerts = [*late, *self.disk.notes, *files.alerts_at(node.agreed_s())]
+                    return describe_files(
+                        files, judged, alerts, self.disk.plan.waiting, node.agreed_s()
+                    )
                 if judged.harms and not force:
                     raise ConfigError("\n".join(judged.harms), advice=FORCE)
                 self._lock.hold(files.license, files.server)
@@ -160,14 +162,14 @@ class Administration:
             judged = judged._replace(hold="")
         late = self._reread_warnings.for_result(denied, {})
         alerts = [*late, *node.alerts(), *await self._foresee(self.disk.plan)]
-        return describe_files(files, judged, alerts, self.disk.plan.waiting)
+        return describe_files(files, judged, alerts, self.disk.plan.waiting, node.agreed_s())
 
     async def check(self, flags: Sequence[str], read: Read) -> Mapping[str, object]:
         """Judge a reread and the next start, with ``flags`` that outrank this server's own.
 
         The result is that of a preview. Raises PalError for files that cannot be used.
         """
-        wall_s = clock.wall_s()
+        wall_s = self._node.agreed_s()
         plan, found, notes = await self.disk.try_flags(flags, read)
         judged = await self._judge(plan, found, asks_again=True)
         files = plan.restart
@@ -183,7 +185,7 @@ class Administration:
             await self._reread_warnings.find_denied(files), found.signers
         )
         alerts = [*late, *key_alerts(settings), *files.alerts_at(wall_s), *notes]
-        return describe_files(files, judged, alerts, plan.waiting)
+        return describe_files(files, judged, alerts, plan.waiting, wall_s)
 
     async def _foresee(self, plan: Plan) -> list[Alert]:
         """Warn of a restart that would lock clients out, or fail for its state folder."""
@@ -282,10 +284,14 @@ def describe_files(
     judged: Judgment,
     alerts: Iterable[Alert],
     waiting: Mapping[str, str] | None = None,
+    wall_s: float | None = None,
 ) -> dict[str, object]:
-    """Return the result of ``reread`` and ``check``. The settings in ``waiting`` need a restart."""
+    """Return the result of ``reread`` and ``check``. The settings in ``waiting`` need a restart.
+
+    The seats are counted at the time ``wall_s``, by default now by this machine's clock.
+    """
     pools = files.lines.items()
-    wall_s = clock.wall_s()
+    wall_s = wall_s or clock.wall_s()
     texts = [alert.text for alert in alerts]
     # A warning that stands is among the alerts too, with a further sentence.
     texts += [new for new in (judged.hold, *judged.warnings) if not any(new in e for e in texts)]

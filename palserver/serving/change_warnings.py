@@ -71,7 +71,7 @@ class ChangeWarnings:
         # Programs may have lost their seats to the new files already, so those of the stop count.
         held = {each[:2]: each for each in (*before.use.held, *self.use().held)}
         before = before._replace(use=before.use._replace(held=[*held.values()]))
-        found = judge_change(before.served, served, before.use, Others(), clock.wall_s())
+        found = judge_change(before.served, served, before.use, Others(), self._node.agreed_s())
         for change in found.changes:
             log.info("Changed since the last run: %s", change)
         for harm in found.harms:

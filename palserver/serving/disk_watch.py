@@ -110,8 +110,9 @@ class DiskWatch:
         self._retry_at = NEVER
         self.notes = self._list_notes(self.plan)
         use = Use(all_held(self.served))
-        changes, harms, *_ = judge_change(self.served, self.found, use, Others(), clock.wall_s())
-        if shrunk := list_shrunk(self.served, self.found, clock.wall_s()):
+        wall_s = self._node.agreed_s()
+        changes, harms, *_ = judge_change(self.served, self.found, use, Others(), wall_s)
+        if shrunk := list_shrunk(self.served, self.found, wall_s):
             harms.append(f"They have fewer seats of {some_of(shrunk)}.")
         causes = [without_folders(each, node.settings) for each in harms[:1]]
         unread = ", ".join([*["the files"] * bool(changes), *self.plan.changes])

@@ -296,7 +296,7 @@ class Node:
             return "no_quorum"
         if not hint.master:
             return "electing"
-        return "standby" if self.store.view().is_ready else "starting"
+        return "standby" if self.store.view().is_ready and not self.hold_cause else "starting"
 
     def is_store_late(self) -> bool:
         """Whether clients must be held back, so that the store gets the time to keep its term."""

@@ -13,7 +13,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from palclient.text.excerpt import as_word, printable
-from palserver import clock
 from palserver.licensing.rehearsal import Denial, rehearse
 from palserver.model.alerts import Alert, some_of
 from palserver.model.seats import grant_of
@@ -58,7 +57,7 @@ class RereadWarnings:
         """
         old = self._node.config
         held = list(self._node.held())
-        wall_s = clock.wall_s()
+        wall_s = self._node.agreed_s()
         new = replace(old, features=files.features, lines=files.lines, options=files.options)
         warned = {*self._denied, *self._waiting_ids}
         if new == old and not warned:

@@ -146,6 +146,12 @@ def test_nobody_can_take_over_in_a_full_etcd():
         assert not history.nodes[1].inspect(store._new_view).is_ready
 
 
+def test_a_server_that_holds_back_for_a_former_server_is_no_standby():
+    with serving() as history:
+        history.nodes[1].node.hold_cause = "Another server serves these seats."
+        assert states(history) == ["master", "starting", "standby"]
+
+
 def test_a_console_calls_no_server_a_standby_before_that_has_said_so():
     with serving() as history:
         primary = history.nodes[0]
