@@ -19,17 +19,24 @@ from palserver.model.timing import HOUR_S
 DAY_S = 24 * HOUR_S
 
 JUMP_S = 60.0
-"""Clocks that differ by less agree."""
+"""Two clocks count as agreeing if they differ by no more than this. A larger step is a jump."""
 
 DOUBT_S = HOUR_S, DAY_S
-"""A jump is doubted for as long as it is wide, within these bounds. Then the clock is believed."""
+"""The shortest and the longest time for which a jump of the clock is doubted.
+
+Within these bounds, a jump by five hours is doubted for five hours. Then the new time is believed.
+"""
 
 DOWNTIME_S = 90 * DAY_S
 """A start that seems to be later than this after the last run counts as a jump."""
 
 
 class Epochs(NamedTuple):
-    """A server's wall clock, and that clock as it would be without a jump that is in doubt."""
+    """Two readings of one server's clock, each given as what it showed when elapsed time was 0.
+
+    ``wall_s`` is the clock as it is. ``trusted_s`` leaves out a recent jump that is still doubted;
+    without such a jump, the two are equal.
+    """
 
     wall_s: float
     trusted_s: float
@@ -44,7 +51,9 @@ class SavedClock(NamedTuple):
 
 
 class ClockTrust:
-    """Follows one wall clock. ``saved`` is from the last run.
+    """Watches this server's wall clock for jumps, and compares it with the other servers' clocks.
+
+    ``saved`` is what the server's last run has saved of its clock.
 
     Attributes:
         others: The clocks of the other servers that run, by name.
@@ -75,7 +84,11 @@ class ClockTrust:
 
     @property
     def safe_epoch_s(self) -> float:
-        """The clock by which things may be deleted: no later than this one, nor than a majority."""
+        """The time by which history may be deleted, as what a clock showed at elapsed time 0.
+
+        It leaves out a doubted jump ahead. It is never later than this server's clock, nor than the
+        time that a majority of the running servers has reached.
+        """
         clocks = sorted(map(min, (self.own, *self.others.values())))
         return min(*self.own, clocks[(len(clocks) - 1) // 2])
 
@@ -115,7 +128,7 @@ class ClockTrust:
             self._lacks_downtime = False
 
     def to_save(self, elapsed_s: float) -> SavedClock:
-        """Return what the next run needs to know."""
+        """Return the state of the clock, which the server's next run needs to notice a jump."""
         wall_s, trusted_s = self.own
         return SavedClock(wall_s + elapsed_s, trusted_s + elapsed_s, wall_s + self._doubted_until)
 

@@ -12,29 +12,29 @@
     +---------------------------------------------------------------------------------+
 
 The servers agree only through etcd, a store that confirms a write when two of its three members
-have it. In this package a *lease* is etcd's: a timer that its owner must keep renewing, or else
-etcd deletes the keys that are attached to it. A *term* is the time from one election until that
-master stops serving. A *round* is one pass of a server's loop, normally every 0.75 s: it renews its
-lease, reads who is present, and acts on that. Each election draws a random *token*, which tells its
-term from all others, even if a restored etcd repeats the term's number.
+have it. An *etcd lease* is a timer that its owner must keep renewing, or else etcd deletes the keys
+that are attached to it. A *term* is the time from one election until that master stops serving.
+Each election draws a random *election token*, which tells its term from all others, even if a
+restored etcd repeats the term's number. Each server *polls* etcd, normally every 0.75 s: it renews
+its etcd lease, reads which servers run and who is master, and acts on that.
 
 Why two masters cannot both grant a seat:
 
 1. One server has the master key. It takes the key in a transaction that fails if the key or the
-   table has changed since its last read (`Session.elect`).
+   table has changed since its last read (`EtcdSession.elect`).
 2. A client hears of a grant only after etcd has stored it (`serving.master`), and etcd stores it
    only if the writer still has the master key and knows the last write (`Replica._commit`). This is
    the *fence*. A master that was frozen or cut off may believe that it is still master, but its
    write fails, and its client gets no seat.
 3. A server runs for master only when its table has the last write (`Election._is_candidate`). So it
-   knows each seat that its predecessors have granted.
+   knows each seat that earlier masters have granted.
 4. The renewal of a seat usually writes nothing, so the fence cannot stop it. An old master could go
    on renewing a seat that the new master lets expire and grants again. So a master stops by its own
-   clock before its lease can end (`Election.is_master`), and a successor waits until that time has
-   surely passed (`Session.vacant_at`). The successor then gives each held seat a whole ttl.
+   clock before its etcd lease can end (`Election.is_master`), and the next master waits until that
+   time has surely passed (`EtcdSession.vacant_at`). It then gives each held seat a whole ttl.
 5. An etcd that is new or restored from a snapshot has forgotten grants. Each server compares etcd
-   with its own copy (`Lineage.contains`), and nobody serves until the server with the latest copy
-   has written that back (`Replica.repair`). This is a *repair*.
+   with its own local copy (`Lineage.contains`), and nobody serves until the server with the latest
+   copy has written that copy back to etcd (`Replica.repair`).
 
 The waits need no clocks that agree, only clocks that run at most 2 % too fast or too slow.
 docs/explanation/triad.md lists the cases in which use can still exceed the license.
@@ -42,13 +42,13 @@ tests/proof/real_triad runs this code under faults, also with single safeguards 
 
 Where to change what:
 
-    the server        node (the `Node` of a triad), store (its `Store`, and the rounds),
+    the server        node (the `Node` of a triad), store (its `Store`, which polls etcd),
                       configuration (flags and license), prefix (which folder in etcd)
     who is master     election (who runs for master, and who gives way),
-                      session (the lease, the master key, and how long a successor waits),
-                      roster (who is present, and in which role),
+                      session (the etcd lease, the master key, when it is safe to take over),
+                      roster (which servers run, and in which role),
                       readiness (when a server shows ``standby``)
-    the seats         replica (load, follow, write behind the fence, repair),
+    the seats         replica (load, follow, write behind the fence, restore in etcd),
                       rows (their form in etcd, merging), lineage (which writes a table has),
                       local_copy (triad.db), growth (from one server to three, and back)
     warnings          alerts (uncounted seats), absent_servers, snapshot_reset, clocks,

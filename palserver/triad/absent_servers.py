@@ -1,10 +1,10 @@
-"""Ask the servers that are absent from etcd for their status: one may have seats of its own.
+"""Ask the servers that are absent from etcd for their status: they may have granted seats.
 
 When a site grows from one server to three, the old server may still run alone, or be unable to
 reach etcd. The new servers must not grant its seats a second time.
 
-An answer can only cause a warning, or delay the first election. So it needs no proof of its sender,
-but the administrator is told who gave it.
+A forged answer could only cause a warning, or delay the first election. So the sender's certificate
+is not checked, but the administrator is told which address has answered.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class AbsentServers:
         self.has_asked = False
 
     async def ask(self, servers: Sequence[str]) -> None:
-        """Ask these servers once."""
+        """Ask the servers with these ids for their status over HTTP, and note what they answer."""
         singles: set[str] = set()
 
         async def ask_one(server: str, line: ServerLine, port: int) -> None:
@@ -74,7 +74,10 @@ class AbsentServers:
         self.has_asked = True
 
     async def _status(self, line: ServerLine, port: int) -> tuple[httpx.URL, Any]:
-        """Return the URL that has answered, with or without TLS, and its status reply."""
+        """Ask the host of a SERVER line for its status at ``port``, with or without TLS.
+
+        Returns the URL that has answered, and the status reply.
+        """
         url, status = await get_status(host_of(line), port, has_tls=self.has_tls)
         # The default ports are shared with the servers of other vendors.
         if not line.port and (await self._list_features(url)).isdisjoint(self.features):

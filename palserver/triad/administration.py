@@ -1,4 +1,4 @@
-"""An administrator's command at any server of a triad applies to all of them."""
+"""Execute an administrator's commands in a triad, where any server accepts them for all three."""
 
 from __future__ import annotations
 
@@ -47,7 +47,11 @@ class TriadAdministration(Administration):
         node.store.on_read = self._relay.answer_new
 
     async def execute(self, command: str, arguments: Mapping[str, Any]) -> Mapping[str, object]:
-        """Run a command here, at the master, or everywhere."""
+        """Run an administrator's command, and return its result.
+
+        ``remove`` goes to the master. ``reread`` and ``password`` run on all three servers, and
+        ``history`` and ``events`` collect the records of all three. Other commands run only here.
+        """
         master = self._node.store.roster.master
         if command == "remove" and self._node.state() in {"standby", "starting"}:
             outcomes = await self._relay.ask([master], command, arguments)
@@ -70,11 +74,11 @@ class TriadAdministration(Administration):
         return own
 
     async def follow_others(self) -> None:
-        """See `Administration`."""
+        """Send the console's password to each other server that starts, until cancelled."""
         await spread_password(self._node, self._relay)
 
     async def follow_keys(self) -> None:
-        """See `Administration`."""
+        """Restart this machine's etcd member when a reread changes the keys, until cancelled."""
         if self._member and self._node.files.etcd_keys:
             await follow_keys(
                 self._node, self._member, lambda: self._rereads > 0 or self._relay.is_answering
@@ -104,10 +108,11 @@ class TriadAdministration(Administration):
         return {"events": events, "missing": [*missing, *self._lost_events(since_us, first_us)]}
 
     def _lost_events(self, since_us: int, first_us: Mapping[str, int]) -> Iterator[str]:
-        """Name the former masters whose state folders are gone.
+        """Yield a warning for each former master whose events since ``since_us`` are lost.
 
-        ``first_us`` has the oldest event of each server. It shows that only the history of a
-        machine was replaced, by whose id etcd knows the masters.
+        They are lost if no running server has that master's usage history, since its state folder
+        is then gone. But a server may have lost only its history. So ``first_us`` has the time of
+        each server's oldest event, and a server with events from its time as master is not named.
         """
         roster = self._node.store.roster
         lost = dict[str, float]()
@@ -125,7 +130,10 @@ class TriadAdministration(Administration):
     async def _add_histories(
         self, own: dict[str, Any], arguments: Mapping[str, Any]
     ) -> Mapping[str, object]:
-        """Add the history of each other server: from itself, or else from its copy in etcd."""
+        """Add the usage history of the other two servers to this server's result ``own``.
+
+        A server that answers sends its history. For any other server, the copy in etcd is used.
+        """
         node = self._node
         answers = {node.name: await node.by_user.describe()}
         silent = {}
@@ -162,16 +170,17 @@ class TriadAdministration(Administration):
         return own
 
     async def _reread_all(self, arguments: Mapping[str, Any]) -> Mapping[str, object]:
-        """Let all servers reread, and return this one's result with the warnings that are left.
+        """Let all three servers reread, and return this server's result with the current warnings.
 
-        Raises PalError if a server refuses its files, or has run before and does not answer.
+        Raises PalError if a server refuses its new files, or does not answer although it has run in
+        this triad before.
         """
         node = self._node
         self._rereads += 1
         try:
             own: dict[str, Any] = dict(await super().execute("reread", arguments))
             stale = {alert.text for alert in node.alerts()}
-            # One that has never run, such as the successor of a dead machine, has no old files.
+            # A server that has never run, such as a new machine, has no old files to replace.
             store = node.store
             new = node.names.keys() - store.roster.joined if store.view().quorum else ()
             outcomes = await self._ask_others("reread", {"force": bool(arguments.get("force"))})
@@ -183,8 +192,8 @@ class TriadAdministration(Administration):
                 " of seats is meant, with --force."
             )
             raise ConfigError("\n".join(refusals), advice=advice)
-        # Wait until the roster shows the others' new files, or the result would warn that the files
-        # differ.
+        # Wait until etcd shows the digests of the other servers' new files, or the result would
+        # warn that the files differ.
         digests = {each["result"]["digests"] for each in outcomes.values() if each}
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S):
@@ -212,7 +221,10 @@ class TriadAdministration(Administration):
     async def _ask_others(
         self, command: str, arguments: Mapping[str, Any]
     ) -> dict[str, dict[str, Any]]:
-        """Return the outcomes by ``port@host``; an empty one for a server that is silent."""
+        """Run a command on the other two servers, and return the outcome of each by ``port@host``.
+
+        An outcome has a ``result`` or an ``error``, or is empty if that server does not answer.
+        """
         own = self._node.store.own.server
         names = {server: name for server, name in self._node.names.items() if server != own}
         outcomes = await self._relay.ask(list(names), command, arguments)
@@ -237,7 +249,7 @@ class TriadAdministration(Administration):
 
 
 def _failures(outcomes: Mapping[str, Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
-    """Yield the servers without a result, each with the reason."""
+    """Yield the name of each server that has not executed a command, with the reason."""
     for name, outcome in outcomes.items():
         if "result" not in outcome:
             why = outcome.get("error", "It does not answer.")

@@ -1,4 +1,4 @@
-"""The warnings of a triad about seats that it may not be counting, or did not count. No I/O."""
+"""The warnings of a triad about seats that may be in use without being counted. No I/O."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _JOIN = "Start it with the license for three and its old state folder."
 
 
 def repair_alerts(roster: Roster, meta: TableMeta, wall_s: float) -> Iterator[str]:
-    """Warn while etcd is being repaired, and for a day afterwards."""
+    """Warn while a server writes seats back to an etcd that has lost them, and for a day after."""
     if roster.repairer:
         yield "etcd lacks seats: it is new or restored. A server is writing its copy."
     if wall_s < meta.repaired_s + SHOWN_S:
@@ -29,9 +29,10 @@ def repair_alerts(roster: Roster, meta: TableMeta, wall_s: float) -> Iterator[st
 
 
 def waiting_cause(roster: Roster, names: Mapping[str, str], absent_servers: AbsentServers) -> str:
-    """Say for which servers the first election waits, and who has said that they have seats.
+    """Return why a new triad elects no master yet; empty if it waits for no server.
 
-    The result is empty if it waits for nobody.
+    It waits for an absent server that has granted seats before. The text names that server, and the
+    address that has said so. ``names`` has the ``port@host`` of each server id.
     """
     if not roster.awaited:
         return ""

@@ -20,7 +20,7 @@ class BackgroundLoop:
         self._task: asyncio.Task[None] | None = None
 
     def ensure_running(self) -> None:
-        """Start the task unless it runs. If another error has ended it, raise that error here."""
+        """Start the task unless it runs. If an unexpected error has ended it, raise that error."""
         if self._task is None:
             self._task = asyncio.create_task(self._repeat())
         elif self._task.done():

@@ -28,7 +28,11 @@ Key = ec.EllipticCurvePrivateKey
 
 
 def write_missing(folder: Path, members: Sequence[Member]) -> Iterator[Path]:
-    """Write and yield the files that the folder lacks. Raises OSError or ValueError."""
+    """Write the certificate files for etcd that ``folder`` lacks, and yield each new path.
+
+    These are the authority with its key, and one file for each member. Raises OSError or
+    ValueError.
+    """
     make_private_directory(folder)
     if not (folder / CA_FILE).exists():
         key = ec.generate_private_key(ec.SECP256R1())
@@ -57,7 +61,7 @@ def _issue(host: str, issuer: x509.Name, signer: Key) -> bytes:
 
 
 def for_authority(builder: x509.CertificateBuilder) -> x509.CertificateBuilder:
-    """Add the extensions of an authority that signs the certificates of members."""
+    """Add the X.509 extensions of an authority that signs the certificates of etcd members."""
     # It signs only certificates and revocation lists.
     usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
     builder = builder.add_extension(usage, critical=True)
@@ -69,7 +73,7 @@ def for_member(
     host: str,
     issuer: ec.EllipticCurvePublicKey | Ed25519PublicKey,
 ) -> x509.CertificateBuilder:
-    """Add the extensions of the member on ``host``, which is both a server and a client."""
+    """Add the X.509 extensions for the etcd member on ``host``, as TLS server and as client."""
     # A member compares the source address of a peer with its certificate.
     hosts = dict.fromkeys([host, "127.0.0.1"] if is_loopback(host) else [host])
     for extension in (
@@ -90,7 +94,7 @@ def _builder(subject: x509.Name, key: Key, issuer: x509.Name) -> x509.Certificat
 
 
 def name_of(text: str) -> x509.Name:
-    """Return the subject of a certificate."""
+    """Return an X.509 name with ``text`` as its organization, for the subject of a certificate."""
     # No common name: with users enabled, etcd's gateway refuses a certificate that has one.
     return x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, text)])
 
@@ -103,7 +107,7 @@ def _alternative_name(host: str) -> x509.GeneralName:
 
 
 def private_pem(key: Key | Ed25519PrivateKey) -> bytes:
-    """Return a key as etcd reads it."""
+    """Return a private key in the form that etcd reads: unencrypted PKCS #8 in PEM."""
     return key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 
 

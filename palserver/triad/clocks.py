@@ -1,7 +1,8 @@
 """The servers of a triad tell each other the time through etcd, so that a wrong clock is noticed.
 
-A stored time says nothing about when it was written. So it counts only for a server that has seen
-it appear, and each server writes its time again for a newcomer. `ClockTrust` judges the times.
+A time that is found in etcd may have been written long ago. So a server uses only a time that has
+appeared between two of its own reads, and each server writes its time again when another server
+starts. `ClockTrust` judges the times.
 """
 
 from __future__ import annotations
@@ -13,19 +14,23 @@ from palserver import clock
 from palserver.model.clock_trust import Epochs
 from palserver.model.timing import LONG_AGO
 from palserver.triad.etcd import Etcd
-from palserver.triad.session import LIVE, SERVERS, Session
+from palserver.triad.session import LIVE, SERVERS, EtcdSession
 
 CLOCKS = LIVE + "clocks/"
 VERSION = 1
 
 PRECISION_S = 15.0
-"""The longest delay with which a time still counts, and the least change that is told at once."""
+"""How exact the exchanged times are, in seconds.
+
+A time that may be older than this is ignored, and a clock that is set by more than this is
+published again at once.
+"""
 
 REPEAT_S = 300.0
 
 
 class Clocks:
-    """Publishes this server's clock, and reads the clocks of the others.
+    """Publishes this server's clock in etcd, and reads the clocks of the other servers.
 
     Servers of release 0.2 publish none.
 
@@ -34,7 +39,7 @@ class Clocks:
         seen: The clock of each server, while it is present.
     """
 
-    def __init__(self, etcd: Etcd, session: Session) -> None:
+    def __init__(self, etcd: Etcd, session: EtcdSession) -> None:
         self._etcd = etcd
         self._session = session
         self.own: Epochs | None = None
@@ -46,7 +51,10 @@ class Clocks:
         self._told_leases: set[int] = set()
 
     def note(self, asked_at: float) -> None:
-        """Take the new times from the session's last read, which began at ``asked_at``."""
+        """Update ``seen`` with the times that servers have written since the previous read of etcd.
+
+        ``asked_at`` is when the latest read began.
+        """
         now = clock.elapsed_s()
         entries = self._session.entries
         told = {k.removeprefix(CLOCKS): e for k, e in entries.items() if k.startswith(CLOCKS)}
@@ -62,7 +70,11 @@ class Clocks:
         self._asked_at = asked_at
 
     async def tell(self, server: str) -> None:
-        """Write this server's time, if another may not know it. Raises EtcdError."""
+        """Write this server's time to etcd, under its id ``server``, if that is due.
+
+        It is due when the clock was set, when another server has started, and every five minutes.
+        Raises EtcdError.
+        """
         own = self.own
         now = clock.elapsed_s()
         session = self._session

@@ -14,11 +14,14 @@ CONDITIONS = LIVE + "conditions/"
 
 WARNINGS_LIMIT = 20
 TEXT_LIMIT = 1_000
-"""Each server reads these keys whenever it renews its lease, so they must stay small."""
+"""The most characters of a stored warning. Each server reads all of them at each poll of etcd."""
 
 
 async def tell_condition(store: EtcdStore, own: Condition) -> None:
-    """Write this server's condition, unless etcd has it. The key ends with the server's lease."""
+    """Store this server's health and warnings in etcd, unless they are already there.
+
+    The key vanishes when the server stops. Failures are ignored, and the next call tries again.
+    """
     session = store.session
     key = CONDITIONS + store.own.server
     warnings = [text[:TEXT_LIMIT] for text in own.warnings[:WARNINGS_LIMIT]]
@@ -34,7 +37,10 @@ async def tell_condition(store: EtcdStore, own: Condition) -> None:
 
 
 def heard_conditions(store: EtcdStore) -> dict[str, Condition]:
-    """Return the condition of each other server that this one hears, by its ``port@host``."""
+    """Return the health and warnings that each other running server has stored in etcd.
+
+    The keys of the result are ``port@host``. It is empty while this server has no quorum.
+    """
     heard = {}
     for peer in store.roster.peers if store.view().quorum else ():
         if entry := store.session.entries.get(CONDITIONS + peer.server):

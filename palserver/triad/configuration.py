@@ -1,4 +1,7 @@
-"""Derive from the flags and the license what a triad's server needs: times, ids, etcd's client."""
+"""Work out from the settings and the license what a server needs in a triad.
+
+That is its timeouts, the ids of the three servers, and a client and certificates for etcd.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ log = logging.getLogger("palserver")
 
 
 def lease_s(license_file: LicenseFile) -> int:
-    """Return the length of a server's lease in etcd: how long a silent server counts as present.
+    """Return the length of a server's etcd lease: how long a silent server counts as running.
 
     A HEARTBEAT_INTERVAL of n seconds gives 3n + (n - 1) seconds, as FLEXnet documents.
     """
@@ -66,28 +69,32 @@ def lease_s(license_file: LicenseFile) -> int:
 
 
 def safe_ttl_s(license_file: LicenseFile) -> float:
-    """Return the shortest ttl with which a seat outlasts the loss of any machine."""
+    """Return the shortest ttl with which programs keep their seats through any failover."""
     lease = lease_s(license_file)
     return float(math.ceil(timing.smallest_ttl_s(lease + new_leader_s(lease))))
 
 
 def with_ttl(settings: Settings, license_file: LicenseFile) -> Settings:
-    """Fill in the default ttl."""
+    """Return the settings with the default ttl if they have none. It outlasts a failover."""
     return replace(settings, ttl=settings.ttl or max(DEFAULT_TTL_S, safe_ttl_s(license_file)))
 
 
 def compared_ttl_s(settings: Settings, license_file: LicenseFile) -> float:
-    """Return the ttl that goes into the digest of the files.
+    """Return the ttl that goes into the digest by which the servers compare their settings.
 
-    Its default is the one of release 0.2. With today's, old and new servers would warn during an
-    upgrade that their files differ.
+    Without a ttl in the settings, this is the default of release 0.2. With today's default, old and
+    new servers would warn during an upgrade that their files differ.
     """
     default_s = math.ceil(timing.smallest_ttl_s(lease_s(license_file) + 3.5))
     return settings.ttl or max(DEFAULT_TTL_S, float(default_s))
 
 
 def presence_of(files: Files, name: str = "", digests: str = "") -> Presence:
-    """Return what this server tells the others."""
+    """Return what this server tells the other two about itself and its SERVER lines.
+
+    Each line gets an id from its port and host ID, such as ``27000@0a1b2c3d4e5f``. If host IDs
+    repeat, the host names are used instead.
+    """
     lines = files.license.servers
     # Administrators spell a host in several ways, so the host ID is the better name.
     machines = [normalize_hostid(each.hostid) for each in lines]
@@ -110,13 +117,19 @@ def presence_of(files: Files, name: str = "", digests: str = "") -> Presence:
 
 
 def read_triad_files(settings: Settings, running: ServerLine | None = None) -> Files:
-    """Return what `read_files` does, and the certificates for etcd. Blocks. Raises ConfigError."""
+    """Read the server's files, and for a triad also its certificates for etcd.
+
+    Blocks. Raises ConfigError.
+    """
     files = read_files(settings, running)
     return with_etcd_files(files) if files.license.is_triad else files
 
 
 def with_etcd_files(files: Files) -> Files:
-    """Add to the files of a triad what it needs for etcd. Blocks. Raises ConfigError."""
+    """Return the ``files`` of a triad's server with the certificates for etcd added.
+
+    It also checks that the etcd program and the login file can be used. Blocks. Raises ConfigError.
+    """
     settings = files.settings
     if settings.etcd_login:
         _read_login(settings.etcd_login)
@@ -153,7 +166,11 @@ def _renewable(current: ssl.SSLContext) -> RenewableContext:
 
 
 def _find_keys(settings: Settings, files: Files) -> tuple[str, ...]:
-    """Return the keys of the SERVER lines, unless one lacks its key or certificate files exist."""
+    """Return the keys of the SERVER lines, if the certificates for etcd are derived from them.
+
+    The result is empty if a line has no key, or if the site uses certificate files. Raises
+    ConfigError if this server lacks its private key.
+    """
     is_named = settings.etcd_ca or settings.etcd_cert or settings.etcd_key
     keys = tuple(each.key or "" for each in files.license.servers)
     if is_named or any(map(os.path.lexists, _usual_files(settings, files))) or not all(keys):
@@ -171,7 +188,10 @@ def _find_keys(settings: Settings, files: Files) -> tuple[str, ...]:
 
 
 def derive_credentials(files: Files, own: Member) -> Credentials | None:
-    """Return what the ``own`` member shows and trusts; None if it has certificate files."""
+    """Derive the certificates of this machine's etcd member ``own`` from the server keys.
+
+    Returns None if the triad uses certificate files instead.
+    """
     if files.signer and files.etcd_keys:
         return derive(files.signer.key, own.host, files.etcd_keys)
     return None
@@ -188,7 +208,7 @@ def _is_plain(url: str) -> bool:
 
 
 def find_members(settings: Settings, files: Files) -> tuple[Member, list[Member]]:
-    """Return the etcd member of this machine, and all three. Raises ConfigError."""
+    """Return this machine's etcd member, and the list of all three. Raises ConfigError."""
     lines = files.license.servers
     members = members_of([each.host for each in lines], settings.etcd_port or DEFAULT_PORT)
     if files.etcd_keys:
@@ -197,13 +217,16 @@ def find_members(settings: Settings, files: Files) -> tuple[Member, list[Member]
 
 
 def _usual_files(settings: Settings, files: Files) -> tuple[Path, Path]:
-    """Return where the authority and this machine's certificate are looked for."""
+    """Return the default paths of etcd's CA file and of this machine's certificate for etcd."""
     folder = find_certificates(files.license)
     return folder / CA_FILE, folder / find_members(settings, files)[0].certificate_file
 
 
 def member_certificates(settings: Settings, files: Files) -> tuple[Path, Path, Path]:
-    """Return the authority, certificate and key for ``--with-etcd``. Raises ConfigError."""
+    """Return the paths of the CA file, certificate and key for the etcd that the server starts.
+
+    Raises ConfigError if a file is missing.
+    """
     usual_ca, usual_cert = _usual_files(settings, files)
     ca = settings.etcd_ca or usual_ca
     cert = settings.etcd_cert or usual_cert
@@ -240,7 +263,10 @@ def _read_urls(settings: Settings, files: Files) -> list[str]:
 
 
 def new_client(settings: Settings, files: Files) -> Etcd:
-    """Return the client for ``--etcd``. Nothing is sent yet. Raises ConfigError."""
+    """Return a client for the triad's etcd, which prefers the member on this machine.
+
+    Nothing is sent yet. Raises ConfigError.
+    """
     urls = _read_urls(settings, files)
     plain = filter(_is_plain, urls)
     if not all(is_loopback(urlsplit(url).hostname or "") for url in plain):
@@ -255,23 +281,31 @@ def new_client(settings: Settings, files: Files) -> Etcd:
 
 
 def list_vendors(files: Files) -> list[str]:
-    """Return the vendors of all license files, first the one after which a new triad is called."""
+    """Return the vendor names of all license files.
+
+    The first name is the one that a new triad gives to its folder in etcd.
+    """
     first = min(line.vendor for line in (files.sources.main or files.license_of_0_3).features)
     others = {line.vendor for each in files.sources.licenses for line in each.features}
     return [first, *sorted(others - {first})]
 
 
 def find_certificates(license_file: LicenseFile) -> Path:
-    """Return the folder of a license file that has the authority, or else that of the first."""
+    """Return the folder in which to look for the certificate files for etcd.
+
+    It is the folder of a license file that has ``etcd-ca.pem`` beside it, or else the folder of the
+    first license file.
+    """
     paths = [path for _, path in license_file.parts] or [license_file.path]
     folders = [Path(path or "").parent for path in paths]
     return next((each for each in folders if (each / CA_FILE).exists()), folders[0])
 
 
 def _certificates(settings: Settings, files: Files) -> tuple[Path | None, Path | None, Path | None]:
-    """Return the authority, certificate and key for etcd.
+    """Return the paths of the CA file, certificate and key with which the server reaches etcd.
 
-    They come from the flags, or else are the files of ``etcd-certificates`` beside the license.
+    They come from the settings, or else are the files of ``palserver etcd-certificates`` beside the
+    license.
     """
     if settings.with_etcd:
         return member_certificates(settings, files)
@@ -283,7 +317,10 @@ def _certificates(settings: Settings, files: Files) -> tuple[Path | None, Path |
 
 
 def read_tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
-    """Return what a client of etcd needs; without ``ca``, it trusts the system's authorities."""
+    """Return the TLS context for a client of etcd. Raises ConfigError.
+
+    Without a ``ca`` file, it trusts the system's authorities.
+    """
     context = load_ca_file(str(ca), ssl.create_default_context) if ca else trust_the_system()
     if cert is not None:
         try:

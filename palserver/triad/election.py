@@ -1,7 +1,7 @@
 """Decide when this server becomes master, how long it serves, and when it gives way.
 
-`Session` makes the requests to etcd that these decisions need. The docstring of the package shows
-how the conditions here work together to prevent a double grant.
+`EtcdSession` makes the requests to etcd that these decisions need. The docstring of the package
+shows how the conditions here work together, so that no seat is granted twice.
 """
 
 from __future__ import annotations
@@ -20,34 +20,38 @@ from palserver.triad.etcd import Json
 from palserver.triad.health import Health
 from palserver.triad.replica import Replica
 from palserver.triad.roster import Roster
-from palserver.triad.session import Session
+from palserver.triad.session import EtcdSession
 
 PRIMARY_FIRST_S = 3.0
 """How long the secondary holds back, so that the primary wins an election if it can."""
 
 THIRD_FIRST_S = 5.0
-"""How long two servers delay a triad's first election for the third, which may bring seats."""
+"""How long two servers delay a new triad's first election for the third server.
+
+The third may have been a single server before, whose held seats must not be granted again.
+"""
 
 
 class Election:
-    """One server's part in the elections.
+    """One server's part in the elections of a master.
 
-    In each round, `EtcdStore` calls `update_term` with what it has read from etcd, and then `act`.
+    After each poll of etcd, `EtcdStore` calls `update_term` with what it has read, and then `act`.
     The order matters: the server has stopped serving before `act` gives the master key away.
 
     Attributes:
+        roster: Which servers were running, and who was master, at the last poll.
         table_watch: Keeps ``replica`` current on a standby. It holds the replica's lock, so it must
             be stopped before this server writes.
-        wake: Begins the next round now.
+        wake: Makes the server poll etcd now.
         fence: The condition under which etcd accepts the writes of this server's term: that the
-            master key is still the one that it has taken. None while it has no term.
-        valid_until: Until when this server's lease surely lasts, by `clock.elapsed_s`. After that,
-            ``roster`` may be outdated and another server may be master.
+            master key is still the key that this server has taken. None while it is not master.
+        valid_until: Until when this server's etcd lease surely lasts, by `clock.elapsed_s`. After
+            that, ``roster`` may be outdated and another server may be master.
     """
 
     def __init__(
         self,
-        session: Session,
+        session: EtcdSession,
         replica: Replica,
         roster: Roster,
         *,
@@ -73,23 +77,23 @@ class Election:
 
     @property
     def is_master(self) -> bool:
-        """Whether this server may decide and answer now.
+        """Whether this server may grant and renew seats now.
 
-        The deadline is checked at each call, and not by a timer. A process that was frozen can find
-        a client's renewal before it runs its next round. It must not confirm that: a successor may
-        have freed the seat meanwhile.
+        The end of its etcd lease is checked at each call, and not by a timer. A process that was
+        frozen can find a client's renewal before it polls etcd again. It must not confirm that
+        renewal: a new master may have freed the seat meanwhile.
         """
         return self.fence is not None and clock.elapsed_s() < self.valid_until
 
     @property
     def is_standby(self) -> bool:
-        """Whether this server neither has a term nor is repairing etcd."""
+        """Whether this server is neither master nor writing its local copy back to etcd."""
         return self.fence is None and self._repair is None
 
     def next_term(self) -> asyncio.Future[Term]:
-        """End the present term, and return a future for this server's next one.
+        """Stop being master, and return a future that is set when this server is elected again.
 
-        The server is a candidate until the future has its result or is cancelled.
+        The server runs for master until the future has its result or is cancelled.
         """
         self.fence = None
         self._awaited_term = asyncio.get_running_loop().create_future()
@@ -100,13 +104,16 @@ class Election:
         self.fence = None
 
     def close(self) -> None:
-        """End the term, or the repair."""
+        """Stop serving, and cancel any writing of the local copy back to etcd."""
         self.end_term()
         if self._repair:
             self._repair.cancel()
 
     def update_term(self, roster: Roster) -> None:
-        """Extend or end the term, by the roster that the session has just read."""
+        """Take note of what was just read from etcd, and stop serving if this server must.
+
+        A master that may go on gets the new end of its etcd lease.
+        """
         self.roster = roster
         self.valid_until = self.session.valid_until
         self._repair_needed_since = (
@@ -122,9 +129,10 @@ class Election:
             self.end_term()
 
     async def act(self) -> None:
-        """Take this round's step: run for master, release the key, or observe its holder.
+        """Take the next step of the election, after a poll of etcd. Raises EtcdError.
 
-        Raises EtcdError.
+        The server runs for master, gives up the master key, or asks how long the present master's
+        etcd lease still lasts.
         """
         session = self.session
         roster = self.roster
@@ -144,29 +152,33 @@ class Election:
             await self._run_for_master()
         elif not roster.master and was_last_master and session.released != token:
             # This server was the last master, has lost its key, and is no candidate. It says that
-            # it has stopped, so that the successor need not wait for a whole lease.
+            # it has stopped, so that the next master need not wait for a whole etcd lease.
             await session.release()
 
     @property
     def _must_yield(self) -> bool:
-        """Whether this server must not keep the master key, or owes it to the primary."""
+        """Whether this server must give up the master key, or hand over to the primary."""
         roster = self.roster
         if not roster.may_hold_key:
             return True
-        # With PRIMARY_IS_MASTER the primary takes over when it is back. But a repair must end
-        # first. And an election is a write: if etcd is full, nobody could follow this master, and
-        # held seats would no longer be renewed.
+        # With PRIMARY_IS_MASTER the primary takes over when it is back. But lost seats must be
+        # back in etcd first. And an election is a write: if etcd is full, nobody could follow this
+        # master, and held seats would no longer be renewed.
         return roster.is_primary_due and not roster.repairer and not self.health.is_full
 
     def _is_candidate(self) -> bool:
-        """Whether this server may run for master now, to serve or to repair."""
+        """Whether this server may try to take the master key now.
+
+        It needs the key in order to serve, or to write its local copy back to an etcd that has lost
+        seats.
+        """
         roster = self.roster
         session = self.session
         now = clock.elapsed_s()
         token = roster.lineage.last_write.token
         wants_term = self._awaited_term is not None and not self._awaited_term.done()
         # That the master key is absent is not enough: its last holder may not know that yet, and
-        # still be serving. `Session.vacant_at` says how long to wait.
+        # still be serving. `EtcdSession.vacant_at` says how long to wait.
         is_free = session.holds_key or session.is_vacant(token)
         if not (wants_term and is_free and roster.peers and roster.may_hold_key):
             self._eligible_since = NEVER
@@ -176,8 +188,9 @@ class Election:
             # 1. A server becomes master after a snapshot of etcd was taken.
             # 2. etcd is restored from the snapshot, and so knows nothing of that master.
             # 3. The master has not reached etcd since, and serves until its own deadline.
-            # A quick repair would let a second master begin beside it. So wait for a whole lease,
-            # unless the last master was this very server: in this run, or as a single server.
+            # If the copy were written back at once, a second master would begin beside that one. So
+            # wait for a whole etcd lease, unless the last master was this very server: in this run,
+            # or as a single server.
             copied = self.replica.lineage
             was_last_master = copied.last_write.token == session.token or not copied.meta.servers
             return was_last_master or now >= self._repair_needed_since + session.lease_s
@@ -201,12 +214,13 @@ class Election:
         )
 
     def _may_start_empty(self, waited_s: float) -> bool:
-        """Whether a new triad may elect its first master, with an empty table.
+        """Whether a new triad may elect its first master, with an empty seat table.
 
         A site that grows from one server to three has seats on the old server. If the two new
-        servers began without it, they would grant those seats a second time. So they wait for any
-        server that one of them has seen with a seat table. If the third server is just absent, they
-        ask it for its status first, and give it a few seconds to join.
+        servers began without the old one, they would grant those seats a second time. So they wait
+        for any server that has shown one of them that it has served before. If the third server is
+        just absent, they ask it for its status first, and give it a few seconds to join.
+        ``waited_s`` is how long this server has waited so far.
         """
         roster = self.roster
         absent_servers = self.absent_servers
@@ -215,7 +229,7 @@ class Election:
         return not roster.absent or (absent_servers.has_asked and waited_s >= THIRD_FIRST_S)
 
     async def _run_for_master(self) -> None:
-        """Try to take the master key, and then begin a term or a repair."""
+        """Try to take the master key. Then serve, or first restore etcd's seats from the copy."""
         session = self.session
         replica = self.replica
         own = self.roster.own
@@ -233,8 +247,8 @@ class Election:
         # local copy knows a later term than etcd, and if the copy is from a backup too, clients
         # know still later ones.
         term = max(found.last_write.term, replica.lineage.last_write.term) + 1
-        # A copy that names no servers is the table of a single server. It was never in etcd, so its
-        # repair is no sign of a restore.
+        # A copy that names no servers is the table of a single server. It was never in etcd, so
+        # etcd lacks it without having been restored.
         is_restored = self.roster.repairer and replica.lineage.meta.servers
         if is_restored:
             term = max(term, replica.lineage.term_after_restore(clock.wall_s()))
@@ -261,7 +275,10 @@ class Election:
             self._begin_term(is_read_only=False)
 
     def _begin_term(self, *, is_read_only: bool) -> None:
-        """Hand the term, with a table of its own, to the caller of `next_term`."""
+        """Make this server master: give the caller of `next_term` the term and a copy of the table.
+
+        Nothing happens if this server's etcd lease may have ended meanwhile.
+        """
         stored = self.replica.stored
         number = self.replica.lineage.last_write.term
         # The answer to an election can come so late that this server's lease has ended, and another

@@ -1,7 +1,8 @@
 """A client for the JSON gateway of etcd 3.4 and later.
 
-A request goes to the member that answered last, and to the next one too if the answer is late. So
-it may be executed several times, even after the call has ended: guard each write by a comparison.
+A request goes to the member that answered last. If the answer is late, it also goes to the next
+member. So etcd may execute a request several times, even after the call has returned. Callers must
+therefore make each write depend on a comparison that a repetition would fail.
 """
 
 from __future__ import annotations
@@ -29,13 +30,20 @@ __all__ = [
 ]
 
 PAGE_KEYS = (1_000, 2_000, 4_000)
-"""The sizes of pages; the last one repeats. For each page, etcd walks all remaining keys."""
+"""How many keys the first, the second and each later request gets when a folder is read.
+
+The pages grow, because etcd walks over all remaining keys for each page.
+"""
 
 PAGE_LIMIT_S = 30.0
 RETRY_S = 0.05
 
 NESTED_OPERATIONS = 64
-"""etcd allows 128 operations in a transaction. A nested one gets what its parent leaves of them."""
+"""The size of the inner transactions into which a large transaction is split.
+
+etcd allows 128 operations, and counts those of an inner transaction together with those of the
+outer one.
+"""
 
 # Status codes of gRPC.
 PERMISSION_DENIED = 7
@@ -99,13 +107,13 @@ class Etcd:
         await self.gateway.close()
 
     def use(self, urls: Sequence[str]) -> None:
-        """Send further requests to these members."""
+        """Send further requests to the members at these URLs."""
         self.urls = tuple(urls)
         if self.url not in self.urls:
             self.url = self.urls[0]
 
     def below(self, prefix: str) -> Etcd:
-        """Return a client for other keys, which shares the connections of this one."""
+        """Return a client for the keys below another ``prefix``, which shares these connections."""
         other = copy.copy(self)
         other.prefix = prefix
         return other
@@ -119,18 +127,25 @@ class Etcd:
         return self.prefix.encode()
 
     def keys(self, key: str) -> Json:
-        """Select one key, or all keys of a folder: a name that is empty or ends with a slash."""
+        """Return the part of a request that selects one key, or all keys of a folder.
+
+        ``key`` is a folder if it is empty or ends with a slash.
+        """
         whole = self._prefix + key.encode()
         if whole.endswith(b"/"):
             return {"key": _text(whole), "range_end": _text(whole[:-1] + b"0")}
         return {"key": _text(whole)}
 
     def get(self, key: str) -> Json:
-        """Return the operation that reads a key or folder."""
+        """Return the operation for `transact` that reads a key or a folder."""
         return {"request_range": self.keys(key)}
 
     def put(self, key: str, value: bytes | None, lease: int = 0) -> Json:
-        """Return the operation that writes a key, or with None deletes a key or folder."""
+        """Return the operation for `transact` that writes a key.
+
+        A ``value`` of None deletes the key or folder. With a ``lease``, the key vanishes when that
+        etcd lease ends.
+        """
         request = self.keys(key)
         if value is None:
             return {"request_delete_range": request}
@@ -140,11 +155,14 @@ class Etcd:
         return {"request_put": request}
 
     def created_at(self, key: str, revision: int) -> Json:
-        """Return the condition that a key was created at this revision; 0: that it is absent."""
+        """Return the condition for `transact` that a key was created at this revision.
+
+        With the revision 0, the condition is that the key does not exist.
+        """
         return {**self.keys(key), "target": "CREATE", "create_revision": str(revision)}
 
     def equals(self, key: str, value: bytes | None) -> Json:
-        """Return the condition that a key has this value; None: that it is absent."""
+        """Return the condition for `transact` that a key has this value, or for None is absent."""
         if value is None:
             return self.created_at(key, 0)
         return {**self.keys(key), "target": "VALUE", "value": _text(value)}
@@ -170,7 +188,12 @@ class Etcd:
     async def transact(
         self, then: Sequence[Json], *, when: Sequence[Json] = (), otherwise: Sequence[Json] = ()
     ) -> Json:
-        """Execute up to 4,096 operations, of 1.5 MiB together, as one. Reads are linearizable."""
+        """Send one transaction, and return etcd's answer.
+
+        etcd executes the operations ``then`` if all conditions ``when`` hold, and else the
+        operations ``otherwise``. There may be 4,096 operations, of 1.5 MiB together. Reads see all
+        earlier writes.
+        """
         size = NESTED_OPERATIONS
         if len(then) > 2 * size:
             starts = range(0, len(then), size)
@@ -178,7 +201,10 @@ class Etcd:
         return await self.call("kv/txn", {"compare": when, "success": then, "failure": otherwise})
 
     async def read(self, *ranges: Json) -> Json:
-        """Read what `keys` has selected, as of one revision. The answer is that of `transact`."""
+        """Read several keys or folders, all as of the same moment, and return etcd's answer.
+
+        Each of ``ranges`` is a result of `keys`. `entries` takes the keys from the answer.
+        """
         try:
             return await self.transact([{"request_range": each} for each in ranges])
         except EtcdError as error:
@@ -193,7 +219,10 @@ class Etcd:
     async def pages(
         self, folder: str, sizes: Sequence[int] = PAGE_KEYS, *, keys_only: bool = False
     ) -> AsyncIterator[tuple[int, Mapping[str, Entry]]]:
-        """Read a folder as of one revision; yield that revision with each page."""
+        """Read a folder in pages of ``sizes`` keys, all as of the same revision of etcd.
+
+        Yields that revision with the keys of each page.
+        """
         request = self.keys(folder)
         limits = iter(sizes)
         if keys_only:
@@ -207,9 +236,11 @@ class Etcd:
                 request["key"] = _text(b64decode(answer["kvs"][-1]["key"]) + b"\0")
 
     async def watch(self, folder: str, after: int) -> AsyncGenerator[list[Entry], None]:
-        """Yield the changes after a revision, in whole revisions. Deleted keys have no ``created``.
+        """Yield the keys of a folder that change after the revision ``after``, as they change.
 
-        A frozen member is silent, so the caller must notice by other means that it is behind.
+        The changes of one transaction come together. A deleted key has ``created`` 0. A frozen
+        member sends nothing and no error, so the caller must notice by other means that it is
+        behind.
         """
         body = {"create_request": {**self.keys(folder), "start_revision": after + 1}}
         request = self._request(self.url, "watch", body, self.timeout_s)
@@ -262,7 +293,7 @@ class Etcd:
     async def ask(
         self, url: str, path: str, body: Json, timeout_s: float = PAGE_LIMIT_S
     ) -> Json | EtcdError:
-        """Ask one member once. The error is returned, not raised."""
+        """Send a request to the member at ``url`` alone, once. An error is returned, not raised."""
         try:
             if self._user and url not in self._tokens:
                 # One at a time, and to its end: a password costs etcd much CPU time.
@@ -297,7 +328,7 @@ class Etcd:
 
 
 def revision_of(answer: Json) -> int:
-    """Return the revision of the cluster at the time of an answer."""
+    """Return etcd's revision at the time of an answer."""
     return int(answer["header"]["revision"])
 
 
@@ -307,12 +338,15 @@ def cluster_of(answer: Json) -> str:
 
 
 def raft_term_of(answer: Json) -> int:
-    """Return the term of the etcd leader that the answering member knew."""
+    """Return the number of etcd's latest leader election that the answering member knew of."""
     return int(answer["header"].get("raft_term", 0))
 
 
 def _is_final(error: EtcdError) -> bool:
-    """Whether another member would answer the same. Since 3.6 a learner refuses with code 9."""
+    """Whether it is useless to try another member, since it would give the same error.
+
+    A member that cannot vote yet (a learner) refuses with a code that is otherwise final.
+    """
     return error.is_out_of_space or (error.code in _FINAL and "for learner" not in str(error))
 
 

@@ -1,7 +1,8 @@
 """Send HTTP requests to the JSON gateway of an etcd member, and read its answers and errors.
 
-No request of httpx is cancelled here: httpcore 1.0 can then keep its connection for good. If its
-caller leaves, a request goes on until it has an answer, or until httpx's own timeout ends it.
+This module never cancels a request of httpx, because httpcore 1.0 can then leak the connection. If
+the caller is cancelled, the request goes on in the background until it has an answer, or until
+httpx's own timeout ends it.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ Result = TypeVar("Result")
 
 CANCEL_AGAIN_S = 0.2
 _KNOWN = {"header", "alarms"}
-"""An answer of etcd has one of these members, unless it is empty."""
+"""A JSON answer that is not empty must have one of these fields, or it is not from etcd."""
 
 
 class EtcdError(Exception):
@@ -65,7 +66,10 @@ class Gateway:
         return await self._wait_for(self._detach(self._post(request)), request.timeout_s)
 
     async def stream(self, request: MemberRequest) -> AsyncGenerator[Json, None]:
-        """Yield each message of an answer without an end. Only its start has a timeout."""
+        """Send a request whose answer never ends, such as a watch, and yield each of its messages.
+
+        The timeout of the request applies only until the answer begins.
+        """
         # Reading must be cancelled in the end, so the connection has a pool that ends with it.
         pool = self._new_pool()
         self._stream_pools.add(pool)
@@ -131,13 +135,19 @@ class Gateway:
 
 
 async def end_task(task: asyncio.Task[Any]) -> None:
-    """Cancel a task until it ends: a cancellation can get lost while httpx connects."""
+    """Cancel a task, and return when it has ended.
+
+    The cancellation is repeated, because it can get lost while httpx connects.
+    """
     while task.cancel():
         await asyncio.wait([task], timeout=CANCEL_AGAIN_S)
 
 
 def tls_extensions(url: httpx.URL) -> dict[str, str]:
-    """Tell httpx the name to find in the certificate, which never has a host's final dot."""
+    """Return the httpx extensions that name the host to look for in the server's certificate.
+
+    A final dot is removed from the host, since names in certificates have none.
+    """
     return {"sni_hostname": url.raw_host.decode("ascii").removesuffix(".")}
 
 
@@ -151,7 +161,11 @@ def _http_request(request: MemberRequest, *, read_s: float | None) -> httpx.Requ
 
 
 def _result(content: bytes | str, status: int) -> Json:
-    """Read an answer, or one message of a stream. The form of errors differs by version."""
+    """Return the JSON of an answer from etcd, or raise EtcdError if it reports an error.
+
+    ``content`` is a whole answer, or one message of a stream. Versions of etcd write errors in
+    different forms.
+    """
     try:
         answer = json.loads(content)
     except ValueError:

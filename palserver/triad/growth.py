@@ -1,4 +1,4 @@
-"""Carry the seats of a state folder from one server to a triad, and back."""
+"""Convert the seats in a state folder when a single server joins a triad, or leaves one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ log = logging.getLogger("palserver")
 
 
 def open_copy(folder: Path) -> LocalCopy:
-    """Return the local copy. Raises ConfigError."""
+    """Open the local copy of the triad's seat table in a state folder. Raises ConfigError."""
     try:
         return LocalCopy(folder)
     except (sqlite3.Error, ValueError) as error:
@@ -31,14 +31,18 @@ def open_copy(folder: Path) -> LocalCopy:
 
 
 def _has_content(path: Path) -> bool:
-    """Whether a file has data. ``sqlite3 FILE .backup`` leaves an empty one where none was."""
+    """Whether a file exists and is not empty.
+
+    ``sqlite3 FILE .backup`` creates an empty FILE if there was none, which must not count.
+    """
     return path.exists() and path.stat().st_size > 0
 
 
 def grow(folder: Path) -> None:
-    """Turn the seats of a former single server, if there was one, into the triad's local copy.
+    """Move the seats of a former single server, if there was one, into the triad's local copy.
 
-    etcd lacks these seats, so the server then brings them in by a repair.
+    The server then finds that etcd lacks these seats, and writes them to etcd before anybody
+    serves.
     """
     path = folder / seat_file.NAME
     mark_path = folder / seat_file.MARK_NAME
@@ -59,7 +63,7 @@ def grow(folder: Path) -> None:
 
 
 def shrink(folder: Path) -> None:
-    """Give a single server the seats of its local copy, if it was part of a triad before."""
+    """Move the seats from the triad's local copy, if there is one, into a single server's file."""
     if not _has_content(folder / FILE):
         return
     with (

@@ -1,6 +1,7 @@
 """Find out by a TLS handshake whether two members of etcd trust each other, and say why not.
 
-etcd itself only logs "bad certificate". The port for peers answers also without a quorum.
+etcd itself only logs "bad certificate". The handshake goes to the port that members use among
+themselves, because that port also answers without a quorum.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from palserver.triad.member_config import CA_FILE, Member
 ASK_S = 2.0
 CONNECT_S = 3.0
 ALERT_S = 0.5
-"""With TLS 1.3 a member refuses a client's certificate only after the client's handshake."""
+"""How long to wait for a refusal. With TLS 1.3 it comes only after the handshake seems done."""
 
 # Results of OpenSSL's check of a chain (X509_V_ERR_...).
 _UNKNOWN_ROOT = 19
@@ -37,7 +38,10 @@ class Outcome(Enum):
 
 
 async def shake_hands(member: Member, tls: ssl.SSLContext) -> Outcome:
-    """Connect to a member as its peer would, and send nothing."""
+    """Make a TLS connection to an etcd member as another member would, and return how that ends.
+
+    ``tls`` has this server's certificate and the certificates that it trusts. No data is sent.
+    """
     name = member.host.removesuffix(".")
     try:
         async with asyncio.timeout(CONNECT_S):
@@ -60,7 +64,10 @@ async def shake_hands(member: Member, tls: ssl.SSLContext) -> Outcome:
 
 
 async def ask_peer_port(member: Member, path: str, tls: ssl.SSLContext) -> Any:
-    """Return the JSON that a member has at a ``path`` of its port for peers; None without any."""
+    """GET a ``path`` from the port that etcd members use among themselves, and return the JSON.
+
+    The result is None if the member does not answer. This port also works without a quorum.
+    """
     url = httpx.URL(f"{member.url(for_peers=True)}/{path}")
     with suppress(httpx.HTTPError, OSError, ValueError):
         async with httpx.AsyncClient(verify=tls, trust_env=False, timeout=ASK_S) as http:
@@ -69,7 +76,11 @@ async def ask_peer_port(member: Member, path: str, tls: ssl.SSLContext) -> Any:
 
 
 def explain_distrust(own: Member, other: Member, outcome: Outcome) -> str:
-    """Return the warning of the server of ``own`` about the ``other`` member, or nothing."""
+    """Return a warning that says why two etcd members do not trust each other, with the remedy.
+
+    ``own`` is this server's member, and ``outcome`` is from its handshake with ``other``. The
+    result is empty if the handshake has shown no such fault.
+    """
     same_license = "Give all three servers the same license, and run `palserver reread`."
     if own.key and outcome is Outcome.OTHER_AUTHORITY:
         return (

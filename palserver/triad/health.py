@@ -42,8 +42,8 @@ class Health:
     """What one server knows about the state of etcd.
 
     Attributes:
-        is_full: etcd has reached its quota, and refuses writes.
-        failure: Why the last round failed; empty if it did not.
+        is_full: etcd has reached its quota of space, and refuses writes.
+        failure: Why the last poll of etcd failed; empty if it did not.
         own_url: The URL of the member on this machine; empty if there is none.
         recipe: What to do after the loss of two members. That depends on who runs etcd.
         member_faults: Returns what is known to be wrong with a member that this server runs.
@@ -64,7 +64,10 @@ class Health:
         self.member_faults: Callable[[], Sequence[str]] = tuple
 
     def note_answer(self, took_s: float) -> None:
-        """Note how long a request took. One late answer is no sign: etcd may have elected."""
+        """Note how long a request to etcd took, and warn for a while after two slow ones in a row.
+
+        One slow answer is normal while etcd elects a leader.
+        """
         if took_s > SLOW_S and self._was_slow:
             self._slow_until = clock.elapsed_s() + SLOW_SHOWN_S
         self._was_slow = took_s > SLOW_S
@@ -101,7 +104,7 @@ class Health:
         return f"etcd cannot be used: {failure}."
 
     def problems(self) -> Iterator[str]:
-        """Yield `cause`, and the faults that may lead to an outage: slow or silent members."""
+        """Yield why etcd cannot be used, if so, and a warning for slow or silent members."""
         if cause := self.cause:
             yield cause
         if clock.elapsed_s() < self._slow_until:
@@ -111,16 +114,20 @@ class Health:
                 yield f"The etcd member {url} does not answer: {status}."
 
     def warnings(self) -> Iterator[str]:
-        """Name the `problems`, and versions of etcd that must be replaced."""
+        """Yield all warnings about etcd: its faults, and versions that must be replaced."""
         yield from self.problems()
         yield from versions.warnings(self._versions)
 
     def advice(self) -> Iterator[str]:
-        """Name a version of etcd that works, but should be replaced."""
+        """Yield a sentence for each version of etcd in use that works, but should be replaced."""
         return versions.advice(self._versions.values())
 
     async def _note_versions(self) -> None:
-        """Note the versions. A member that is down keeps its last one, which may be the cause."""
+        """Remember which version of etcd each member runs.
+
+        A member that is down keeps its last known version, since that version may be why it is
+        down.
+        """
         self._versions = {url: v for url, v in self._versions.items() if url in self._statuses}
         for url, status in self._statuses.items():
             if isinstance(status, dict):
@@ -131,7 +138,7 @@ class Health:
                 self._versions[url] = version
 
     async def _ask_version(self, url: str) -> object:
-        """Return the version of a member that has no leader.
+        """Ask an etcd member that has no leader for its version; return "" if it does not answer.
 
         This bypasses `Etcd`, whose requests have a header that makes such a member refuse.
         """
@@ -141,7 +148,7 @@ class Health:
         return ""
 
     async def check(self, *, may_clean: bool) -> None:
-        """Ask each member for its state, if that is due or something is wrong.
+        """Ask each etcd member for its status: every 10 s, or at each call while there is a fault.
 
         With ``may_clean``, also try to free the space of a full etcd.
         """
@@ -173,7 +180,10 @@ class Health:
                 cleaning.cancel()
 
     async def _probe(self) -> bool:
-        """Return whether etcd takes a write: a user without its root role sees no alarms."""
+        """Try a small write to find out whether etcd is out of space. Return True if it is not.
+
+        etcd also reports that by an alarm, but only to a user with its root role.
+        """
         try:
             await self._etcd.transact([self._etcd.put("probe", b"1")])
             self.is_full = False

@@ -18,13 +18,13 @@ from palserver.triad.history_copies import HistoryCopies, list_copies, read_copy
 
 
 class SharedHistory:
-    """One file of the usage history, by user or by host, across the servers of a triad.
+    """One kind of usage history, by user or by host, as all servers of a triad have recorded it.
 
-    ``file`` is this server's own, and ``name`` its ``port@host``.
+    ``file`` is this server's own history, and ``name`` its ``port@host``.
 
     Attributes:
-        copies: What copies the file to etcd. A former single server has a second entry, for the
-            history from before the triad.
+        copies: The objects that copy this server's history to etcd. A former single server has a
+            second one, for its history from before the triad.
     """
 
     def __init__(self, etcd: Etcd, file: HistoryFile, name: str) -> None:
@@ -37,7 +37,10 @@ class SharedHistory:
             self.copies.append(HistoryCopies(etcd, self._past, origin))
 
     async def describe(self) -> dict[str, Any]:
-        """Return the ``id`` and ``first_day`` of the file as it is now: it may have been moved."""
+        """Return the ``id`` and the ``first_day`` of this server's history file.
+
+        Both are read anew, since the administrator may have replaced the file.
+        """
         for past in self.copies[1:]:
             await past.copy()
         # Most sites record no hosts, and need no file for them.
@@ -47,7 +50,11 @@ class SharedHistory:
         return {"id": self._file.id, "first_day": first_day(self._file.path)}
 
     async def answer(self, since: str, until: str) -> dict[str, Any]:
-        """Return `describe` and the ``rows``, for another server. Raises ConfigError."""
+        """Return this server's history for a report that another server makes. Raises ConfigError.
+
+        The result has the file's ``id`` and ``first_day``, and the ``rows`` from ``since`` to
+        ``until``.
+        """
         described = await self.describe()
         path = self._file.path
         rows = await asyncio.to_thread(read_rows, path.parent, since, until, path.name)
@@ -56,7 +63,10 @@ class SharedHistory:
     async def complete(
         self, answers: Mapping[str, Mapping[str, Any]], since: str, until: str, oldest: str
     ) -> tuple[list[Row], dict[str, str]]:
-        """Return the rows that a report must add to this server's file, and the complete copies.
+        """Collect the history of the other servers for a report.
+
+        Returns their rows, from their answers or else from their copies in etcd. It also returns
+        the server's name for each history id that has a complete copy in etcd.
 
         Args:
             answers: The `answer` of each server, by its name; for this server, its `describe`.
@@ -83,7 +93,12 @@ class SharedHistory:
         return rows + copied, {history: name for history, name in copies.items() if name}
 
     async def _repeated_by_clones(self, counted: list[tuple[str, str]], until: str) -> list[Row]:
-        """``counted`` has the id of each history in the report, and its first day there."""
+        """Return rows that cancel the use which a report would otherwise count more than once.
+
+        That happens if a single server's state folder was copied to several machines of the triad,
+        so that each has its history. ``counted`` has the id of each history in the report, with the
+        first day that the report takes from it.
+        """
         path = self._past.path
         clones = defaultdict(list)
         origins = await list_copies(self._etcd, path)

@@ -1,9 +1,12 @@
 """Copies of each server's usage history in etcd, so that a report outlives the loss of a machine.
 
-``history/ID/DAY/WEIGHT/PART`` has rows of one day. The numbers of a day only grow, and their sum is
-its weight. So a write that comes late or twice replaces nothing, and a reader takes the largest
-value of each number. ``history/ID/server`` names the server, once all its days have been copied.
-The other files of the history have the same keys, under their own names in place of ``history``.
+The key ``history/ID/DAY/WEIGHT/PART`` has some rows of one day. ID identifies the history file.
+WEIGHT is the sum of all numbers of that day, which only grow, so each newer state of a day gets new
+keys. A write that comes late or twice therefore replaces nothing, and a reader takes the largest
+value of each number.
+
+``history/ID/server`` names the server, once all its days have been copied. The other history files,
+such as the one by host, have the same keys under their own names in place of ``history``.
 """
 
 from __future__ import annotations
@@ -27,7 +30,10 @@ SERVER = "server"
 PART_ROWS = 1_000
 PAUSE_S = 1.0
 RATE_BYTES_S = 20_000
-"""A large day is copied less often, since etcd keeps each version until it is compacted."""
+"""The most bytes per second that copying writes on average.
+
+So a large day is copied less often. etcd keeps each old version until it is compacted.
+"""
 
 RETRY_S = 5.0
 
@@ -74,7 +80,10 @@ class HistoryCopies:
                 self.note()
 
     async def copy(self) -> int:
-        """Write what has changed, and return its bytes. After a failure it is still due."""
+        """Write the changed days of the history to etcd, and return how many bytes were written.
+
+        After a failure this returns 0, and the next call tries those days again.
+        """
         async with self._copying:
             if (since := self._since) is None:
                 return 0
@@ -95,7 +104,10 @@ class HistoryCopies:
         self._since = day if self._since is None else min(self._since, day)
 
     async def _copy(self, since: str) -> int:
-        """Write the changed days from ``since`` on, and delete what is replaced or too old."""
+        """Write the changed days from ``since`` on to etcd, and return how many bytes were written.
+
+        It also deletes earlier versions of these days, and days that are too old to keep.
+        """
         if self._path.name != NAME and not self._path.exists():
             return 0
         etcd = self._etcd
@@ -157,7 +169,10 @@ class HistoryCopies:
 
 
 async def list_copies(etcd: Etcd, file: Path) -> dict[str, str]:
-    """Return the id of each copy, with its server; empty if it is incomplete. Raises EtcdError."""
+    """Return the copies that etcd has of this kind of history ``file``. Raises EtcdError.
+
+    The result maps the id of each history to its server's name, or to "" if the copy is incomplete.
+    """
     keys = await _keys(etcd, _folder_of(file))
     names = {key.split("/")[1]: "" for key in keys}
     for key in keys:
@@ -168,7 +183,11 @@ async def list_copies(etcd: Etcd, file: Path) -> dict[str, str]:
 
 
 async def read_copy(etcd: Etcd, file: Path, history: str, since: str, until: str) -> list[Row]:
-    """Return what `read_rows` would find in the original. Raises EtcdError."""
+    """Return the rows of a server's usage history from its copy in etcd. Raises EtcdError.
+
+    ``history`` is the id of that history, and the name of ``file`` says which kind it is. ``since``
+    and ``until`` are the first and last day; empty for any.
+    """
     days = defaultdict(list)
     async for _, page in etcd.pages(f"{_folder_of(file)}{history}/", sizes=[50]):
         for key, entry in page.items():
@@ -179,7 +198,11 @@ async def read_copy(etcd: Etcd, file: Path, history: str, since: str, until: str
 
 
 def _combine(days: Iterable[list[bytes]]) -> list[Row]:
-    """Return a row for each feature and day, and one for each feature and user."""
+    """Turn the stored days of a history into the rows of a report.
+
+    The result has the totals for each feature and day, and a row for each feature and user that
+    sums up all days.
+    """
     totals = []
     users = dict[tuple[str, str], Row]()
     for parts in days:
@@ -195,7 +218,7 @@ def _combine(days: Iterable[list[bytes]]) -> list[Row]:
 
 
 def _latest(parts: Iterable[bytes]) -> Iterable[Row]:
-    """Return the rows of one day, of which there may be several versions."""
+    """Return the rows of one day. If etcd has several versions, each number is the largest."""
     rows: dict[tuple[str, str], Row] = {}
     for part in parts:
         for row in map(Row._make, json.loads(zlib.decompress(part))):

@@ -28,7 +28,11 @@ _NO_END = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280, 4.1.2.5
 
 
 class Credentials(NamedTuple):
-    """Whom a member trusts (``anchors``, as PEM), and its own ``chain`` and ``key``."""
+    """What an etcd member needs for TLS.
+
+    ``anchors`` are the certificates that it trusts, as PEM. ``chain`` and ``key`` are its own
+    certificates and its private key.
+    """
 
     anchors: bytes
     chain: list[x509.Certificate]
@@ -41,7 +45,11 @@ class Credentials(NamedTuple):
 
 
 def derive(server_key: Ed25519PrivateKey, host: str, trusted: Iterable[str]) -> Credentials:
-    """Return the credentials of the member on ``host``. ``trusted`` are hexadecimal public keys."""
+    """Return the certificates and the key for the etcd member on ``host``.
+
+    They follow from the server's own ``server_key``, and from ``trusted``: the public keys of the
+    three SERVER lines, in hexadecimal digits.
+    """
     # The member gets a key of its own, so that etcd never has the key that signs the answers.
     seed = HKDF(SHA256(), 32, None, b"palserver etcd member").derive(server_key.private_bytes_raw())
     key = Ed25519PrivateKey.from_private_bytes(seed)

@@ -1,8 +1,8 @@
-"""Follow a license with other server keys, in a triad whose keys open etcd.
+"""Apply a reread license that has other server keys, in a triad that uses them for etcd.
 
-A member that loses a key refuses that machine. If a license drops the wrong key while one machine
-is dead, the two that are left refuse each other, and nobody serves. So a reread that drops the key
-of a running server needs ``--force``.
+An etcd member refuses any machine whose key is not in its license. If a license drops the wrong key
+while one machine is dead, the two that are left refuse each other, and nobody serves. So a reread
+that drops the key of a running server needs ``--force``.
 """
 
 from __future__ import annotations
@@ -27,14 +27,21 @@ QUIET_S = 1.0
 """How long no command must have passed through etcd before the member is restarted."""
 
 LEAVE_LIMIT_S = 15.0
-"""How long a reread waits for the lease of a dead server to end. Less than `ANSWER_S`."""
+"""How long a reread waits to see whether a silent server is dead, and leaves etcd.
+
+It is less than `ANSWER_S`, so the server that has passed the reread on still gets its answer.
+"""
 
 RESTART_LIMIT_S = 20.0
 """How long a reread waits for the triad to serve again after the members' restart."""
 
 
 async def compare_keys(node: TriadNode, files: Files) -> Comparison:
-    """Name each key that ``files`` add or drop. To drop that of a running server is a harm."""
+    """List each server key that the new ``files`` add to the license or drop from it.
+
+    If they drop the key of a server that still runs, the result also has a reason to refuse the
+    reread without ``--force``.
+    """
     known = node.files
     if not (known.etcd_keys and files.etcd_keys):
         return Comparison([], [])
@@ -56,7 +63,10 @@ async def compare_keys(node: TriadNode, files: Files) -> Comparison:
 
 
 async def _runs(node: TriadNode, member: Member, line: int) -> bool:
-    """Return whether the server of a SERVER line runs with the key of that line."""
+    """Return whether the server of the SERVER line number ``line`` runs with that line's key.
+
+    ``member`` is the etcd member of that server.
+    """
     store, tls = node.store, node.files.etcd_tls
     server = store.own.servers[line]
     if server == store.own.server:
@@ -74,10 +84,11 @@ async def _runs(node: TriadNode, member: Member, line: int) -> bool:
 
 
 async def follow_keys(node: TriadNode, member: OwnMember, is_busy: Callable[[], bool]) -> None:
-    """Give the member the keys of each new license, until cancelled.
+    """Restart this machine's etcd member whenever a reread changes the keys, until cancelled.
 
-    The member must restart for that, which costs the quorum while a machine is dead. The reread
-    travels to the other server through etcd, so the restart waits while a command ``is_busy``.
+    If another machine is dead, etcd has no quorum during the restart. But the reread travels to the
+    other server through etcd. So the restart waits while ``is_busy`` says that a command is under
+    way.
     """
     while True:
         await asyncio.sleep(POLL_S)
@@ -91,7 +102,10 @@ async def follow_keys(node: TriadNode, member: OwnMember, is_busy: Callable[[], 
 
 
 async def wait_for_restart(node: TriadNode, member: OwnMember) -> None:
-    """If new keys restart the member, wait for a master. The next command would find no etcd."""
+    """If a reread has changed the server keys, wait until etcd is back and there is a master.
+
+    The administrator's next command would otherwise fail, since it needs etcd.
+    """
     keys = {*node.files.etcd_keys}
     if not keys or member.trusted == keys:
         return

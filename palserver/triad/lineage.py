@@ -2,9 +2,9 @@
 
 etcd's revisions cannot tell that: after a snapshot is restored, they are used a second time. So
 each write to the table stores an id of its own (`WriteId`), and each election records at which
-write the term before it has ended (`TableMeta`). The two together are the table's `Lineage`.
+write the term before it has ended (`TableMeta`). The class `Lineage` holds both.
 
-The members of `TableMeta`, and the order of those of `WriteId`, are a stored format.
+The fields of `TableMeta`, and the order of the fields of `WriteId`, are a stored format.
 """
 
 from __future__ import annotations
@@ -22,28 +22,33 @@ TABLE = "table/"
 """The folder in etcd that has the seat table."""
 
 LAST_WRITE = TABLE + "mark"
-"""Has the `WriteId` of the last write. Each write replaces it."""
+"""The key in etcd with the `WriteId` of the last write to the table. Each write replaces it."""
 
 META = TABLE + "meta"
 SIZE = TABLE + "size"
-"""How many other rows the last write of seats has changed. Release 0.2 does not write it."""
+"""The key with the number of other rows that the last write of seats has changed.
+
+A standby can tell by it that etcd has reported only a part of a write. Release 0.2 does not write
+it.
+"""
 
 HISTORY_TERMS = 100
-"""How many earlier terms, and how many earlier masters, a table remembers."""
+"""How many earlier terms, and how many earlier masters, a seat table remembers."""
 
 EARLIEST_S = 1_767_225_600.0
-"""The start of 2026. It stands in for ``founded_s``, which a single server's table lacks."""
+"""The start of 2026: the founding time that is assumed for the table of a single server."""
 
 
 class WriteId(NamedTuple):
-    """Identifies one write to the seat table. The default stands for a table without any.
+    """Identifies one write to the seat table. The default stands for a table without any write.
 
     Attributes:
         term: The number of the term in which it was written.
         writes: Its number within the term; 0 is the election itself.
-        token: Random for each election, since a restored etcd may repeat a term's number.
-        op: The last operation of the license service that it contains.
-        is_repair: The write came from a server's copy, so standbys must load the table again.
+        token: The election token of that term.
+        op: The number of the last licensing decision that the write contains.
+        is_repair: The write has brought back seats from a server's local copy, so standbys must
+            load the table again.
     """
 
     term: int = 0
@@ -53,26 +58,26 @@ class WriteId(NamedTuple):
     is_repair: bool = False
 
     def encode(self) -> bytes | None:
-        """Return the stored value; None before the first election."""
+        """Return this id as it is stored in etcd; None for a table without any write."""
         return json.dumps(self).encode() if self.token else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableMeta:
-    """The facts about a seat table that change only in an election or a repair.
+    """The facts about a seat table that change only in an election, or when lost seats come back.
 
-    Times are of the wall clock.
+    Times are seconds since 1970.
 
     Attributes:
-        cluster: The id by which clients tell this pool of seats from another one.
+        cluster: The cluster id, by which clients tell this triad from another one.
         founded_s: When the cluster id was made. If two tables are merged, the older id stays.
         history: The term and number of the last write of each earlier term, by election token.
         forgotten: The highest term that was dropped from ``history``.
         servers: The servers in the license of the last master; empty in a single server's table.
-        repaired_s: When a server last brought back what etcd had lost.
+        repaired_s: When a server last brought back seats that etcd had lost.
         merged_s: When the table of a single server was last added to the table of a triad.
-        masters: For each server that has served, by the id of its usage history: its name, and
-            until when it served; 0 for the latest.
+        masters: For each server that has been master, by the id of its usage history: its name, and
+            until when it served; 0 for the latest master.
     """
 
     schema: int = SCHEMA
@@ -87,13 +92,16 @@ class TableMeta:
 
 
 class Lineage(NamedTuple):
-    """Which writes a seat table has: its last one, and the ends of the terms before that."""
+    """Which writes a seat table has: its last write, and the last write of each earlier term."""
 
     last_write: WriteId = WriteId()
     meta: TableMeta = TableMeta()
 
     def updated(self, rows: Mapping[str, bytes | None]) -> Lineage:
-        """Return the lineage after these rows. Raises ValueError or TypeError for foreign rows."""
+        """Return which writes the table has once these rows from etcd are applied to it.
+
+        Raises ValueError or TypeError for rows that this release cannot read.
+        """
         write_id, meta = self
         if value := rows.get(META):
             members = dict(json.loads(value))
@@ -105,11 +113,14 @@ class Lineage(NamedTuple):
         return Lineage(write_id, meta)
 
     def rows(self) -> dict[str, bytes | None]:
-        """Return the two rows in which the lineage is stored."""
+        """Return the two keys, with their values, under which etcd stores this object."""
         return {LAST_WRITE: self.last_write.encode(), META: json.dumps(asdict(self.meta)).encode()}
 
     def contains(self, write_id: WriteId) -> bool:
-        """Whether this table has that write. etcd needs a repair if it lacks one.
+        """Whether the seat table has the write with this id.
+
+        If term 4 has ended at its write 17, the table has write 17 of term 4, but not write 18. A
+        local copy with write 18 then shows that etcd has lost data.
 
         A write from a term that is too old to be remembered counts as contained. Otherwise a server
         that was away for long would bring back seats that were returned since.
@@ -119,7 +130,10 @@ class Lineage(NamedTuple):
         return self._history().get(write_id.token, [0, -1])[1] >= write_id.writes
 
     def follows(self, last: Lineage) -> bool:
-        """Whether this is the very next write after ``last``: in its term, or the next election."""
+        """Whether this table is exactly one write ahead of the table ``last``.
+
+        Write 17 of term 4 is followed by write 18 of term 4, or by the election of term 5.
+        """
         write_id = self.last_write
         before = last.last_write
         if write_id.token == before.token:
@@ -127,26 +141,27 @@ class Lineage(NamedTuple):
         is_next = write_id.writes == 0 and write_id.term == before.term + 1
         ended = self.meta.history.get(before.token)
         # An election writes two rows, and a watch can lose the one with the `TableMeta`. After the
-        # first election, the standby's copy would then have no cluster id, and a repair from it
-        # would give the triad a new one.
+        # first election, the standby's copy would then have no cluster id. If that copy were later
+        # written back to etcd, the triad would get a new cluster id.
         has_meta = ended == [before.term, before.writes] if before.token else self.meta.cluster
         return is_next and bool(has_meta)
 
     def term_after_restore(self, wall_s: float) -> int:
-        """Return a term above all that clients may have seen, even if this copy is from a backup.
+        """Return the term with which a triad goes on after etcd has lost data.
 
-        Running clients ignore a master with a lower term, and would get no seat until their
-        restart. The term also grows with the age of the table, so that a second restore from the
-        same backup begins above the first.
+        Running clients ignore a master with a lower term than they have seen, and this table may be
+        from a backup that lacks the latest terms. So the result is at least 1,000 above the table's
+        last term. It also grows with the age of the table, so that a second restore from the same
+        backup begins above the first.
         """
         by_clock = int(wall_s - (self.meta.founded_s or EARLIEST_S)) // TERM_S
         return max(self.last_write.term, min(by_clock, CLOCK_TERMS_LIMIT)) + RESTORED_TERMS
 
     def elected(self, term: int, servers: list[str], wall_s: float, copied: TableMeta) -> Lineage:
-        """Return the lineage that an election of ``term`` stores, with a new token.
+        """Return what the election of a new ``term`` stores in etcd, with a new election token.
 
-        ``copied`` is from the candidate's local copy. An empty etcd gets its cluster id, so that
-        clients keep their seats.
+        ``servers`` are the ids of the candidate's SERVER lines, and ``copied`` is from its local
+        copy. An empty etcd gets the cluster id of that copy, so that clients keep their seats.
         """
         terms = sorted(self._history().items(), key=lambda item: item[1])
         dropped = [each for _, (each, _) in terms[:-HISTORY_TERMS]]
@@ -166,13 +181,20 @@ class Lineage(NamedTuple):
         return Lineage(WriteId(term=term, token=secrets.token_hex(6)), meta)
 
     def served_by(self, history: str, name: str, wall_s: float) -> Lineage:
-        """Return the lineage with a new master in ``masters``; ``history`` is its history's id."""
+        """Return a copy that records the server ``name`` as the master from ``wall_s`` on.
+
+        ``history`` is the id of that server's usage history. Reports use this record to warn if the
+        history of a former master is missing.
+        """
         masters = sorted(self.meta.masters.items(), key=lambda item: item[1][1] or wall_s)
         ended = {key: (who, until_s or wall_s) for key, (who, until_s) in masters[-HISTORY_TERMS:]}
         return self._replace(meta=replace(self.meta, masters=ended | {history: (name, 0.0)}))
 
     def merged(self, other: Lineage, wall_s: float) -> TableMeta:
-        """Return the facts of this table after a repair has added the table ``other`` to it."""
+        """Return the `TableMeta` of this seat table after the table ``other`` was added to it.
+
+        ``other`` is the local copy from which a server has brought back seats that etcd lacked.
+        """
         history = dict(self.meta.history)
         for token, end in Lineage._history(other).items():
             history[token] = max(end, history.get(token, end))
@@ -195,7 +217,10 @@ class Lineage(NamedTuple):
         )
 
     def _history(self) -> dict[str, list[int]]:
-        """Return ``meta.history`` with the present term added."""
+        """Return the term and number of the last write of each term, by election token.
+
+        Unlike ``meta.history``, this includes the present term.
+        """
         last = (
             {self.last_write.token: [self.last_write.term, self.last_write.writes]}
             if self.last_write.token

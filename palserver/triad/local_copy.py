@@ -1,4 +1,7 @@
-"""``triad.db``: each server's copy of the seat table, from which a restored etcd is repaired."""
+"""The file ``triad.db``: each server's local copy of the seat table.
+
+If etcd loses data, the seats are written back to it from this file.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ from palserver.triad.rows import Rows
 FILE = SEATS_FILE
 RETRY_S = 5.0
 UNSAVED_LIMIT = 500_000
-"""With more unwritten rows than this in memory, the copy is given up until a restart."""
+"""How many rows may wait in memory while the file cannot be written.
+
+Beyond that, the file is no longer updated until the server restarts.
+"""
 
 log = logging.getLogger("palserver")
 
@@ -65,18 +71,21 @@ class LocalCopy:
         return Lineage().updated(dict(found))
 
     def rows(self) -> dict[str, bytes]:
-        """Return all rows."""
+        """Return all rows of the seat table, including changes that are not on disk yet."""
         saved = {} if self._is_replaced else dict(self._db.execute("SELECT * FROM rows"))
         return {key: value for key, value in (saved | (self._unsaved or {})).items() if value}
 
     def replace(self, rows: Mapping[str, bytes | None]) -> None:
-        """Keep only these rows."""
+        """Replace the whole content of the copy by these rows."""
         self._unsaved = {}
         self._is_replaced = True
         self.update(rows)
 
     def update(self, rows: Mapping[str, bytes | None]) -> None:
-        """Apply changes. Those that cannot be written are tried again with later ones."""
+        """Write these changed rows to the file; None deletes a row.
+
+        If the file cannot be written, the changes stay in memory, and a later call tries again.
+        """
         self.lineage = self.lineage.updated(rows)
         if self._unsaved is None:
             return

@@ -14,7 +14,10 @@ from palclient.errors import ConfigError
 CA_FILE = "etcd-ca.pem"
 DEFAULT_PORT = 2379
 ELECTION_MS = 500
-"""Half of etcd's default, so that a new leader is there before the master's lease of 3 s ends."""
+"""etcd's election timeout: half of its default.
+
+etcd then has a new leader before the master's etcd lease of 3 s ends.
+"""
 
 ELECTION_LIMIT_MS = 5_000
 
@@ -23,9 +26,10 @@ Configuration = Mapping[str, str | int | Mapping[str, str | bool]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One of the three etcd processes. It serves clients on ``port``, and peers on the next one.
+    """One of the three etcd processes. It serves clients on ``port``, and members on the next port.
 
-    ``key`` is that of its SERVER line, if the triad derives its certificates from these keys.
+    ``key`` is the public key on its machine's SERVER line, if the triad derives its certificates
+    from these keys. Otherwise it is empty.
     """
 
     name: str
@@ -39,13 +43,19 @@ class Member:
         return f"{self.name}-etcd.pem"
 
     def url(self, *, for_peers: bool = False, host: str = "") -> str:
-        """Return its URL for clients or for peers, with another ``host`` if one is given."""
+        """Return the member's URL for clients, or with ``for_peers`` for the other members.
+
+        A given ``host`` takes the place of the member's own.
+        """
         host = host or self.host
         return f"https://{f'[{host}]' if ':' in host else host}:{self.port + for_peers}"
 
 
 def members_of(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[Member]:
-    """Return the members for the hosts of the SERVER lines. Raises ConfigError."""
+    """Return the three etcd members for the hosts of the SERVER lines. Raises ConfigError.
+
+    Members on the same host get different names and ports.
+    """
     if len(hosts) != 3:
         advice = "A single server needs no etcd. For a triad, ask the publisher for a license."
         raise ConfigError(f"The license has {len(hosts)} SERVER lines, not 3.", advice=advice)
@@ -61,17 +71,22 @@ def members_of(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[Member]:
 
 
 def follow_members(known: Sequence[Member], named: Sequence[Member]) -> list[Member]:
-    """Return the members that a new license has ``named``, for a server that goes on running.
+    """Return the etcd members that a running server must use after it has reread a new license.
 
-    A machine whose key stays keeps its ``known`` host: until its own restart, its certificate is
-    only for that name.
+    These are the members that the new license has ``named``. But a machine with the same key as a
+    ``known`` member keeps its known host name: until that machine restarts, its certificate is
+    valid only for that name.
     """
     keys = [each.key for each in known]
     return [known[keys.index(e.key)] if keys.count(e.key) == 1 else e for e in named]
 
 
 def listen_address(host: str) -> str:
-    """Return where a member listens by default: etcd binds to no name."""
+    """Return the IP address on which the member for ``host`` listens by default.
+
+    etcd cannot listen on a host name, so for a name other than localhost that is every IPv4
+    address.
+    """
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:
@@ -79,18 +94,20 @@ def listen_address(host: str) -> str:
 
 
 def election_ms(lease_s: int) -> int:
-    """Return etcd's election timeout for a triad whose servers have leases of ``lease_s``.
+    """Return etcd's election timeout for a triad whose etcd leases last ``lease_s`` seconds.
 
-    It grows with the lease, for slow links: etcd needs ten round trips between its members.
+    It is 500 ms for 3 s, and 1,500 ms for 11 s. Sites with slow links choose a long etcd lease, and
+    etcd needs a timeout of ten round trips between its members.
     """
     return min(ELECTION_LIMIT_MS, ELECTION_MS * max(1, lease_s // 3))
 
 
 def new_leader_s(lease_s: int) -> float:
-    """Return by how much a failover can outlast the lease, if etcd's leader is lost with it.
+    """Return how much longer a failover can take if etcd's leader is lost with the master.
 
-    etcd elects within two timeouts, extends all leases by a third one, and revokes twice a second.
-    A cluster that was set up otherwise is taken to have etcd's default timeout of 1 s.
+    etcd elects a leader within two election timeouts, extends all etcd leases by a third timeout,
+    and removes ended leases twice a second. The timeout is taken to be at least etcd's default of 1
+    s, which a site's own cluster may have. So the result is 3.5 s for a ``lease_s`` of 3.
     """
     return 3 * max(1.0, election_ms(lease_s) / 1000) + 0.5
 
@@ -106,7 +123,10 @@ def configuration_of(
     joins: bool,
     timeout_ms: int = ELECTION_MS,
 ) -> Configuration:
-    """Return the settings of a member, under the names of etcd's configuration file."""
+    """Return the settings of the member ``own``, under the names of etcd's configuration file.
+
+    With ``joins``, the member enters a running cluster instead of founding a new one.
+    """
     listen = listen_address(own.host)
     security: dict[str, str | bool] = {
         "cert-file": str(cert),

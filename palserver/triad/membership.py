@@ -14,7 +14,10 @@ from palserver.triad.health import TWO_LOST
 from palserver.triad.member_config import Member
 
 LIMIT_S = 30.0
-"""etcd takes a new member only when the others have been connected for 5 s."""
+"""How long a change of etcd's members is retried.
+
+etcd takes a new member only when the other members have been connected for 5 s.
+"""
 
 RETRY_S = 0.5
 
@@ -53,10 +56,11 @@ async def replace_lost_member(
 
 
 def explain_lost_partners(member: Member, listed: Any, members: Sequence[Member]) -> str:
-    """Return the recipe for two lost machines, if ``member`` can never have a quorum again.
+    """Return the recipe for two lost machines if ``member`` has lost both its partners, else "".
 
-    ``listed`` is that member's own list of its cluster, and ``members`` are those of the license.
-    etcd changes its list only with a quorum, so two unknown members cannot be let in.
+    ``listed`` is that etcd member's own list of its cluster, and ``members`` are the members that
+    the license names. etcd changes its list only with a quorum. So if two listed members are not in
+    the license, the member can never vote with their replacements.
     """
     named = {each.url(for_peers=True) for each in members}
     with suppress(LookupError, TypeError):
@@ -69,7 +73,11 @@ def explain_lost_partners(member: Member, listed: Any, members: Sequence[Member]
 
 
 def _third(listed: Sequence[Json], staying: set[str]) -> Json | None:
-    """Return the listed member that is not one of the two that stay; None if there is none."""
+    """Return the entry in etcd's list of members that is not one of the two members that stay.
+
+    ``staying`` has the URLs of those two. The result is None if the list has no third entry. Raises
+    ConfigError if it lacks one of the two, or has more than three.
+    """
     rest = [each for each in listed if staying.isdisjoint(each["peerURLs"])]
     if len(listed) - len(rest) != len(staying) or len(rest) > 1:
         found = ", ".join(url for each in listed for url in each["peerURLs"])
@@ -82,7 +90,7 @@ def _third(listed: Sequence[Json], staying: set[str]) -> Json | None:
 
 
 async def _check_lost(etcd: Etcd, member: Json) -> None:
-    """Raise ConfigError if the member still answers, even with an error."""
+    """Raise ConfigError if the etcd member to be removed still answers, even with an error."""
     for url in member.get("clientURLs", ()):
         answer = await etcd.ask(url, "maintenance/status", {}, etcd.timeout_s)
         if not isinstance(answer, EtcdError) or answer.code:

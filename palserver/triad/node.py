@@ -1,4 +1,4 @@
-"""The `Node` of a server in a triad, and the function that opens its store."""
+"""`TriadNode`, a running server of a triad, and the function that connects it to etcd."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ from palserver.triad.readiness import OwnVote, find_own_url
 from palserver.triad.store import EtcdStore
 
 LAST_COPY_S = 1.0
-"""How long the copy of the history may hold up a stop, and so a handover."""
+"""How long a stopping server may take to copy its usage history to etcd.
+
+A master that stops hands over only afterwards.
+"""
 
 TELL_S = 1.0
 
@@ -45,7 +48,11 @@ log = logging.getLogger("palserver")
 
 
 def open_store(settings: Settings, files: Files) -> EtcdStore:
-    """Return the store of a server with three SERVER lines. Raises ConfigError."""
+    """Return the store, backed by etcd, for a server whose license has three SERVER lines.
+
+    If the state folder is that of a former single server, its seats are taken along. Nothing is
+    sent to etcd yet. Raises ConfigError.
+    """
     etcd = configuration.new_client(settings, files)
     grow(settings.state_dir)
     ttl_s = configuration.with_ttl(settings, files.license).ttl or 0.0
@@ -77,7 +84,11 @@ def _find_own_member(settings: Settings, files: Files, urls: Sequence[str]) -> s
 
 
 class TriadNode(Node):
-    """A `Node` that tells the other servers about its files, and takes its role from the roster."""
+    """A running server of a triad.
+
+    Beyond what a single server does, it tells the other two about its files, its clock and its
+    warnings, and copies its usage history to etcd.
+    """
 
     store: EtcdStore
 
@@ -102,7 +113,7 @@ class TriadNode(Node):
         store.health.member_faults = lambda: [each.text for each in self.notices.get("member", ())]
 
     def configure(self, files: Files) -> None:
-        """See `Node`."""
+        """Put these files in force, and tell the other servers their SERVER lines and digests."""
         self.settings = configuration.with_ttl(files.settings, files.license)
         super().configure(files)
         if self._etcd_tls and files.etcd_tls:
@@ -135,21 +146,29 @@ class TriadNode(Node):
             log.warning(name_keys(text % safe_s, self.settings))
 
     def call(self, call: ClientCall) -> Pending:
-        """See `Node`. A program that searches for the master may have refused this one."""
+        """Return the future reply to a client's request.
+
+        A request that is willing to wait for a master is also noted: many of them show that running
+        programs refuse the present master as outdated.
+        """
         if call.park_s:
             self.store.note_search(call)
         return super().call(call)
 
     def held(self) -> Iterable[SeatRecord]:
-        """See `Node`. A standby knows them from etcd."""
+        """Return one seat record for each checkout. A standby takes them from its replica."""
         return super().held() if self.master else self.store.held()
 
     def in_use(self, feature: str) -> int:
-        """See `Node` and `held`."""
+        """Count the taken seats of a feature. A standby counts them in its replica."""
         return super().in_use(feature) if self.master else self.store.in_use(feature)
 
     async def run(self) -> None:
-        """See `Node`. The store works until the last answer has left."""
+        """Serve whenever this server is elected, until `stop` is called.
+
+        The connection to etcd stays up until the last answer has been sent, and the usage history
+        has been copied once more.
+        """
         working = asyncio.create_task(self.store.run())
         working.add_done_callback(lambda _: self.stop())
         copying = [asyncio.create_task(each.keep()) for each in self._copies]
@@ -167,11 +186,11 @@ class TriadNode(Node):
             working.result()
 
     def conditions(self) -> dict[str, Condition]:
-        """See `Node`."""
+        """Return the health and warnings of this server and the other running ones, by name."""
         return heard_conditions(self.store) | super().conditions()
 
     async def share_condition(self) -> None:
-        """See `Node`."""
+        """Keep this server's health and warnings in etcd for all consoles, until cancelled."""
         while True:
             await tell_condition(self.store, self.conditions()[self.name])
             await asyncio.sleep(TELL_S)
@@ -189,7 +208,7 @@ class TriadNode(Node):
         self._last_master = self.name
 
     def follow_clock(self) -> None:
-        """See `Node`. The clocks of the other servers count too."""
+        """Read this server's clock, and compare it with the clocks of the other two servers."""
         clocks = self.store.clocks
         peers = self.store.roster.peers
         self.trust.others = {
@@ -207,16 +226,17 @@ class TriadNode(Node):
         clocks.own = self.trust.own
 
     def is_store_late(self) -> bool:
-        """See `Node`.
+        """Whether clients' requests must wait, to give the server time to renew its etcd lease.
 
-        The lease in etcd is due for renewal after a quarter of its time at the latest. If 40 % have
-        passed, the requests of clients may be crowding out the rounds, and the term would end.
+        The etcd lease is due for renewal after a quarter of its length at the latest. If 40 % have
+        passed, the requests of clients may be crowding the renewal out, and this server would stop
+        being master.
         """
         session = self.store.session
         return session.renewed_at + 0.4 * session.lease_s < clock.elapsed_s() < session.valid_until
 
     def follow_roster(self) -> None:
-        """Take the roles and ports from the roster, and log who comes and goes.
+        """Take the servers' roles and ports from the last read of etcd, and log who comes and goes.
 
         The license alone does not give them. Roles follow the alphabetical order if the licenses
         list the servers in different orders, and a SERVER line without a port means any free

@@ -50,17 +50,21 @@ from palserver.triad.membership import explain_lost_partners, replace_lost_membe
 
 ASK_S = 3.0
 POLL_S = 0.25
-STRAY_CHECKS = 3
-"""How often in a row the others must be seen in a cluster without this founder.
+WRONG_CLUSTER_CHECKS = 3
+"""How often in a row a new member must find that the other two have a cluster without it.
 
-After that, its data is given up, and it joins their cluster.
+The member has then begun a cluster of its own by mistake. Its data is deleted, and it joins their
+cluster.
 """
 
 STOP_S = 3.0
-"""How long etcd gets to hand its leadership over. To kill it then loses no data."""
+"""How long a stopping etcd gets to pass on its leadership. Killing it then loses no data."""
 
 SETTLED_S = 10.0
-"""A member that has run this long has started. It is also the longest pause between two starts."""
+"""After running this long, a member counts as started, and its warnings are cleared.
+
+It is also the longest pause between two attempts to start it.
+"""
 
 HANDSHAKE_S = 5.0
 """The pause between two tests of whether the other members trust this one."""
@@ -96,11 +100,12 @@ log = logging.getLogger("palserver")
 class OwnMember:
     """The etcd process of this machine, with its files in the state folder.
 
-    It keeps in the list ``alerts`` what is wrong with the process. Raises ConfigError if etcd
-    cannot run here.
+    It keeps the list ``alerts`` filled with what is wrong with the process. Raises ConfigError if
+    etcd cannot run here.
 
     Attributes:
-        members: All three, with the keys that this one trusts, or will after a restart that is due.
+        members: All three members, with the server keys that this member trusts, or will trust
+            after a restart that is due.
         trusted: The server keys with which the process was last started.
     """
 
@@ -122,13 +127,13 @@ class OwnMember:
         self._log = settings.state_dir / "etcd.log"
         self._process: subprocess.Popen[bytes] | None = None
         self._is_outdated = False
-        self._is_stray = False
+        self._has_wrong_cluster = False
         for port in (self._own.port, self._own.port + 1):
             _check_free(listen_address(self._own.host), port)
 
     @property
     def urls(self) -> list[str]:
-        """The URLs of all members for clients, first that of this one."""
+        """The URLs at which the three members serve clients, beginning with this machine's."""
         return [self._own.url(), *self._others]
 
     @property
@@ -150,7 +155,7 @@ class OwnMember:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Start it, start it again whenever it ends, and stop it when the block is left."""
+        """Keep etcd running during a ``with`` block, and restart it whenever it ends."""
         keeper = asyncio.create_task(self._keep_running())
         tester = asyncio.create_task(self._watch_trust())
         try:
@@ -161,7 +166,11 @@ class OwnMember:
             await self._stop()
 
     async def _watch_trust(self) -> None:
-        """Warn while members refuse each other's certificates, or belong to different clusters."""
+        """Test the other etcd members every few seconds, and keep the warnings about them current.
+
+        The warnings name members that refuse each other's certificates, or belong to different
+        clusters.
+        """
         while tls := self._files.etcd_tls:
             own, peers = self._own, self._peers
             outcomes = await asyncio.gather(*(shake_hands(each, tls.current) for each in peers))
@@ -172,7 +181,11 @@ class OwnMember:
             await asyncio.sleep(HANDSHAKE_S)
 
     async def _find_lost_partners(self, tls: ssl.SSLContext) -> list[str]:
-        """Return `explain_lost_partners` for each member, unless this member has a quorum."""
+        """Return a warning for each etcd member whose cluster has lost two machines for good.
+
+        Empty texts stand for the other members. None is asked while this machine's member has a
+        quorum.
+        """
         members = self.members
         etcd = Etcd(self.urls, "", timeout_s=ASK_S, tls=tls)
         try:
@@ -208,7 +221,10 @@ class OwnMember:
             await asyncio.sleep(pause_s)
 
     async def _run_once(self) -> str:
-        """Run the member until it ends, and return why; nothing if `admit` has ended it."""
+        """Start the etcd process, wait until it ends, and return why it has ended.
+
+        The result is empty if the process was stopped only to restart it with new server keys.
+        """
         await self._check_version()
         command = self._configure(joins=await self._prepare_join())
         credentials = self._credentials
@@ -220,7 +236,9 @@ class OwnMember:
         checking = asyncio.create_task(self._check_founding())
         try:
             while (
-                process.poll() is None and not self._is_stray and credentials is self._credentials
+                process.poll() is None
+                and not self._has_wrong_cluster
+                and credentials is self._credentials
             ):
                 await asyncio.sleep(POLL_S)
                 if clock.elapsed_s() > look_at:
@@ -240,7 +258,7 @@ class OwnMember:
             await self._stop()
             return ""
         await self._stop()
-        if self._is_stray:
+        if self._has_wrong_cluster:
             return "had begun a new cluster, but the others already have one."
         said = self._read_log(offset)
         self._is_outdated = bool(_find_outdated(said))
@@ -251,25 +269,25 @@ class OwnMember:
         return f"has ended with status {process.returncode}. {cause}"
 
     async def _check_version(self) -> None:
-        """Raise PalError for a program that the others would refuse, or that would crash them."""
+        """Raise PalError if this machine's etcd is too old or too new for the other members."""
         tls = self._files.etcd_tls
         if tls and (running := await versions.ask_peers(self._peers, tls)):
             own = await asyncio.to_thread(versions.program_version, self._program)
             versions.check_fit(own, running)
 
     async def _check_founding(self) -> None:
-        """Find out whether this member was right to start as a founder.
+        """Find out whether this member was right to start as one of the founders of a new cluster.
 
-        If the other two already run a cluster that does not wait for this founder, etcd would try
-        for ever to reach a quorum. This sets ``_is_stray`` then, so that the member is stopped and
+        If the other two already run a cluster without it, etcd would try for ever to reach a
+        quorum. This method then sets ``_has_wrong_cluster``, so that the member is stopped and
         joins their cluster instead.
         """
         if not self._founding_file.exists():
             return
         etcd = Etcd(self._others, "", timeout_s=ASK_S, tls=self._files.etcd_tls)
-        stray_checks = 0
+        failed_checks = 0
         try:
-            while stray_checks < STRAY_CHECKS:
+            while failed_checks < WRONG_CLUSTER_CHECKS:
                 await asyncio.sleep(1)
                 urls = (self._own.url(), *self._others)
                 # A member answers only when it has been part of a quorum.
@@ -280,24 +298,25 @@ class OwnMember:
                 is_left_out = all(
                     each and not _is_founder(self._own_entry(each)) for each in others
                 )
-                stray_checks = stray_checks + 1 if is_left_out else 0
-            self._is_stray = True
+                failed_checks = failed_checks + 1 if is_left_out else 0
+            self._has_wrong_cluster = True
         finally:
             await etcd.close()
 
     def _own_entry(self, listed: list[Json]) -> Json:
-        """Return this machine's entry in a list of members; empty if it has none."""
+        """Return this machine's entry in etcd's list of members; empty if it has none."""
         own_urls = [self._own.url(for_peers=True)]
         return next((each for each in listed if each["peerURLs"] == own_urls), {})
 
     async def _prepare_join(self) -> bool:
         """Return whether this member must join a running cluster, and prepare that if so.
 
-        It joins if it has no usable data and the others have run without it. Its old entry is then
-        replaced in their list of members, and its data is deleted.
+        It must join if it has no usable data and the other two members have run without it. The
+        lost member is then replaced by this one in etcd's list of members, and any outdated data is
+        deleted.
         """
-        has_data = any(self._data.glob("member/wal/*.wal")) and not self._is_stray
-        self._is_stray = False
+        has_data = any(self._data.glob("member/wal/*.wal")) and not self._has_wrong_cluster
+        self._has_wrong_cluster = False
         if has_data and not self._is_outdated:
             return False
         etcd = Etcd(self._others, "", timeout_s=ASK_S, tls=self._files.etcd_tls)
@@ -324,7 +343,7 @@ class OwnMember:
         return True
 
     def _configure(self, *, joins: bool) -> list[str]:
-        """Write etcd's file, and return its command."""
+        """Write etcd's configuration and certificates, and return the command that starts it."""
         make_private_directory(self._folder)
         if self._credentials:
             ca = _write_changed(self._folder / "anchors.pem", self._credentials.anchors)
@@ -353,7 +372,7 @@ class OwnMember:
         )
 
     def _start(self, command: list[str]) -> tuple[subprocess.Popen[bytes], int]:
-        """Return the process, and where its part of the log begins."""
+        """Start etcd. Return its process, and the offset in etcd.log at which its output begins."""
         environment = {name: value for name, value in os.environ.items() if not _is_withheld(name)}
         with open(self._log, "ab", opener=open_private) as output:
             offset = output.tell()
@@ -385,7 +404,10 @@ class OwnMember:
 
 
 def _write_changed(path: Path, content: bytes) -> Path:
-    """Write a private file unless it has this content, so that a full disk stops no restart."""
+    """Write a file that only its owner may read, unless it already has this content.
+
+    So a full disk does not keep etcd from restarting.
+    """
     if not path.exists() or path.read_bytes() != content:
         with open(path, "wb", opener=open_private) as file:
             file.write(content)
@@ -393,19 +415,22 @@ def _write_changed(path: Path, content: bytes) -> Path:
 
 
 async def _list_members(etcd: Etcd, url: str) -> list[Json]:
-    """Return the members as one of them knows them; nothing if it does not answer."""
+    """Return etcd's list of members from the member at ``url``; empty if that has no quorum."""
     answer = await etcd.ask(url, "cluster/member/list", {}, ASK_S)
     return [] if isinstance(answer, EtcdError) else list(answer.get("members", ()))
 
 
 def _is_founder(member: Json) -> bool:
-    """Return whether a member is one of the first three, and has not run yet."""
+    """Whether an entry in etcd's list is one of the cluster's first members, and has never run."""
     return bool(member.get("name") and not member.get("clientURLs"))
 
 
 def _refusal_alerts(host: str, said: str) -> list[Alert]:
-    """Name the addresses from which the member has refused other members, by its log."""
-    # Where a machine's own name is a loopback address, a member refuses itself, without harm.
+    """Return a warning if etcd has refused other members for connecting from a wrong address.
+
+    ``said`` is the text of the log of the member on ``host``.
+    """
+    # Where a machine's own name is a loopback address, a member refuses itself. That is no fault.
     addresses = sorted(each for each in set(_find_refused(said)) if not is_loopback(each))
     if not addresses:
         return []
@@ -418,7 +443,10 @@ def _refusal_alerts(host: str, said: str) -> list[Alert]:
 
 
 def _find_cause(said: str) -> str:
-    """Return why etcd has ended, by its log: with a remedy, in its own words, or where to look."""
+    """Return why etcd has ended, for the administrator. ``said`` is the end of etcd's log.
+
+    Known causes come with their remedy. Other fatal errors are given in etcd's own words.
+    """
     if _find_outdated(said):
         return _OUTDATED
     if "has already been bootstrapped" in said:

@@ -12,13 +12,14 @@ from palserver.triad.relay import Relay
 
 LOOK_S = 1.0
 RETRY_S = 30.0
-"""A server of 0.2.0 refuses the password until it is upgraded."""
+"""The pause before the password is sent again to a server that has not taken it, such as 0.2.0."""
 
 
 async def spread_password(node: TriadNode, relay: Relay) -> None:
-    """Send the password once to each peer that appears, until cancelled.
+    """Send the console's password once to each other server that starts, until cancelled.
 
-    Each server keeps the password with the highest serial number, so an old one does no harm.
+    Each server keeps the password with the highest serial number, so an old password never replaces
+    a newer one.
     """
     due_at: dict[str, float] = {}
     while True:

@@ -27,20 +27,22 @@ MEMORY = "prefix.json"
 VERSION = 1
 FOLDERS_LIMIT = 100
 LOOK_S = 5.0
-"""How often a server that has met no peer searches the other folders again."""
+"""How often a server that has met no other server of its triad searches etcd's folders again."""
 
 log = logging.getLogger("palserver")
 
 
 class Evidence(NamedTuple):
-    """The signs that a folder of etcd is this triad's, strongest first. The greatest tuple wins.
+    """The signs that a folder of etcd belongs to this triad, strongest first.
+
+    Folders are compared by these tuples, and the greatest wins.
 
     Attributes:
-        peers: How many servers of this triad are present there; -1 if it may not be read.
-        has_own_table: Its table names a server of this license, and has the local copy's cluster
-            id.
-        has_table: Its table names a server of this license.
-        term: The term of such a table.
+        peers: How many other servers of this triad run there; -1 if the folder may not be read.
+        has_own_table: Its seat table names a server of this license, and has the cluster id of this
+            server's local copy.
+        has_table: Its seat table names a server of this license.
+        term: The latest term of such a table.
     """
 
     peers: int = 0
@@ -77,9 +79,11 @@ class PrefixFinder:
                 etcd.prefix = stored["prefix"]
 
     async def find(self, own: Presence, cluster: str) -> str:
-        """Return the prefix for the next round. ``cluster`` is the cluster id of the local copy.
+        """Return the folder of etcd that this server should use now.
 
-        A server that has met nobody looks again: its triad may have started later, elsewhere.
+        ``cluster`` is the cluster id of the local copy. Until the server has met another server of
+        its triad, it searches all folders every few seconds: the others may have started later, in
+        another folder.
         """
         prefix = self._etcd.prefix
         if prefix is not None and (self._has_met or clock.elapsed_s() < self._look_at):
@@ -101,7 +105,7 @@ class PrefixFinder:
         return best
 
     async def note(self, roster: Roster) -> None:
-        """Remember the prefix once another server of this triad has been seen there."""
+        """Save the folder in ``prefix.json``, once another server of the triad is seen in it."""
         if not roster.peers or roster.has_foreign_table:
             return
         self._has_met = True
@@ -112,7 +116,10 @@ class PrefixFinder:
                 await asyncio.to_thread(write_json, self._path, members)
 
     async def _list_folders(self) -> list[str]:
-        """Ask for one key of each folder, since a folder may have many thousands."""
+        """Return the folders that triads have in etcd.
+
+        It reads only one key of each folder, since a folder may have many thousands.
+        """
         root = self._etcd.below(ROOT)
         folders = list[str]()
         request = root.keys("") | {"limit": 1, "keys_only": True}
@@ -158,11 +165,11 @@ class PrefixFinder:
         return Evidence(peers, has_own_table, has_table, lineage.last_write.term * has_table)
 
     async def _is_running(self, lease: int) -> bool:
-        """Whether a server has renewed this lease within `LOOK_S`; it does so every second.
+        """Whether the server with this etcd lease still runs: it has renewed it in the last 5 s.
 
-        The keys of a killed server stay until its lease ends, which can take minutes. Those of
-        another vendor's triad on the same ports would pass for peers, and this triad would take
-        its seats.
+        The keys of a killed server stay until its etcd lease ends, which can take minutes. If
+        another vendor's triad has just run on the same ports, its servers would pass for this
+        triad's, and this triad would take over its seats.
         """
         answer = await self._etcd.call("lease/timetolive", {"ID": str(lease)})
         left_s = int(answer.get("TTL", 0))

@@ -24,7 +24,10 @@ from palserver.triad.etcd import Etcd, EtcdError, cluster_of
 from palserver.triad.lineage import LAST_WRITE, Lineage, WriteId
 
 PATIENCE_S = 3.0
-"""How long a member may be without its vote before the server warns. etcd elects faster."""
+"""How long this machine's etcd member may fail to vote before the server warns.
+
+That is longer than a normal election of etcd's leader, during which no member answers.
+"""
 
 NO_VOTE = (
     "The etcd member of this server does not vote, so the triad depends on both other machines."
@@ -80,10 +83,11 @@ class OwnVote:
         self.counts = not url
 
     async def check(self, cluster: str, *, does_etcd_work: bool) -> None:
-        """Read a key from this machine's member alone. ``cluster`` is the id of the triad's etcd.
+        """Test whether this machine's etcd member votes, by reading a key from that member alone.
 
-        A member answers such a read only if it has a leader, has caught up with that leader, and
-        is no learner. Its mere status would also come from a member that is cut off.
+        A member answers such a read only if it has a leader, has caught up with that leader, and is
+        a full member. It must also be in the etcd ``cluster`` that the triad uses. While
+        ``does_etcd_work`` is false, a failure does not lead to a warning about this member.
         """
         etcd = self._etcd
         self._missed_since = min(self._missed_since, clock.elapsed_s())
@@ -95,15 +99,15 @@ class OwnVote:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether the member has been without its vote for long enough to warn of it."""
+        """Whether this machine's etcd member has failed to vote for long enough to warn of it."""
         return not self.counts and clock.elapsed_s() > self._missed_since + PATIENCE_S
 
 
 class Lag:
     """Notices that a server's replica of the seat table stays behind the table in etcd.
 
-    At a busy site a replica is always a few writes behind. So it counts as late only if it still
-    lacks a write that etcd had ``limit_s`` ago.
+    At a busy site a replica is always a few writes behind. So ``is_late`` becomes true only if the
+    replica still lacks a write that etcd had some seconds ago.
     """
 
     def __init__(self) -> None:
@@ -112,7 +116,10 @@ class Lag:
         self.is_late = False
 
     def note(self, replica: Lineage, latest: WriteId, limit_s: float) -> None:
-        """Compare the writes of the ``replica`` with the ``latest`` write that etcd has shown."""
+        """Set ``is_late`` if the replica lacks a write that etcd had over ``limit_s`` seconds ago.
+
+        ``replica`` says which writes the replica has, and ``latest`` is etcd's last write now.
+        """
         now = clock.elapsed_s()
         # A write that a restored etcd has lost will never come, so a new term begins a new wait.
         if replica.contains(self._awaited) or latest.token != self._awaited.token:

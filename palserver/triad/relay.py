@@ -1,8 +1,9 @@
-"""Carry a command to the other servers through etcd, so that they need no further port or secret.
+"""Carry an administrator's command to the other servers through etcd.
 
-The asking server writes ``live/asked/NAME``, which the others find in their next round. The
-addressed server writes its answer in parts below ``answers/NAME/``, and then ``answers/NAME`` to
-say that it is complete. All these keys have a lease of their own, and are deleted with it.
+So the servers need no further port or secret. The asking server writes the key ``live/asked/NAME``,
+which the others find when they next poll etcd. The addressed server writes its answer in parts
+below ``answers/NAME/``, and then ``answers/NAME`` to say that it is complete. All these keys share
+an etcd lease of their own, and vanish with it.
 """
 
 from __future__ import annotations
@@ -41,13 +42,16 @@ class Relay:
 
     @property
     def is_answering(self) -> bool:
-        """Whether another server still waits for an answer of this one, or is fetching it."""
+        """Whether this server executes a command for another server, or its answer is unread."""
         return bool(self._answering) and self._store.view().quorum
 
     async def ask(
         self, servers: Sequence[str], command: str, arguments: Mapping[str, object]
     ) -> dict[str, dict[str, Any]]:
-        """Return the outcomes of the servers that answer, as `outcome_of` gives them."""
+        """Let these servers execute a command, and return the outcome from each that answers.
+
+        An outcome has the command's ``result`` or its ``error``. The keys are server ids.
+        """
         etcd = self._etcd
         outcomes = {}
         names = {server: secrets.token_hex(8) for server in servers}
@@ -80,7 +84,7 @@ class Relay:
         return None
 
     def answer_new(self) -> None:
-        """Begin to answer the requests of the store's last read, each once."""
+        """Start to execute each command that has newly appeared in etcd for this server."""
         entries = self._store.session.entries
         self._answering = {
             key: task for key, task in self._answering.items() if key in entries or not task.done()

@@ -1,7 +1,8 @@
 """A server's replica of the seat table in etcd.
 
 A standby loads the table and follows its changes, so that it can take over at once. The master
-writes the table. After etcd has lost data, one server repairs the table from its local copy.
+writes the table. After etcd has lost data, one server writes the lost seats back from its local
+copy.
 """
 
 from __future__ import annotations
@@ -30,14 +31,15 @@ from palserver.triad.rows import (
 
 
 class Replica:
-    """The seat table as etcd has it, kept in memory and in the `LocalCopy` on disk.
+    """The seat table as etcd has it, kept in memory and in the local copy on disk.
 
     ``dead_s`` is how long the ids of returned checkouts are remembered. All coroutines raise
     EtcdError.
 
     Attributes:
-        stored: The table in memory. None until it is loaded, and whenever it may differ from
-            etcd's, as after a write without an answer. Without it, the server is no candidate.
+        stored: The table in memory. None until it is loaded, and whenever it may differ from etcd's
+            table, as after a write without an answer. While it is None, the server cannot become
+            master.
     """
 
     def __init__(self, etcd: Etcd, copy: LocalCopy, dead_s: float) -> None:
@@ -55,11 +57,14 @@ class Replica:
 
     @property
     def lineage(self) -> Lineage:
-        """Which writes this replica has."""
+        """Which writes to the seat table this replica has."""
         return self._copy.lineage
 
     def apply(self, rows: Rows) -> None:
-        """Apply rows that etcd has stored. If that fails halfway, ``stored`` stays None."""
+        """Apply rows that etcd has stored to the table in memory and to the local copy.
+
+        If that fails halfway, ``stored`` is left None, so that the table is loaded again.
+        """
         stored, self.stored = self.stored, None
         write_id = self.lineage.updated(rows).last_write
         if stored is not None:
@@ -72,7 +77,11 @@ class Replica:
     # --- as standby -------------------------------------------------------------------------------
 
     async def follow(self, on_progress: Callable[[], None]) -> None:
-        """Catch up with etcd, and then apply each change. Call it again when it returns."""
+        """Catch up with the seat table in etcd, and then apply each change as it happens.
+
+        ``on_progress`` is called after each step. This returns if changes were missed, or if etcd
+        has lost writes. The caller must then call it again.
+        """
         async with self._in_use:
             if not (await self._can_resume() or await self._load()):
                 return
@@ -87,11 +96,12 @@ class Replica:
                     on_progress()
 
     async def _can_resume(self) -> bool:
-        """Whether a watch can go on from the table in memory, without loading it again.
+        """Whether this replica can go on following etcd without loading the whole table again.
 
-        That needs a revision at which etcd had this very table: the present one (0), or the last
-        one seen. The number alone proves nothing, since a restored etcd uses it again for other
-        writes. It may also have been compacted away.
+        That needs a revision at which etcd had exactly the table that is in memory: either etcd's
+        present revision, or the last revision that this replica has seen. The table's last write is
+        compared at that revision, since a restored etcd uses the same revision again for other
+        writes. etcd may also have discarded the revision.
         """
         etcd = self._etcd
         for revision in (0, self._revision) if self.stored else ():
@@ -110,10 +120,10 @@ class Replica:
         return False
 
     async def _load(self) -> bool:
-        """Load the table from etcd into memory and into the local copy. Return whether it did.
+        """Load the seat table from etcd into memory and the local copy. Return whether it did.
 
-        It does not if the copy has writes that etcd lacks: the copy may be the last record of those
-        grants, and a repair needs it.
+        It loads nothing if the local copy has writes that etcd lacks. The copy may be the last
+        record of those grants, and must first be written back to etcd.
         """
         etcd = self._etcd
         lineage = lineage_of(etcd.entries(await etcd.read(etcd.keys(LAST_WRITE), etcd.keys(META))))
@@ -136,7 +146,11 @@ class Replica:
     # --- as master --------------------------------------------------------------------------------
 
     async def write(self, records: Sequence[Record], fence: Json) -> None:
-        """Store the master's records in etcd, provided that ``fence`` still holds."""
+        """Store the master's changes to the seat table in etcd.
+
+        ``fence`` is the condition that this server still has the master key. If it has not, etcd
+        stores nothing, and EtcdError is raised.
+        """
         async with self._in_use:
             stored = self.stored
             if stored is None:
@@ -159,36 +173,39 @@ class Replica:
                 raise
 
     def expect_repair(self, found: WriteId, token: str) -> None:
-        """Remember the token of an election for a repair. ``found`` is etcd's last write.
+        """Note that this server runs for master only to write its local copy back to etcd.
 
-        Call it before the election is sent, since etcd may store it without an answer.
+        ``found`` is etcd's last write, and ``token`` is the new election token. If the attempt is
+        interrupted, the next attempt can then tell that etcd's new write is just this election.
+        Call this before the election is sent, since etcd may store it without an answer.
         """
         if self._is_ahead_of(found):
             self._repairs.append(token)
 
     def _is_ahead_of(self, found: WriteId) -> bool:
-        """Whether the local copy has all that etcd has, so that it can replace etcd's table.
+        """Whether the local copy has all that etcd has, so that it can replace etcd's seat table.
 
-        A merge would keep the seats that were returned since etcd's snapshot, and borrowed ones
-        would stay taken until their end. That must not happen after an interruption either:
+        ``found`` is etcd's last write. Replacing is better than merging: a merge would keep the
+        seats that were returned since etcd's snapshot, and borrowed seats would stay taken until
+        their end. That must not happen after an interruption either:
 
-        1. This server is elected for a repair, which stores a new token in etcd.
-        2. The repair is interrupted.
-        3. The next attempt finds a write in etcd that the copy lacks.
+        1. This server is elected to write its copy back. The election is itself a write to etcd.
+        2. The writing is interrupted.
+        3. The next attempt finds the write of step 1, which the copy lacks.
 
-        That write is only this server's own attempt, so the copy is still ahead.
+        That write has changed no seat, so the copy still counts as ahead.
         """
         return self.lineage.contains(found) or found.token in self._repairs
 
     async def repair(self, found: WriteId, lineage: Lineage, fence: Json) -> None:
-        """Give etcd the seats that only the local copy has.
+        """Write to etcd the seats that it has lost, and that the local copy still has.
 
-        The copy replaces an older state of the same table. If each has writes that the other lacks,
-        they are merged.
+        The copy replaces an older state of the same table. If the copy and etcd each have writes
+        that the other lacks, the two are merged.
 
         Args:
-            found: etcd's last write before this server was elected for the repair.
-            lineage: What that election has stored.
+            found: etcd's last write before this server took the master key for this purpose.
+            lineage: What this server has stored in etcd when it took the key.
             fence: The condition that this server still has the master key.
         """
         self.stored = None
@@ -207,24 +224,25 @@ class Replica:
             await self._commit(rows | {LAST_WRITE: write_id.encode()}, last, fence)
             last = write_id
         # Only this last write says that etcd contains the copy. Until then the server goes on
-        # announcing that etcd lacks writes, so nobody serves from a half repaired table.
+        # announcing that etcd lacks writes, so nobody serves from a half restored table.
         end = Lineage(
             last._replace(writes=last.writes + 1), lineage.merged(self.lineage, clock.wall_s())
         )
         await self._commit(end.rows(), last, fence)
 
     async def _commit(self, rows: Rows, last: WriteId, fence: Json) -> None:
-        """Write rows in one transaction, if ``fence`` holds and ``last`` is still the last write.
+        """Write rows of the seat table to etcd in one transaction, or raise EtcdError.
 
-        The fence stops a deposed master:
+        etcd stores them only on two conditions. The first, ``fence``, is that this server still has
+        the master key. It stops a deposed master:
 
         1. The master decides on a grant, and is frozen before its write reaches etcd.
-        2. Its lease ends. Another server becomes master, and grants the same seat.
+        2. Its etcd lease ends. Another server becomes master, and grants the same seat.
         3. The old master wakes, and sends its write. Its master key is gone, so etcd refuses.
 
-        The comparison with ``last`` stops a late write of a server that still has the key.
-        `Etcd.call` may send a request twice, and a write that has timed out may arrive in that
-        server's next term. Either would overwrite newer rows.
+        The second is that ``last`` is still the table's last write. It stops a late write of a
+        server that still has the key. `Etcd.call` may send a request twice, and a write that has
+        timed out may arrive in that server's next term. Either would overwrite newer rows.
         """
         etcd = self._etcd
         answer = await etcd.transact(
@@ -243,11 +261,12 @@ class Replica:
 
 
 def _continues(lineage: Lineage, changes: Sequence[Entry]) -> bool:
-    """Whether these are all changes since ``lineage``, and none is part of a repair.
+    """Whether a standby can apply these ``changes`` from etcd, instead of loading the table again.
 
-    etcd before 3.4.36 and 3.5.18 can drop events of a watch: whole writes, or some of their rows. A
-    standby that has missed a grant would, as master, grant that seat again. So each write must be
-    the very next one, and have as many rows as it says. Otherwise the table is loaded again.
+    ``lineage`` says which writes the standby has. etcd before 3.4.36 and 3.5.18 can fail to report
+    whole writes, or some of their rows. A standby that has missed a grant would, as master, grant
+    that seat again. So each write must be the very next one, and have as many rows as it says. A
+    write that brings back lost seats from a local copy always needs a new load.
     """
     for _, entries in groupby(changes, attrgetter("changed")):
         rows = {each.key: each.value for each in entries}
@@ -260,7 +279,7 @@ def _continues(lineage: Lineage, changes: Sequence[Entry]) -> bool:
 
 
 def lineage_of(entries: Mapping[str, Entry]) -> Lineage:
-    """Return the lineage that is stored in these keys of etcd."""
+    """Return which writes a seat table has, according to these keys that were read from etcd."""
     return Lineage().updated(_values(entries))
 
 

@@ -1,6 +1,8 @@
-"""Which servers of a triad are present, and what follows from that: quorum, roles and repairs.
+"""Which servers of a triad run, and what follows from that.
 
-This module does no I/O. `Session.read` makes a new `Roster` in each round.
+It decides whether there is a quorum, which role each server has, and which server must bring back
+seats that etcd has lost. This module does no I/O. `EtcdSession.read` makes a new `Roster` at each
+poll of etcd.
 """
 
 from __future__ import annotations
@@ -16,11 +18,13 @@ from palserver.triad.lineage import Lineage
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Presence:
-    """What a server tells the others about itself while it runs. The members are a stored format.
+    """What a running server tells the others about itself, through a key in etcd.
+
+    The fields are a stored format.
 
     Attributes:
         server: The id of its SERVER line, which stays the same in a later license.
-        name: Its ``port@host``. If the line has no port, this has the one that it has taken.
+        name: Its ``port@host``. If the line has no port, this has the port that it has taken.
         servers: The ids of the three SERVER lines of its license, in their order.
         alphabetical: The same ids, sorted by host.
         primary_is_master: Its license has the keyword PRIMARY_IS_MASTER.
@@ -28,11 +32,12 @@ class Presence:
             these.
         served_digests: Digests of what it really serves, with rival orders. Empty up to 0.3.0.
         history: The id of its usage history.
-        is_ready: It has loaded the table, and could take over.
+        is_ready: It has loaded the current seat table.
         has_vote: The etcd member on its machine votes, or it has none. Up to 0.5.0 always true.
-        brings: The term and number of the last write in its local copy, if etcd lacks that write.
-            It asks for a repair with this.
-        awaits: Before the first election, the absent servers that it has seen with a seat table.
+        brings: The term and number of the last write in its local copy, if etcd has lost that
+            write; otherwise empty. Nobody serves until such a copy is written back to etcd.
+        awaits: Before a new triad's first election, the absent servers that it knows to have
+            granted seats before.
     """
 
     server: str
@@ -49,12 +54,12 @@ class Presence:
     awaits: list[str] = field(default_factory=list)
 
     def encode(self) -> bytes:
-        """Return the stored value."""
+        """Return the JSON that is stored in this server's key in etcd."""
         return json.dumps(asdict(self)).encode()
 
     @classmethod
     def decode(cls, value: bytes) -> Presence:
-        """Read a stored value. A later version may add members."""
+        """Read the JSON from a server's key in etcd. Fields of a later release are ignored."""
         members = json.loads(value)
         return cls(
             **{each.name: members[each.name] for each in fields(cls) if each.name in members}
@@ -63,14 +68,14 @@ class Presence:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Roster:
-    """The triad as one server has last read it from etcd.
+    """Which servers were running, and who was master, when one server last read etcd.
 
     Attributes:
-        own: That server.
-        others: All other servers that are present, by `Presence.server`.
-        master: The server that holds the master key; empty if none does.
-        joined: All servers that have ever been present.
-        lineage: Which writes the table in etcd has.
+        own: The server that has read etcd.
+        others: All other servers that run, by `Presence.server`.
+        master: The server that has the master key; empty if none has.
+        joined: All servers that have ever run in this triad.
+        lineage: Which writes the seat table in etcd has.
     """
 
     own: Presence
@@ -81,22 +86,25 @@ class Roster:
 
     @property
     def peers(self) -> list[Presence]:
-        """The present servers that are in this server's license, and have it in theirs.
+        """The running servers that are in this server's license, and have this server in theirs.
 
-        One peer makes a quorum. Both licenses must agree, so that a machine which a newer license
-        has replaced finds no quorum with its old one.
+        This server and one of them make a quorum. Both licenses must agree, so that a machine which
+        a newer license has replaced finds no quorum with its old license.
         """
         named = [each for each in self.others.values() if each.server in self.own.servers]
         return [each for each in named if self.own.server in each.servers]
 
     @property
     def absent(self) -> list[str]:
-        """The other servers of this license that are not present."""
+        """The ids of the other servers of this license that are down, or cut off from etcd."""
         return [each for each in self.own.servers if each not in {self.own.server, *self.others}]
 
     @property
     def awaited(self) -> list[str]:
-        """The servers whose seats a new triad must have before it elects its first master."""
+        """The servers that must join a new triad before it may elect its first master.
+
+        They have granted seats before, which would otherwise be granted a second time.
+        """
         if self.lineage.last_write.token or self.repairer:
             return []
         awaits = {server for each in (self.own, *self.peers) for server in each.awaits}
@@ -104,12 +112,15 @@ class Roster:
 
     @property
     def is_outsider(self) -> bool:
-        """Whether others run, but none as a peer: this server was replaced, or comes too early."""
+        """Whether other servers run, but the licenses keep all of them from a quorum with this one.
+
+        This server has then been replaced, or is new and the others lack the new license.
+        """
         return bool(self.others) and not self.peers
 
     @property
     def has_order_mismatch(self) -> bool:
-        """Whether a peer has the same SERVER lines in another order."""
+        """Whether another server's license has the same SERVER lines in another order."""
         own = self.own.servers
         return any(each.servers != own and {*each.servers} == {*own} for each in self.peers)
 
@@ -121,7 +132,7 @@ class Roster:
 
     @property
     def order(self) -> list[str]:
-        """The primary, the secondary and the tertiary.
+        """The ids of the primary, the secondary and the tertiary.
 
         If the licenses list the servers in different orders, two could take themselves for the
         primary. So all then use the alphabetical order.
@@ -129,7 +140,7 @@ class Roster:
         return self.own.alphabetical if self.has_order_mismatch else self.own.servers
 
     def role_of(self, server: str) -> Role | None:
-        """Return None for a server that is not in this license."""
+        """Return the role of the server with this id; None if this license does not name it."""
         return dict(zip(self.order, Role, strict=True)).get(server)
 
     @property
@@ -139,13 +150,15 @@ class Roster:
 
     @property
     def has_foreign_table(self) -> bool:
-        """Whether the table in etcd belongs to another triad, with no server of this license.
+        """Whether the seat table in etcd belongs to another triad.
 
-        That happens if two triads are given the same prefix. This server must then neither serve
-        from the table nor copy it.
+        That happens if two triads are given the same folder in etcd. This server must then neither
+        serve from the table nor copy it. The sign is that the table's last master had none of this
+        license's SERVER lines.
 
-        A triad whose ports have all changed looks the same. It is recognized by the usage history
-        of a server that has been the table's master, unless a server with an old line still runs.
+        A triad that has changed all its ports shows the same sign. So the table still counts as
+        this triad's if one of its running servers has been the table's master, and no server with
+        an old SERVER line runs.
         """
         meta = self.lineage.meta
         owners = {*meta.servers}
@@ -156,19 +169,21 @@ class Roster:
 
     @property
     def repairer(self) -> str:
-        """The server that must repair etcd; empty if etcd lacks nothing.
+        """The id of the server that must write its local copy back to etcd; empty if none must.
 
-        Of the servers whose copy has writes that etcd lacks, it is the one with the latest write.
-        Nobody serves while there is one, since seats that are in use would look free.
+        That is needed when etcd has lost writes, for example after a restore from a snapshot. The
+        server whose copy has the latest lost write does it. Nobody serves until then, since seats
+        that are in use would look free.
         """
         copies = [(each.brings, each.server) for each in (self.own, *self.peers) if each.brings]
         return max(copies)[1] if copies else ""
 
     @property
     def may_hold_key(self) -> bool:
-        """Whether this server may have the master key, to serve or to repair.
+        """Whether this server may have the master key.
 
-        The tertiary never serves. But it may have the latest copy, and then it repairs.
+        Normally the primary and the secondary may. While etcd lacks seats, only the server that
+        must write them back from its local copy may, even if that is the tertiary.
         """
         if self.has_foreign_table or self.is_outsider:
             return False
@@ -178,7 +193,10 @@ class Roster:
 
     @property
     def is_primary_ready(self) -> bool:
-        """Whether another server is the primary, also by its own license, and could take over."""
+        """Whether another server is the primary, runs, and has loaded the seat table.
+
+        That server's own license must make it the primary, too.
+        """
         primary = self.others.get(self.order[0])
         if primary is None or not primary.is_ready:
             return False
@@ -186,10 +204,10 @@ class Roster:
 
     @property
     def is_primary_due(self) -> bool:
-        """Whether this server, as master, must hand over to the primary for PRIMARY_IS_MASTER.
+        """Whether the primary is back, and must become master because of PRIMARY_IS_MASTER.
 
-        That waits until the primary's etcd member votes. The status would otherwise show one master
-        and two standbys, although the triad could lose neither standby.
+        The handover waits until the primary's etcd member votes. The status would otherwise show
+        one master and two standbys, although the triad could lose neither standby.
         """
         is_wanted = self.own.primary_is_master and self.is_primary_ready
         return is_wanted and self.others[self.order[0]].has_vote
@@ -213,7 +231,7 @@ class Roster:
         return differing_parts(self.own.digests, other.digests)
 
     def differences(self) -> Iterator[str]:
-        """Yield a warning for each difference between this server's files and those of others."""
+        """Yield a warning for each difference between this server's files and another server's."""
         if self.has_foreign_table:
             yield "Another triad uses the same keys in etcd. Give this one its own --etcd-prefix."
         elif self.is_outsider:

@@ -1,7 +1,8 @@
-"""Turn seat records into rows of etcd and back, and work out the rows of a repair. No I/O.
+"""Turn seat records into rows of etcd and back, and merge two seat tables. No I/O.
 
-``table/held/ID`` has all seats of one checkout. ``table/dead/TERM-WRITE`` has the *dead ids* of one
-write: checkouts that were returned, and that a late request must not revive.
+A *row* is a key with its value. ``table/held/ID`` has all seats of one checkout.
+``table/dead/TERM-WRITE`` has the *dead ids* of one write: checkouts that were returned, and that a
+late request must not revive.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ HELD = TABLE + "held/"
 DEAD = TABLE + "dead/"
 
 WRITE_BYTES = 400_000
-"""The size at which a batch is cut into another write.
+"""The size at which the master's changes are split into several writes to etcd.
 
 It keeps a write within both limits of `Etcd.transact`: 1.5 MiB, and 4,096 rows, since each row
 counts as at least `ROW_BYTES`.
@@ -41,17 +42,17 @@ ROW_BYTES = 300
 """The estimated size of a row, without the text about its holder."""
 
 PRUNED_AT_ONCE = 16
-"""How many old rows of dead ids one write deletes at most."""
+"""How many old rows with the ids of returned checkouts one write deletes at most."""
 
 Rows = dict[str, bytes | None]
-"""Values by key; None deletes."""
+"""Changes to etcd: the new value of each key, or None to delete the key."""
 
 
 class StoredTable:
-    """A seat table that is read from rows, and that tells which rows a change writes.
+    """A seat table in memory that converts between seat records and the keys (rows) of etcd.
 
-    It has only what etcd has or is being sent. The master decides on a table of its own, which is
-    ahead of this one. ``now`` is `clock.elapsed_s`.
+    It has only what etcd has stored or is being sent. The master decides on a separate table, which
+    is ahead of this one. In all methods, ``now`` is `clock.elapsed_s`.
     """
 
     def __init__(self) -> None:
@@ -61,7 +62,10 @@ class StoredTable:
         self._dead_count = 0
 
     def read(self, rows: Mapping[str, bytes | None], version: Version, now: float) -> None:
-        """Apply what a master wrote up to ``version``. Raises ValueError for foreign rows."""
+        """Apply rows that were read from etcd to the table. Raises ValueError for unreadable rows.
+
+        ``version`` identifies the master's last decision that these rows contain.
+        """
         held: list[SeatRecord] = []
         freed: list[SeatRecord] = []
         dead: list[DeadId] = []
@@ -81,7 +85,11 @@ class StoredTable:
     def write(
         self, records: Sequence[Record], write_id: WriteId, now: float, *, dead_s: float
     ) -> Rows:
-        """Apply records, and return the rows that change. Dead ids are kept for ``dead_s``."""
+        """Apply the master's records to the table, and return the rows to write to etcd for them.
+
+        The ids of returned checkouts stay in etcd for ``dead_s`` seconds. The result also deletes
+        some rows with older ids.
+        """
         changed: dict[str, None] = {}
         dead = []
         for record in records:
@@ -111,17 +119,17 @@ class StoredTable:
         return rows
 
     def _count_dead(self, key: str, size: int, now: float) -> None:
-        """Note that a row has ``size`` dead ids; 0 for a row that is deleted."""
+        """Note that the row ``key`` has ``size`` ids of returned checkouts; 0 if it is deleted."""
         self._dead_count += size - self._dead.pop(key, (now, 0))[1]
         if size:
             self._dead[key] = now, size
 
 
 def split_records(records: Sequence[Record]) -> Iterator[Sequence[Record]]:
-    """Cut a batch into writes that etcd accepts.
+    """Split the master's records into parts that are small enough for one write to etcd.
 
-    The master may fail between two writes. So a cut is only made between two decisions or after a
-    dead id, and never leaves a checkout with a part of its seats.
+    The master may fail between two writes. So a part ends only between two licensing decisions, or
+    after the id of a returned checkout. No checkout is ever stored with only some of its seats.
     """
     start = 0
     size = 0
@@ -136,7 +144,10 @@ def split_records(records: Sequence[Record]) -> Iterator[Sequence[Record]]:
 
 
 def _pieces(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
-    """Yield where each run of records ends that must be written together, and its bytes."""
+    """Group the records that must be written to etcd together.
+
+    For each group, yield the index after its last record, and its estimated size in bytes.
+    """
     size = 0
     last: Record | None = None
     for position, record in enumerate(records):
@@ -156,7 +167,10 @@ def _pieces(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
 
 
 def split_rows(rows: Rows) -> Iterator[Rows]:
-    """Cut rows into writes. Deletions come first, so that no seat is ever in two rows."""
+    """Split rows into parts that are small enough for one write to etcd.
+
+    Deletions come first, so that no seat is ever in two rows.
+    """
     part: Rows = {}
     size = 0
     for key, value in sorted(rows.items(), key=lambda row: row[1] is not None):
@@ -177,14 +191,16 @@ def changes_to_replace(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -
 def changes_to_merge(
     stored: Mapping[str, bytes], copy: Mapping[str, bytes], *, is_foreign: bool = False
 ) -> Rows:
-    """Return the changes that add a ``copy`` to etcd, if each has writes that the other lacks.
+    """Return the changes that add the seats of a local ``copy`` to the rows ``stored`` in etcd.
+
+    This is for a copy and an etcd that each have writes which the other lacks.
 
     The holders of both tables may be at work, so all are kept. If both tables gave away the same
     seat, the copy's holder gets another one, if need be beyond the size of the pool. Then nothing
     is granted until enough seats are back.
 
     A checkout that either table knows as returned is dropped. Without that, a standby that was a
-    write behind and repaired etcd first would undo the last master's returns.
+    write behind, and wrote its copy back to etcd first, would undo the last master's returns.
 
     ``is_foreign`` says that the copy is of another cluster, such as a former single server. Its
     returns then free nothing in etcd. And its borrowed seats are kept even if etcd knows them as
@@ -223,10 +239,10 @@ def changes_to_merge(
 def _lengthened(
     stored: Mapping[str, bytes], copy: Mapping[str, bytes]
 ) -> Iterator[tuple[str, bytes | None]]:
-    """Yield the stored rows for which the copy has a longer ttl, with that ttl.
+    """Yield the rows of etcd for which the local copy has a longer ttl, changed to that ttl.
 
-    The client may have heard the longer one. A master that waited only for the shorter one would
-    free a seat that is still in use.
+    The client may have been told the longer ttl. A master that waited only for the shorter ttl
+    would free a seat that is still in use.
     """
     for key, value in stored.items():
         if key.startswith(HELD) and copy.get(key, value) != value:
@@ -238,7 +254,10 @@ def _lengthened(
 
 
 def _returned(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Iterator[str]:
-    """Yield the stored rows whose return the copy has. Shared seats stay: others may use them."""
+    """Yield the keys of checkouts that etcd has as held, but the local copy knows as returned.
+
+    Shared seats are left out, since other programs may still use them.
+    """
     dead = {each for key, ids in copy.items() if key.startswith(DEAD) for each in from_json(ids)}
     for key, value in stored.items():
         is_dead = key.startswith(HELD) and key[len(HELD) :].removeprefix(SUITE_PREFIX) in dead

@@ -1,7 +1,8 @@
-"""A server's lease in etcd, and the keys that end with it: its presence, and the master key.
+"""A server's etcd lease, and the keys in etcd that vanish when that lease ends.
 
-This module also works out when a master that has lost its key has surely stopped serving.
-`Election` decides what to do with that knowledge.
+One key tells the other servers that this server runs. The master also has the master key. This
+module also works out when a master that has lost that key has surely stopped serving. `Election`
+decides what to do with that knowledge.
 """
 
 from __future__ import annotations
@@ -17,33 +18,34 @@ from palserver.triad.replica import lineage_of
 from palserver.triad.roster import Presence, Roster
 
 LIVE = "live/"
-"""The folder that each server reads in each round. A change in it begins a round at once."""
+"""The folder of etcd that each server polls. A change in it makes each server poll at once."""
 
 SERVERS = LIVE + "servers/"
-"""Has the `Presence` of each running server, attached to that server's lease."""
+"""The folder with the `Presence` of each running server. Each key ends with its etcd lease."""
 
 JOINED = LIVE + "joined/"
-"""A key without a lease for each server that has ever been present."""
+"""The folder with a permanent key for each server that has ever run in this triad."""
 
 MASTER = LIVE + "master"
-"""The master key. It names the master, and is attached to the master's lease."""
+"""The master key. It names the master, and vanishes when the master's etcd lease ends."""
 
 RELEASED = LIVE + "released"
-"""Has the election token of the last master, once that has said that it serves no more."""
+"""The key into which a master writes its election token to say that it has stopped serving."""
 
 LATE_RENEWAL = LIVE + "revived"
-"""Is written by a master that has renewed its lease in what may have been the last second."""
+"""The key that a master writes after renewing its etcd lease with perhaps under a second left."""
 
 
 class LastSecond(NamedTuple):
-    """A standby's note that the master's lease had less than a second left.
+    """A standby's note that the master's etcd lease had less than a second left.
 
-    With this note, the standby need not wait for a whole lease when the master key vanishes.
+    If the master key then vanishes, the standby knows that the etcd lease has run out. It can take
+    over when that second is over, instead of waiting for the length of a whole etcd lease.
 
     Attributes:
         token: The election token of that master.
-        late_renewal: The revision of `LATE_RENEWAL` before the standby asked. If that key changes,
-            the master has renewed after all, and the note is void.
+        late_renewal: The revision of the key `LATE_RENEWAL` before the standby asked. If that key
+            changes, the master has renewed its etcd lease after all, and the note is void.
         asked_at: When the standby asked etcd.
         ends_by: When that second is over, at the latest.
     """
@@ -55,7 +57,10 @@ class LastSecond(NamedTuple):
 
 
 class Renewal(NamedTuple):
-    """A renewal of the lease that etcd has answered. It counts once a read has confirmed it.
+    """A renewal of this server's etcd lease, which etcd has answered.
+
+    The server relies on the renewal only after a later read has shown that the answer did not come
+    from a deposed leader of etcd.
 
     Attributes:
         sent_at: When its request was sent.
@@ -66,19 +71,19 @@ class Renewal(NamedTuple):
     raft_term: int = 0
 
 
-class Session:
-    """One server's lease in etcd, and what it has last read about the other servers.
+class EtcdSession:
+    """One server's etcd lease, and what the server has last read from etcd about the other servers.
 
-    All coroutines raise EtcdError. Times are those of `clock.elapsed_s`.
+    All coroutines raise EtcdError. Times are readings of `clock.elapsed_s`.
 
     Attributes:
-        lease: The id of the lease; 0 without one.
-        lease_s: Its length as granted: etcd raises a length that is below its minimum.
+        lease: The id of the etcd lease; 0 if the server has none.
+        lease_s: The length that etcd has granted, which is at least etcd's own minimum.
         entries: The keys that `read` found last, at ``revision``.
         etcd_cluster: The id of the etcd cluster that has answered that read.
         renewed_at: When the last renewal that `read` has confirmed was sent.
-        token: The token of this server's last election, won or not.
-        has_twin: Another process announces itself with this server's SERVER line.
+        token: The election token of this server's last attempt to become master, won or not.
+        has_twin: Whether another process runs with this server's SERVER line.
     """
 
     def __init__(self, etcd: Etcd) -> None:
@@ -101,32 +106,34 @@ class Session:
 
     @property
     def valid_until(self) -> float:
-        """Until when the lease lasts at least, even if the clocks differ in speed.
+        """The time until which the etcd lease surely lasts, even if etcd's clock runs faster.
 
-        It counts from the sending of the renewal. etcd starts its timer later than that, however
-        long the request or the answer was on its way.
+        With an etcd lease of 3 s and a renewal that was sent at 100.0, this is 102.85. It counts
+        from the sending, because etcd starts its timer later than that, however long the request or
+        the answer was on its way.
         """
         return self.renewed_at + LEASE_SHARE * self.lease_s
 
     @property
     def holds_key(self) -> bool:
-        """Whether the master key was this server's at the last read."""
+        """Whether this server had the master key when it last read etcd."""
         return MASTER in self.entries and self.entries[MASTER].lease == self.lease
 
     def fence(self) -> Json:
-        """Return the condition that the master key is the one of the last read, or still absent.
+        """Return a condition for a write to etcd: that the master key is as it was last read.
 
-        It compares the revision at which the key was created. A key that has vanished and was taken
-        again has another one, even if the same server has taken it.
+        If the key was absent, it must still be absent. Otherwise it must have been created at the
+        same revision. So a write of a deposed master fails, even if the same server has since taken
+        the key again.
         """
         key = self.entries.get(MASTER)
         return self._etcd.created_at(MASTER, key.created if key else 0)
 
     async def renew(self, lease_s: int, *, may_write: bool = True) -> None:
-        """Keep the lease alive, or take a new one if it has ended.
+        """Keep this server's etcd lease alive, or take a new etcd lease if the old one has ended.
 
         `valid_until` moves only when the next `read` has confirmed the renewal. ``may_write`` is
-        false while etcd is full.
+        false while etcd is out of space; a late renewal is then not made known to the standbys.
         """
         sent_at = clock.elapsed_s()
         answer = (
@@ -151,7 +158,11 @@ class Session:
         self._renewal = Renewal(sent_at, raft_term_of(answer))
 
     async def read(self, own: Presence) -> Roster:
-        """Return who is present, and the table's lineage, as a quorum of etcd confirms them."""
+        """Read from etcd which servers run, who is master, and the last write to the seat table.
+
+        ``own`` describes this server, and becomes part of the result. A quorum of etcd's members
+        confirms the read, so the result is not outdated.
+        """
         etcd = self._etcd
         answer = await etcd.read(*map(etcd.keys, (LIVE, LAST_WRITE, META)))
         entries = etcd.entries(answer)
@@ -183,11 +194,12 @@ class Session:
         )
 
     async def announce(self, own: Presence) -> None:
-        """Publish this server's presence, if etcd lacks it or has an older one.
+        """Write the key that tells the other servers that this one runs, unless it is up to date.
 
-        A presence under another lease is at first taken to be left from an earlier run, and is
-        replaced. If it comes back, a second process uses the same SERVER line. This one then sets
-        ``has_twin`` and does not write, or the two would replace each other's key for ever.
+        If etcd has this server's key under another etcd lease, the key is at first taken to be left
+        from an earlier run, and is replaced. If such a key appears again, a second process uses the
+        same SERVER line. This process then sets ``has_twin`` and does not write, or the two would
+        replace each other's key for ever.
         """
         key = SERVERS + own.server
         value = own.encode()
@@ -204,7 +216,11 @@ class Session:
     # --- the master key ---------------------------------------------------------------------------
 
     async def observe_master(self, token: str) -> None:
-        """Note whether the lease of the master with this token is in its last second."""
+        """Ask etcd how long the master's etcd lease lasts, and note if less than a second is left.
+
+        ``token`` is that master's election token. The note lets this server take over sooner after
+        a crash of the master.
+        """
         asked_at = clock.elapsed_s()
         seen = self._last_second
         answer = await self._etcd.call("lease/timetolive", {"ID": str(self.entries[MASTER].lease)})
@@ -224,25 +240,27 @@ class Session:
 
     @property
     def _late_renewal(self) -> int:
-        """The revision of the last write to `LATE_RENEWAL`; 0 without one."""
+        """The revision at which a master last reported a late renewal of its etcd lease, or 0."""
         return self.entries[LATE_RENEWAL].changed if LATE_RENEWAL in self.entries else 0
 
     def is_vacant(self, token: str) -> bool:
-        """Whether the master with this token has lost its key, and has surely stopped serving."""
+        """Whether the master with this election token has lost its key, and has surely stopped."""
         return clock.elapsed_s() >= self.vacant_at(token)
 
     def vacant_at(self, token: str) -> float:
-        """Return from when the master with this token has surely stopped, by the last read.
+        """Return the time from which the master with this election token has surely stopped.
 
-        It is not safe to take over as soon as the master key is gone:
+        The result is `NEVER` while the master key exists. It is not safe to take over as soon as
+        the key is gone:
 
-        1. The master renews its lease, and may serve until `valid_until`.
+        1. The master renews its etcd lease, and may serve until `valid_until`.
         2. The key goes early: an administrator deletes it, or a leader of etcd that was stuck
-           revokes all leases.
+           revokes all etcd leases.
         3. The master is cut off from etcd, does not learn of this, and goes on renewing seats.
 
-        So a whole lease must pass from the first read that found no key. The wait is shorter if the
-        lease was seen to run out (`LastSecond`), which is how a crash looks.
+        So the length of a whole etcd lease must pass from the first read that found no key: with 3
+        s and such a read at 100.0, the result is 103.0. The wait is shorter after a crash, when the
+        etcd lease was seen to run out: if it had under a second left at 99.5, the result is 100.5.
         """
         if MASTER in self.entries:
             return NEVER
@@ -260,15 +278,20 @@ class Session:
 
     @property
     def released(self) -> str:
-        """The value of `RELEASED` at the last read."""
+        """The election token of the last master that has reported its stop; empty if none has."""
         return self.entries[RELEASED].value.decode() if RELEASED in self.entries else ""
 
     async def elect(self, server: str, found: Lineage, lineage: Lineage) -> bool:
         """Take or keep the master key, and store the start of a term. Return whether that worked.
 
-        etcd does both only if the master key and the last write are still those that this server
-        has ``found``. So only one of two candidates wins, and a candidate loses if the table has a
-        grant that it has not seen.
+        etcd does both only if nobody has changed the master key or the seat table since this server
+        last read them. So only one of two candidates wins, and a candidate loses if the table has a
+        grant that the candidate has not seen.
+
+        Args:
+            server: The id of this server, which goes into the master key.
+            found: Which writes the seat table had at the last read.
+            lineage: The same with the new term added, to be stored.
         """
         etcd = self._etcd
         reads = [etcd.get(LIVE), etcd.get(LAST_WRITE)]
@@ -288,8 +311,8 @@ class Session:
     async def release(self) -> None:
         """Give up the master key, and let the next master begin without a wait.
 
-        This server must have stopped serving. The fence keeps a request that arrives late from
-        deleting the key of the successor.
+        This server must have stopped serving. The request takes effect only if the key is
+        unchanged, so a request that arrives late cannot delete the key of the next master.
         """
         if self.holds_key or MASTER not in self.entries:
             etcd = self._etcd
@@ -297,7 +320,7 @@ class Session:
             await etcd.transact(writes, when=[self.fence()])
 
     async def leave(self) -> None:
-        """Give up the lease with all its keys. This server must have stopped serving."""
+        """End this server's etcd lease, which deletes its keys. It must have stopped serving."""
         if self.holds_key:
             await self.release()
         lease, self.lease = self.lease, 0

@@ -1,6 +1,6 @@
 """Notice that all three machines were reset to snapshots, and warn of it. No I/O.
 
-After such a reset, etcd and all copies of the seats agree, so no repair begins. Only running
+After such a reset, etcd and all copies of the seats agree, so no server notices. Only running
 programs know of the later terms. They refuse the master as outdated, and go on searching. A program
 that saw the last master fail names that master's term in the header ``After-Term``. Any other
 program shows only by asking for the same renewal again and again.
@@ -19,7 +19,7 @@ from palserver.triad.lineage import Lineage
 
 REPEATS = 8
 WINDOW_S = 15.0
-"""So many searches for one renewal within this time show a program that refuses the master.
+"""A program that sends the same renewal `REPEATS` times within this time refuses the master.
 
 A program that believes the master stops searching after its first answer.
 """
@@ -36,7 +36,8 @@ _TEXT = (
 class SnapshotResetDetector:
     """Looks in a server's requests for programs that refuse the master as outdated.
 
-    ``copied`` is the lineage of the server's local copy at its start.
+    That happens after all three machines were reset to snapshots. ``copied`` describes the server's
+    local copy of the seat table at its start, and gives the cluster id.
     """
 
     def __init__(self, copied: Lineage) -> None:
@@ -46,7 +47,11 @@ class SnapshotResetDetector:
         self._seen_at = LONG_AGO
 
     def note(self, call: ClientCall, lineage: Lineage, *, is_master: bool) -> None:
-        """Note a request that searches for a master, although the one of ``lineage`` serves."""
+        """Note a request from a client that searches for a master, although a master serves.
+
+        It is a sign of a reset if the client names a later term than the present one, which
+        ``lineage`` has, or if it sends the same renewal again and again.
+        """
         # The clients of an earlier triad or single server name its terms until they know this one.
         if (
             lineage.meta.cluster != self._cluster
@@ -69,6 +74,6 @@ class SnapshotResetDetector:
                     self._seen_at = now
 
     def warnings(self) -> Iterator[str]:
-        """Yield the warning, for a day after the last sign of a reset."""
+        """Yield the warning that the machines seem reset to snapshots, for a day after any sign."""
         if clock.elapsed_s() < self._seen_at + SHOWN_S:
             yield _TEXT

@@ -1,8 +1,8 @@
-"""The `Store` of a server in a triad, which runs the rounds.
+"""The `Store` of a server in a triad, which keeps the seats in etcd.
 
-In each round the server renews its lease in etcd, reads the roster, and lets the `Election` act on
-it. Background loops follow the seat table and the roster, check etcd's health, and ask absent
-servers for their status.
+The server polls etcd about every 0.75 s: it renews its etcd lease, reads which servers run and who
+is master, and lets the `Election` act on that. Background loops follow the seat table, notice
+servers that come and go, check etcd's health, and ask absent servers for their status.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ from palserver.triad.prefix import PrefixFinder
 from palserver.triad.readiness import BEHIND, NO_PARTNER, NO_VOTE, Lag, OwnVote
 from palserver.triad.replica import Replica
 from palserver.triad.roster import Presence, Roster
-from palserver.triad.session import LIVE, Session
+from palserver.triad.session import LIVE, EtcdSession
 from palserver.triad.snapshot_reset import SnapshotResetDetector
 
-ROUND_LIMIT_S = 0.75
-"""The longest time between two rounds.
+POLL_LIMIT_S = 0.75
+"""The longest time between two polls of etcd.
 
-It is below a second, so that a standby sees the last second of the master's lease.
+It is below a second, so that a standby sees the last second of the master's etcd lease.
 """
 
 ASK_ABSENT_S = 3.0
@@ -49,18 +49,18 @@ ASK_ABSENT_S = 3.0
 
 
 class EtcdStore:
-    """A `Store` that keeps the seats in etcd, and has a term while this server is elected.
+    """A `Store` that keeps the seats in etcd, and lets this server serve while it is elected.
 
-    It works only while `run` does.
+    It talks to etcd only while the coroutine `run` is running.
 
     Attributes:
-        own: What this server tells the others. `TriadNode` sets it, ``lease_s`` and the settings of
-            ``absent_servers`` when the files change.
+        own: What this server tells the others about itself. `TriadNode` sets it, ``lease_s`` and
+            the settings of ``absent_servers`` when the files change.
         prefix: Finds the triad's folder in etcd; None if ``--etcd-prefix`` names it.
-        on_read: Called whenever `roster` is new.
+        on_read: Called after each successful read of etcd.
         names: The ``port@host`` of each server that a license has named since the start.
         health: Why etcd does not work, if it does not.
-        vote: Whether the etcd member on this machine votes. `open_store` gives it that member.
+        vote: Whether the etcd member on this machine votes. `open_store` names that member.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class EtcdStore:
         self.own = own
         self.lease_s = lease_s
         self.etcd = etcd
-        self.session = Session(etcd)
+        self.session = EtcdSession(etcd)
         self.absent_servers = AbsentServers()
         self.clocks = Clocks(etcd, self.session)
         self.prefix: PrefixFinder | None = None
@@ -111,22 +111,28 @@ class EtcdStore:
 
     @property
     def roster(self) -> Roster:
-        """The triad as of the last round that etcd answered."""
+        """Which servers were running, and in which role, when etcd was last read."""
         return self._election.roster
 
     async def lead(self, features: Mapping[str, int]) -> Term:
-        """See `Store`."""
+        """Wait until this server is elected master, and return the new term with its seat table.
+
+        An earlier term of this server ends first. ``features`` has the seats of each pool.
+        """
         wanted = self._election.next_term()
         self.wake()
         term = await wanted
-        # The round that has won may not have published its view yet. With the term and cluster id
+        # The poll that has won may not have updated the view yet. With the term and cluster id
         # from before the election in its first answers, clients would lose their seats.
         self._view = self._new_view()
         term.table.resize(features)
         return term
 
     async def write(self, records: Sequence[Record]) -> None:
-        """See `Store`."""
+        """Store the master's changes to the seat table in etcd.
+
+        Raises StoreError if etcd does not confirm them. This server then stops being master.
+        """
         advice = "Clients ask again. If this lasts, `palclient doctor` names the cause."
         if self._election.fence is None:
             raise StoreError("The term has ended before a write.", advice=advice)
@@ -139,11 +145,11 @@ class EtcdStore:
             raise StoreError(f"etcd has not confirmed a write: {error}.", advice=advice) from error
 
     def is_master(self) -> bool:
-        """See `Store`."""
+        """Whether this server is still master in the term that `lead` has last returned."""
         return self._election.is_master
 
     def held(self) -> Iterable[SeatRecord]:
-        """Return the first seat of each checkout that this server has seen in etcd."""
+        """Return one seat record for each checkout in this server's replica of the seat table."""
         return self._replica.stored.table.held() if self._replica.stored else ()
 
     def in_use(self, feature: str) -> int:
@@ -151,19 +157,27 @@ class EtcdStore:
         return self._replica.stored.table.in_use(feature) if self._replica.stored else 0
 
     def note_search(self, call: ClientCall) -> None:
-        """Note a client's search for the master, which may show a reset to snapshots."""
+        """Note a request from a client that is searching for the master.
+
+        If clients keep searching although a master serves, all machines may have been reset to
+        snapshots, and the status warns of that.
+        """
         if self.view().master:
             self._snapshot_reset.note(call, self.roster.lineage, is_master=self.is_master())
 
     def view(self) -> View:
-        """See `Store`. The quorum ends with the lease, even while a round still waits for etcd."""
+        """Return what the status says of the triad: the master, the quorum and the warnings.
+
+        Once this server's etcd lease may have ended, the result has no quorum, even if the present
+        poll still waits for etcd's answer.
+        """
         if self._view.quorum and clock.elapsed_s() >= self._election.valid_until:
             self.health.failure = self.health.failure or "no answer within the lease"
             self._view = self._new_view()
         return self._view
 
     async def close(self) -> None:
-        """See `Store`."""
+        """Stop serving, tell the other servers that this one leaves, and close the connections."""
         self._election.close()
         with suppress(EtcdError):
             await self.session.leave()
@@ -174,21 +188,24 @@ class EtcdStore:
         self._copy.close()
 
     def wake(self) -> None:
-        """Begin the next round now."""
+        """Poll etcd now, instead of waiting for the next regular poll."""
         self._wake.set()
 
     async def run(self) -> None:
-        """Work until cancelled. Raises ConfigError if etcd has keys that are not understood."""
+        """Poll etcd and take part in elections, until cancelled.
+
+        Raises ConfigError if etcd has keys that this release cannot read.
+        """
         while True:
             self._wake.clear()
             began = clock.elapsed_s()
             try:
-                await self._round()
+                await self._poll()
                 self.health.failure = ""
-                pause_s = self._next_round_at(began) - clock.elapsed_s()
+                pause_s = self._next_poll_at(began) - clock.elapsed_s()
             except EtcdError as error:
                 self.health.failure = str(error)
-                pause_s = self._round_s / 2
+                pause_s = self._poll_s / 2
                 self.health.is_full |= error.is_out_of_space
             except (ValueError, TypeError, KeyError) as error:
                 raise ConfigError(
@@ -200,30 +217,34 @@ class EtcdStore:
                 async with asyncio.timeout(pause_s):
                     await self._wake.wait()
 
-    # --- one round --------------------------------------------------------------------------------
+    # --- one poll of etcd -------------------------------------------------------------------------
 
     @property
-    def _round_s(self) -> float:
-        return min(ROUND_LIMIT_S, self.lease_s / 4)
+    def _poll_s(self) -> float:
+        return min(POLL_LIMIT_S, self.lease_s / 4)
 
-    def _next_round_at(self, last_began: float) -> float:
-        """Return when the lease is to be renewed or a master may be elected, whichever is first."""
+    def _next_poll_at(self, last_began: float) -> float:
+        """Return when to poll etcd again, after a poll that began at ``last_began``.
+
+        That is when the etcd lease must be renewed, or earlier if a lost master may be replaced
+        earlier.
+        """
         vacant_at = self.session.vacant_at(self.roster.lineage.last_write.token)
-        renew_at = self.session.renewed_at + self._round_s
+        renew_at = self.session.renewed_at + self._poll_s
         return min(renew_at, vacant_at) if vacant_at > last_began else renew_at
 
-    async def _round(self) -> None:
+    async def _poll(self) -> None:
         session = self.session
         self._health_loop.ensure_running()
         if self.prefix:
             await self._follow_prefix(self.prefix)
         # A reread has changed the SERVER line or the length of the lease, so the server joins anew.
-        # It stops serving first, because `leave` lets a successor begin at once.
+        # It stops serving first, because `leave` lets the next master begin at once.
         if self._joined_as != (self.own.server, self.lease_s):
             self._election.end_term()
             self._joined_as = self.own.server, self.lease_s
             await session.leave()
-        if not session.lease or clock.elapsed_s() >= session.renewed_at + self._round_s / 2:
+        if not session.lease or clock.elapsed_s() >= session.renewed_at + self._poll_s / 2:
             await session.renew(self.lease_s, may_write=not self.health.is_full)
         await self._read()
         await self._keep_loops_running()
@@ -234,7 +255,7 @@ class EtcdStore:
             await self.clocks.tell(self.own.server)
 
     async def _follow_prefix(self, prefix: PrefixFinder) -> None:
-        """Move to another folder of etcd, if the triad turns out to be there."""
+        """Move to another folder of etcd, if the triad's other servers turn out to be there."""
         await prefix.note(self.roster)
         found = await prefix.find(self.own, self._replica.lineage.meta.cluster)
         # `leave` requires that this server does not serve. It has no term here, because the prefix
@@ -246,7 +267,7 @@ class EtcdStore:
             self.etcd.prefix = found
 
     async def _read(self) -> None:
-        """Read the roster, and extend or end the term."""
+        """Read from etcd which servers run and who is master. A deposed master stops here."""
         # The replica's last write is taken before the read. Its watch may bring a newer one while
         # the answer is on its way, and etcd would then seem to have lost that write.
         known = self._replica.lineage.last_write
@@ -254,8 +275,8 @@ class EtcdStore:
         roster = await self.session.read(self.own)
         self.health.note_answer(clock.elapsed_s() - asked_at)
         self.clocks.note(asked_at)
-        # If etcd lacks that write, it has lost grants. `brings` asks the triad for a repair then,
-        # and nobody serves until it is done.
+        # If etcd lacks that write, it has lost grants. `brings` tells the other servers so, and
+        # nobody serves until a local copy has been written back to etcd.
         brings = [] if roster.lineage.contains(known) else [known.term, known.writes]
         is_ready = self._replica.stored is not None and not brings
         # Before the first election, all servers must hear of an absent one that has granted seats.
@@ -271,10 +292,11 @@ class EtcdStore:
     # --- background loops -------------------------------------------------------------------------
 
     async def _keep_loops_running(self) -> None:
-        """Keep the background loops running, and restart a watch whose member seems to be lost.
+        """Start any background loop that does not run, and restart etcd watches that seem stuck.
 
-        A frozen member of etcd leaves a watch open and silent. The signs are that another member
-        now answers the requests, or that the replica stays behind the roster without moving.
+        A watch is a stream of changes from one etcd member. If that member freezes, the stream
+        stays open and silent. The signs are that another member now answers the requests, or that
+        the replica stays behind etcd's last write without moving.
         """
         write_id = self._replica.lineage.last_write
         now = clock.elapsed_s()
@@ -296,13 +318,16 @@ class EtcdStore:
             self._table_watch.ensure_running()
 
     async def _watch_roster(self) -> None:
-        """Begin a round as soon as a server comes or goes, or another key below `LIVE` changes."""
+        """Make the server poll etcd at once when a server comes or goes, or the master changes.
+
+        Any other change in the folder `LIVE` has the same effect.
+        """
         async with aclosing(self.etcd.watch(LIVE, self.session.revision)) as changes:
             async for _ in changes:
                 self.wake()
 
     async def _check_health(self) -> None:
-        await asyncio.sleep(self._round_s)
+        await asyncio.sleep(self._poll_s)
         await self.health.check(may_clean=self.session.holds_key or not self.view().master)
         self._publish()
 
@@ -311,14 +336,17 @@ class EtcdStore:
         if self.vote.counts != self.roster.own.has_vote:
             self._publish()
         if self.vote.counts:
-            await asyncio.sleep(self._round_s)
+            await asyncio.sleep(self._poll_s)
 
     async def _ask_absent_servers(self) -> None:
         await self.absent_servers.ask(self.roster.absent)
         await asyncio.sleep(ASK_ABSENT_S)
 
     def _note_progress(self) -> None:
-        """Begin a round if the replica's progress may make this server ready, or a candidate."""
+        """Poll etcd at once after the replica has caught up, if the server's state may change.
+
+        It may now be ready to take over, or able to run for a master key that is free.
+        """
         if self.roster.master in {"", self.own.server} or not self.roster.own.is_ready:
             self.wake()
 
@@ -357,16 +385,16 @@ class EtcdStore:
 
     @property
     def _could_take_over(self) -> bool:
-        """Whether this server would be elected if the master stopped now.
+        """Whether this server could be elected if the master stopped now.
 
-        An election is a write, so a full etcd has none.
+        An election is a write, so none is possible while etcd is out of space.
         """
         roster = self.roster
         has_table = roster.own.is_ready and not self._lag.is_late
         return has_table and not roster.depends_on_master and not self.health.is_full
 
     def _readiness_warnings(self) -> Iterator[str]:
-        """Say why no machine may be stopped, unless that is a normal part of a server's start."""
+        """Yield a warning for each lasting reason why this server is not ready for a failover."""
         if self.health.failure:
             return
         if self.vote.is_overdue:

@@ -48,7 +48,10 @@ def version_in(text: object) -> str:
 
 
 def warnings(versions: Mapping[str, str]) -> Iterator[str]:
-    """Name a version that must be replaced, and a mismatch. ``versions`` are by member."""
+    """Warn of etcd versions that can corrupt data, and of members with different minor versions.
+
+    ``versions`` has the version of each member, by its URL.
+    """
     for version in sorted({*versions.values()}.intersection(CORRUPTING)):
         yield f"etcd {version} can corrupt its data when it crashes. {_upgrade(version)}"
     if len(minors := sorted(set(map(_minor, versions.values())))) > 1:
@@ -61,7 +64,7 @@ def warnings(versions: Mapping[str, str]) -> Iterator[str]:
 
 
 def advice(versions: Collection[str]) -> Iterator[str]:
-    """Name a version that works, but should be replaced."""
+    """Yield a sentence for each of these etcd versions that works, but should be replaced."""
     for version in sorted({*versions}.difference(CORRUPTING)):
         if _numbers(version) < SOUND:
             why = "can lose events" if _minor(version) == SOUND[:2] else "gets no more corrections"
@@ -69,7 +72,7 @@ def advice(versions: Collection[str]) -> Iterator[str]:
 
 
 def check_fit(own: str, others: Mapping[str, Running]) -> None:
-    """Raise PalError if a member of version ``own`` could not run beside the others."""
+    """Raise PalError if an etcd member of version ``own`` could not run beside the ``others``."""
     if not own or not others:
         return
     minors = [_minor(own), *(_minor(each.member) for each in others.values())]
@@ -90,10 +93,10 @@ def check_fit(own: str, others: Mapping[str, Running]) -> None:
 
 
 def explain_ed25519(description: str) -> str:
-    """Say that the etcd program with this `describe_program` cannot read Ed25519 certificates.
+    """Return a warning if an etcd program cannot read Ed25519 certificates, or else "".
 
-    The result is empty if it can, or if its version is unknown. Distributions have built early
-    releases with a newer Go, and those builds work.
+    ``description`` is the output of ``etcd --version``. Distributions have built early releases
+    with a newer Go than the etcd project did, and those builds work.
     """
     version = version_in(description.partition("\n")[0])
     go = _find_go_minor(description)
@@ -122,9 +125,10 @@ def describe_program(program: Path) -> str:
 
 
 async def ask_peers(members: Iterable[Member], tls: ssl.SSLContext) -> dict[str, Running]:
-    """Return the versions of those members that answer, by name.
+    """Return the versions of etcd that these members run, by name, for those that answer.
 
-    The port for peers answers from the start, the one for clients only after a first quorum.
+    It asks at the port that members use among themselves. That port answers from the start, while
+    the port for clients answers only after a first quorum.
     """
     found: dict[str, Running] = {}
 

@@ -13,7 +13,7 @@ from palserver.triad.lineage import Lineage
 from palserver.triad.local_copy import LocalCopy
 from palserver.triad.replica import Replica
 from palserver.triad.rows import StoredTable
-from palserver.triad.session import MASTER, Session
+from palserver.triad.session import MASTER, EtcdSession
 from tests.children import Child, wait_until
 from tests.servers import new_id
 from tests.triad.members import Cluster, encoded
@@ -182,7 +182,7 @@ def test_etcd_refuses_the_write_of_a_deposed_master(etcd, tmp_path):
 
     async def run(copy):
         client = Etcd(etcd.urls, "/test/", timeout_s=10)
-        session, replica = Session(client), Replica(client, copy, 60)
+        session, replica = EtcdSession(client), Replica(client, copy, 60)
         try:
             await session.renew(60)
             lineage = Lineage().elected(1, [], time.time(), Lineage().meta)

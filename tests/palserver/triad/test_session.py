@@ -10,7 +10,7 @@ from palserver import clock
 from palserver.triad.etcd import Etcd, EtcdError
 from palserver.triad.health import Health
 from palserver.triad.roster import Presence
-from palserver.triad.session import Session
+from palserver.triad.session import EtcdSession
 
 OWN = Presence(server="a", name="1@a", servers=list("abc"), alphabetical=list("abc"))
 
@@ -35,7 +35,7 @@ def in_term(raft_term, **members):
 @pytest.mark.parametrize("read_in, counts", [(4, True), (5, False)])
 def test_a_renewal_by_a_deposed_etcd_leader_does_not_count(monkeypatch, read_in, counts):
     """T7: the new leader has not seen it, and lets the lease end."""
-    session = Session(answering(monkeypatch, in_term(4, ID="9", TTL="600"), in_term(read_in)))
+    session = EtcdSession(answering(monkeypatch, in_term(4, ID="9", TTL="600"), in_term(read_in)))
     session.lease = 9
     asyncio.run(session.renew(600))
     asyncio.run(session.read(OWN))

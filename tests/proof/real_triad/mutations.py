@@ -11,7 +11,7 @@ from palserver.licensing import service
 from palserver.triad import replica
 from palserver.triad.election import Election
 from palserver.triad.lineage import LAST_WRITE
-from palserver.triad.session import MASTER, Session
+from palserver.triad.session import MASTER, EtcdSession
 from tests.proof.real_triad.history import play
 from tests.proof.real_triad.profiles import PROFILES
 from tests.proof.real_triad.servers import VirtualServer
@@ -81,7 +81,7 @@ MUTATIONS = {
         "pauses", _without(VirtualServer, "elapsed_s", _stands_still_in_sleep)
     ),
     "the wait after a master key went early": Mutation(
-        "pauses", _without(Session, "is_vacant", lambda self, _: MASTER not in self.entries)
+        "pauses", _without(EtcdSession, "is_vacant", lambda self, _: MASTER not in self.entries)
     ),
 }
 

@@ -30,7 +30,7 @@ def test_a_standby_that_saw_the_last_second_waits_for_the_master(seed, is_renewe
         if is_renewed:
             secondary.pause()
             heal()
-            primary.loop.start(own._round())
+            primary.loop.start(own._poll())
             valid_until = own._election.valid_until
             run_until(world, lambda: own._election.valid_until > valid_until)
             history._cut_links(links)
