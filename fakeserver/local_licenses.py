@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 from palclient.client import wall_clock
+from palclient.client.local.license import read_today
 from palclient.client.moving import Refresh
 from palclient.client.session import Session
 from palclient.core.checkout import WaitLimits
@@ -63,6 +65,16 @@ class LocalLicenses:
         """Write a trial that ends ``days`` after its first use; if ``shipped``, to `trial_path`."""
         path = self.trial_path if shipped else self.path
         return self._issue(Feature(feature, trial_days=days, **terms), None, path)
+
+    def issue(self, feature: str, *, days: int | None = None, **terms: Any) -> str:
+        """Return the text of a license for this computer, as a shop does. Writes no file.
+
+        With ``days``, its last day is that many days after today by the moved clock.
+        """
+        if days is not None:
+            terms["expires"] = read_today() + timedelta(days)
+        features = [Feature(feature, **terms)]
+        return issue_on(None, self.key, vendor="test", features=features, hostid=computer_id())
 
     def move_clock(self, *, days: float) -> None:
         """Let this process see a later date, or with a minus an earlier one.

@@ -8,8 +8,9 @@ from typing import Any
 
 from palclient.client.lease import Lease
 from palclient.dialog.loop import run_dialog
+from palclient.dialog.reminder import Reminder
 from palclient.dialog.states import Acquisition
-from palclient.dialog.tk_view import TkView
+from palclient.dialog.tk_view import TkView, repeat_in_tk
 from palclient.product import Product
 
 
@@ -31,7 +32,8 @@ def acquire(
         feature: The name in the license file.
         title: The title of the dialog.
         product: Adds the name of the program, buying, activation by key, whom to ask, and a daily
-            reminder in the last days of a trial or a local license.
+            reminder in the last days of a trial or a local license. With ``renews=True`` the keys
+            are renewed, and the user is reminded, for as long as the lease lives.
         **arguments: Those of ``palclient.checkout``, but ``offline`` defaults to ``"prefer"``, and
             ``wait`` to None: the user stays in the queue until a seat is free or they cancel.
 
@@ -41,7 +43,11 @@ def acquire(
     Raises:
         ConfigError: An argument is invalid. All other errors are shown to the user.
     """
-    return run_dialog(partial(TkView, parent), Acquisition(feature, title, arguments, product))
+    acquisition = Acquisition(feature, title, arguments, product)
+    lease = run_dialog(partial(TkView, parent), acquisition)
+    if lease is not None and acquisition.product.renews:
+        repeat_in_tk(parent, Reminder(acquisition, partial(TkView, parent, is_modal=False)).step)
+    return lease
 
 
 def show_license(

@@ -7,17 +7,23 @@ import os
 from palclient.dialog import lease_pages, start_pages
 from palclient.dialog.page import Action, Page, Row, State
 from palclient.dialog.situation import Situation, join, rank, take_license
+from palclient.keys.shop import BY_MAIL, NO_KEY
 from palclient.product import Product, find_support_link
 from palclient.translation import translate
 from palclient.values import replace
 
 # After these the user orders a license for the ID of this computer.
 _ORDERS = frozenset({Action.BUY, Action.RENEW, Action.UPGRADE, Action.ACTIVATE, Action.COPY_ID})
+_TO_SERVER_FORM = (Action.USE_SERVER, Action.CHANGE_SERVER)
 
 
 def compose(now: Situation) -> Page:
     """Return the page for a situation. Has no effect."""
     page = _COMPOSERS[now.state](now)
+    if not now.product.offers_servers:
+        page = _drop_server_links(page)
+    if translate(BY_MAIL) in f"{page.text} {page.note} {now.problem}":
+        page = replace(page, contacts=now.name_computer())
     notes = join(now.damage, page.note, _warn_of_weak_id(page, now)).splitlines()
     if now.address:
         address = Row(label=translate("Address:"), value=now.address, action=Action.COPY_ADDRESS)
@@ -37,6 +43,12 @@ def compose(now: Situation) -> Page:
     )
 
 
+def _drop_server_links(page: Page) -> Page:
+    """Return the page without the buttons that lead to the form for a server."""
+    main = Action.RETRY if page.default in _TO_SERVER_FORM else page.default
+    return rank(page, main, *(each for each in page.offers if each not in _TO_SERVER_FORM))
+
+
 def _warn_of_weak_id(page: Page, now: Situation) -> str:
     if not (now.has_file and now.seen.is_id_weak) or _ORDERS.isdisjoint(page.buttons):
         return ""
@@ -49,12 +61,12 @@ def _warn_of_weak_id(page: Page, now: Situation) -> str:
 def _compose_entry(now: Situation) -> Page:
     text = translate("Choose the license file that you got, or paste its text.")
     if now.product.activate is not None:
-        text = translate("Enter the key that you got from your supplier.")
+        text = translate(NO_KEY)
     if now.servers and not now.may_buy:
         text = translate("With a license of its own, this computer needs no license server.")
     page = Page(state=now.state, heading=translate("Enter your license"), text=text)
-    # From a page with a key field, "Other ways" leads here also for the server.
-    has_come_for_more = now.error is not None and not now.servers
+    # The pages with a key field or a failed renewal leave their link to the server to this page.
+    has_come_for_more = (now.error is not None or now.renewal is not None) and not now.servers
     return take_license(page, now, Action.USE_SERVER if has_come_for_more else None)
 
 
@@ -64,6 +76,8 @@ def _compose_purchase(now: Situation) -> Page:
         text = translate("When you have your license, enter it here.")
         return take_license(replace(page, text=text), now)
     text = translate("When you have paid, try again to get the new license.")
+    if now.renewal is not None:
+        page = replace(page, status=translate("The program also keeps asking by itself."))
     return rank(replace(page, text=text), Action.RETRY, now.offer_entry())
 
 

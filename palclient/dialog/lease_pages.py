@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import date
+from datetime import UTC, date, datetime, time
 
 from palclient.core.source_choice import Answer
 from palclient.dialog.page import Action, Field, Page, Row
@@ -59,13 +59,17 @@ def compose_thanks(now: Situation) -> Page:
     text = translate("The license is installed.")
     if is_bought and not now.damage:
         text = translate("{feature} is ready to use on this computer.", feature=now.product.name)
+    facts = _list_terms(now, now.standing) if is_bought else ()
+    if promise := _promise_renewals(now, now.standing):
+        # The buyer of a year would take the end of this month's license for the end of the year.
+        facts = _name_licensee(now)
     return Page(
         state=now.state,
         icon="warning" if now.damage else "success",
         heading=translate("Thank you"),
         text=now.notice or text,
-        facts=_list_terms(now, now.standing) if is_bought else (),
-        status=_promise_renewals(now, now.standing),
+        facts=facts,
+        status=promise,
         offers=(Action.ENTER_LICENSE,) if now.damage else (),
         default=now.cancel,
     )
@@ -85,27 +89,44 @@ def _is_ending(now: Situation, standing: Standing) -> bool:
     return days is not None and days <= now.product.remind_days and not _is_followed(now, standing)
 
 
+def _name_licensee(now: Situation) -> tuple[Row, ...]:
+    if now.seen.terms is None or not now.seen.terms.licensee:
+        return ()
+    licensee = printable(now.seen.terms.licensee, limit=MAX_LICENSEE)
+    return (Row(label=translate("Licensed to:"), value=licensee),)
+
+
 def _list_terms(now: Situation, standing: Standing) -> tuple[Row, ...]:
-    terms, is_bought = now.seen.terms, standing.kind is Kind.LOCAL
-    facts = [_name_last_day(translate("Valid until:"), standing.last_day)]
-    if terms is not None and terms.licensee and is_bought:
-        licensee = printable(terms.licensee, limit=MAX_LICENSEE)
-        facts.insert(0, Row(label=translate("Licensed to:"), value=licensee))
-    if terms is not None and _is_followed(now, standing):
-        facts.append(_name_last_day(translate("Renewed until:"), terms.last_day))
-    return tuple(facts)
+    """Return the rows that say to whom the program is licensed, and until when."""
+    facts = _name_licensee(now) if standing.kind is Kind.LOCAL else ()
+    terms = now.seen.terms if _is_followed(now, standing) else None
+    if _renews_itself(now, standing):
+        last_day = standing.last_day if terms is None else terms.last_day
+        return (*facts, _name_last_day(translate("Works offline until:"), last_day))
+    facts += (_name_last_day(translate("Valid until:"), standing.last_day),)
+    if terms is not None:
+        facts += (_name_last_day(translate("Renewed until:"), terms.last_day),)
+    return facts
+
+
+def _is_from_key(now: Situation, standing: Standing) -> bool:
+    """Return whether the lease has a license with an end, and no later end than the kept key's."""
+    if standing.kind is not Kind.LOCAL or standing.last_day is None:
+        return False
+    return now.key_ends_at > datetime.combine(standing.last_day, time(), UTC).timestamp()
 
 
 def _renews_itself(now: Situation, standing: Standing) -> bool:
-    is_due = standing.last_day is not None and not _is_ending(now, standing)
-    return is_due and now.renewal in (Outcome.ACCEPTED, Outcome.UNREACHABLE)
+    """Return whether renewal works. A shop that is away matters only in the license's last days."""
+    works = now.renewal in (Outcome.ACCEPTED, Outcome.UNREACHABLE)
+    return works and _is_from_key(now, standing) and not _is_ending(now, standing)
 
 
 def _promise_renewals(now: Situation, standing: Standing) -> str:
-    if standing.kind is not Kind.LOCAL or not _renews_itself(now, standing):
+    if not _renews_itself(now, standing):
         return ""
     # Only the shop knows whether the key is of a subscription, so this must hold for any key.
-    return translate("Each renewal that you have paid for arrives by itself.")
+    return translate("The license renews by itself, for as long as it is paid for.")
 
 
 def _choose_main(page: Page, now: Situation, purchase: Action | None, *, retries: bool) -> Page:
@@ -182,25 +203,38 @@ def _compose_local(now: Situation, standing: Standing) -> Page:
         text=_promise_renewals(now, standing),
         facts=_list_terms(now, standing),
     )
-    purchase = now.offer_purchase(Action.RENEW)
-    if _is_ending(now, standing):
+    if days is None or _is_followed(now, standing) or _renews_itself(now, standing):
+        return rank(page, now.cancel, now.offer_entry(), now.offer_server())
+    is_ending = _is_ending(now, standing)
+    if is_ending:
         heading = translate("Your license for {feature} ends within a day", feature=name)
         if days != 1:
             heading = translate(
                 "Your license for {feature} ends in {days} days", feature=name, days=days
             )
-        text = now.explain_renewal() or _describe_future(now, standing)
-        page = replace(page, icon="warning", heading=heading, text=text)
-        page = _choose_main(page, now, purchase, retries=now.is_renewal_stuck)
-        # Without a key to send, a refresh would only keep this license.
-        return (
-            page if now.renewal else rank(page, page.default, now.offer_entry(), now.offer_server())
-        )
-    if days is None or _is_followed(now, standing) or _renews_itself(now, standing):
-        return rank(page, now.cancel, now.offer_entry(), now.offer_server())
-    page = replace(page, note=now.explain_renewal())
-    ways = (purchase, now.offer_renewal(), now.offer_entry(), now.offer_server())
-    return rank(page, now.cancel, *ways)
+        page = replace(page, icon="warning", heading=heading, text=_describe_future(now, standing))
+    if now.renewal is not None and (is_ending or _is_from_key(now, standing)):
+        if not is_ending:
+            page = replace(page, heading=translate("Your license could not be renewed"))
+        return _tell_stalled_renewal(page, now, standing)
+    purchase = now.offer_purchase(Action.RENEW)
+    main = purchase if purchase and is_ending else now.cancel
+    return rank(page, main, purchase, now.offer_entry(), now.offer_server())
+
+
+def _tell_stalled_renewal(page: Page, now: Situation, standing: Standing) -> Page:
+    """Let a page say why the license does not grow, until when it lasts, and what to do."""
+    page = replace(
+        page,
+        icon="warning",
+        text=now.explain_renewal() or page.text,
+        facts=(_name_last_day(translate("The program works until:"), standing.last_day),),
+    )
+    # A payment does not help while the shop is away, and is needless if the site has seats.
+    payment = None if now.is_renewal_stuck or now.site_has_feature else now.offer_payment()
+    main = Action.RETRY if now.is_renewal_stuck else payment or now.cancel
+    server = Action.CHANGE_SERVER if now.servers else None
+    return rank(page, main, Action.RETRY, now.offer_entry(), server)
 
 
 def _compose_seat(now: Situation, standing: Standing) -> Page:

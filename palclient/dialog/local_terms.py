@@ -117,17 +117,28 @@ def _read_start(line: FeatureLine) -> date:
     return parse_date(line.attribute("START") or "") or date.min
 
 
+def read_last_reminder(name: str) -> float:
+    """Return when this user was last reminded of the product ``name``; 0 for never."""
+    record = FirstAndLastUse(f"reminder of {name}")
+    with suppress(ConfigError):
+        record.read()
+    return record.used_at or 0.0
+
+
 def claim_reminder(name: str) -> bool:
     """Return whether this user may be reminded of the product ``name`` now, and note it.
 
     A reminder that cannot be noted is left out: it would come at every start.
     """
-    record, now = FirstAndLastUse(f"reminder of {name}"), wall_clock.read_clock()
+    now, last = wall_clock.read_clock(), read_last_reminder(name)
+    if abs(now - last) < DAY_S:
+        return False
     try:
-        record.read()
-        if record.used_at is not None and now < record.used_at + DAY_S:
-            return False
-        record.note(now)
-    except ConfigError:
+        # A reminder under a clock that was a year ahead must not silence all until then.
+        if last > now:
+            for path in FirstAndLastUse(f"reminder of {name}").read():
+                path.unlink(missing_ok=True)
+        FirstAndLastUse(f"reminder of {name}").note(now)
+    except (ConfigError, OSError):
         return False
     return True

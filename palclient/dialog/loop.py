@@ -12,6 +12,8 @@ from palclient.dialog.states import Acquisition
 from palclient.runtime.signals import postpone_interruptions
 
 TICK_MS = 20
+# The dialogs that `run_dialog` is running.
+_running: list[Acquisition] = []
 
 
 class View(Protocol):
@@ -21,6 +23,9 @@ class View(Protocol):
 
     def run_events(self, duration_ms: int) -> bool:
         """Run the event loop; return False if the parent or the application has ended."""
+
+    def is_open(self) -> bool:
+        """Return False if the parent or the application has ended. Call it before each `draw`."""
 
     def draw(self, title: str, page: Page) -> None:
         """Show this page."""
@@ -49,21 +54,34 @@ def run_dialog(new_view: Callable[[], View], acquisition: Acquisition) -> Lease 
     with acquisition:
         view = new_view()
         try:
+            _running.append(acquisition)
             shown = None
             while not acquisition.is_done:
                 with postpone_interruptions():
                     is_open = view.run_events(TICK_MS)
                 if not is_open:
                     return None
-                while view.pressed and not acquisition.is_done:
-                    _press(view, acquisition, view.pressed.popleft())
-                if (page := acquisition.advance()) is not None and page != shown:
-                    with postpone_interruptions():
-                        view.draw(acquisition.title, page)
-                    shown = page
+                shown = update_view(view, acquisition, shown)
         finally:
+            _running[:] = [each for each in _running if each is not acquisition]
             view.close()
         return acquisition.take_lease()
+
+
+def is_dialog_open() -> bool:
+    """Return whether the program is inside ``acquire`` or ``show_license``."""
+    return bool(_running)
+
+
+def update_view(view: View, acquisition: Acquisition, shown: Page | None) -> Page | None:
+    """Pass on the pressed buttons, and draw the page if it is not ``shown``; return that page."""
+    while view.pressed and not acquisition.is_done:
+        _press(view, acquisition, view.pressed.popleft())
+    if (page := acquisition.advance()) is None or page == shown:
+        return shown
+    with postpone_interruptions():
+        view.draw(acquisition.title, page)
+    return page
 
 
 def _press(view: View, acquisition: Acquisition, action: Action) -> None:

@@ -49,10 +49,26 @@ def _find_binding() -> tuple[Any, Any]:
     return core, widgets
 
 
-class QtView:
-    """See ``View``."""
+def repeat_in_qt(step: Callable[[], int | None]) -> None:
+    """Let Qt's event loop call ``step``, after the pauses in ms that it returns, until None."""
+    if (pause_ms := step()) is not None:
+        _find_binding()[0].QTimer.singleShot(pause_ms, lambda: repeat_in_qt(step))
 
-    def __init__(self, parent: Any) -> None:
+
+def _is_visible(widget: Any) -> bool:
+    with suppress(RuntimeError):  # Qt has deleted it
+        return widget is not None and bool(widget.window().isVisible())
+    return False
+
+
+class QtView:
+    """The ``View`` for Qt. A view that is not modal leaves the keyboard with the program."""
+
+    def __init__(self, parent: Any, *, is_modal: bool = True) -> None:
+        self._is_modal = is_modal
+        # The parent of ``acquire`` may have been a splash screen.
+        if not is_modal and not _is_visible(parent):
+            parent = None
         self.pressed: deque[Action] = deque()
         self._core, self._widgets = _find_binding()
         self._parent = parent
@@ -65,19 +81,25 @@ class QtView:
         timer.timeout.connect(loop.quit)
         timer.start(duration_ms)
         # -1: the application has been told to end.
-        is_running = loop.exec() != -1
+        is_running: bool = loop.exec() != -1
         timer.stop()
+        return is_running and self.is_open()
+
+    def is_open(self) -> bool:
+        """See ``View``."""
         try:
             is_visible = self._parent is not None and self._parent.window().isVisible()
         except RuntimeError:  # Qt has deleted the parent
             return False
-        return bool(is_running and (is_visible or not self._was_visible))
+        return bool(is_visible or not self._was_visible)
 
     def draw(self, title: str, page: Page) -> None:
         """See ``View``."""
         if self._window is None:
             self._window = _Window(self._core, self._widgets, self._parent, self.pressed)
             self._window.dialog.setWindowTitle(title)
+            if not self._is_modal:
+                self._window.leave_input()
             self._window.set_logo(page.logo)
         self._window.draw(page)
 
@@ -241,6 +263,11 @@ class _Window:
         label.setIndent(0)
         return label
 
+    def leave_input(self) -> None:
+        """Let the window appear without the keyboard, and without blocking other windows."""
+        self.dialog.setModal(False)
+        self.dialog.setAttribute(self._qt.WidgetAttribute.WA_ShowWithoutActivating)
+
     def set_logo(self, path: str) -> None:
         if path and load_logo(path, self._logo.loadFromData):
             self.dialog.setWindowIcon(self._gui.QIcon(self._logo))
@@ -312,9 +339,13 @@ class _Window:
             else:
                 self._set_focus(page)
         if not self.dialog.isVisible():
-            self.dialog.show()
+            self._appear(page)
+
+    def _appear(self, page: Page) -> None:
+        self.dialog.show()
+        if self.dialog.isModal():
             self.dialog.activateWindow()
-            self._set_focus(page)
+        self._set_focus(page)
 
     def read_field(self) -> str:
         return str(self._choice.currentText() if self._entry.isHidden() else self._entry.text())

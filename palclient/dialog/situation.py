@@ -8,6 +8,7 @@ from palclient.dialog.work import Surroundings
 from palclient.errors import CheckoutDenied, ConfigError, LocalLicenseRefused, PalError
 from palclient.events import Waiting
 from palclient.keys.model import KeptKey, Outcome
+from palclient.keys.shop import BY_MAIL
 from palclient.models import SeatHolder
 from palclient.product import Product
 from palclient.text.excerpt import printable
@@ -37,7 +38,9 @@ class Situation(Value):
         draft: A text for the field that is not in force, such as a correction.
         standing: The lease, once the dialog shows one.
         site_has_feature: What the servers have said; None if they have not.
-        kept_key: The license key that the user has typed earlier.
+        kept_key: Of the license keys that the user has typed, the key that matters most here.
+        key_ends_at: When that key's license ends, in seconds since 1970; 0 if it has none.
+        is_key_for_feature: That key has once brought a license for the feature.
         is_asking_shop: The attempt is waiting for the shop's answer to that key.
         is_deactivated: The user has just taken the license off this computer.
         cancel: The button that ends the dialog.
@@ -59,6 +62,8 @@ class Situation(Value):
     standing: Standing | None
     site_has_feature: bool | None
     kept_key: KeptKey | None
+    key_ends_at: float
+    is_key_for_feature: bool
     is_asking_shop: bool
     is_deactivated: bool
     can_go_back: bool
@@ -101,13 +106,20 @@ class Situation(Value):
 
     def offer_purchase(self, usual: Action = Action.BUY) -> Action | None:
         """Return the button that opens the shop; None if this user is not to buy."""
-        if not (self.product.buy_url and self.may_buy):
+        if not self.may_buy:
             return None
         if self.cause == "version":
-            return Action.UPGRADE
+            return Action.UPGRADE if self.product.buy_url else None
         if self.is_renewal_stuck:
             return None
-        return Action.RENEW if self.cause == "ended" else usual
+        is_unpaid = self.renewal is Outcome.REFUSED and self.is_key_for_feature
+        if self.cause == "ended" or is_unpaid or usual is Action.RENEW:
+            return self.offer_payment()
+        return usual if self.product.buy_url else None
+
+    def offer_payment(self) -> Action | None:
+        """Return the Renew button; None if the publisher has given no address for it."""
+        return Action.RENEW if self.product.renew_url or self.product.buy_url else None
 
     def offer_entry(self) -> Action | None:
         """Return the link to the page that takes a local license."""
@@ -124,10 +136,9 @@ class Situation(Value):
     def explain_renewal(self) -> str:
         """Return why the license has not renewed itself; empty if nothing has failed."""
         if self.renewal is Outcome.UNREACHABLE:
-            return translate(
-                "Connect to the internet, so that {feature} can update its license.",
-                feature=self.product.name,
-            )
+            # Whether the shop or the user's network is at fault cannot be told from here.
+            cause = translate("Your supplier could not be reached to renew the license.")
+            return f"{cause} {translate(BY_MAIL)}"
         if self.renewal is None or self.kept_key is None:
             return ""
         return printable(self.kept_key.words, limit=MAX_SHOP_WORDS, keep="\n")

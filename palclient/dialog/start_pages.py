@@ -186,6 +186,8 @@ def compose_no_license(now: Situation) -> Page:
     text = tell(now.error, name)
     if purchase and cause in ("missing", "trial-ended"):
         text = translate("Buy {feature}, or enter a license that you have.", feature=name)
+    elif cause == "missing" and not now.product.offers_servers:
+        text = translate("Ask your supplier for a license for {feature}.", feature=name)
     elif purchase and cause == "ended":
         text = translate("Renew it to go on using {feature}.", feature=name)
     page = Page(state=now.state, heading=heading, text=text)
@@ -196,7 +198,8 @@ def compose_no_license(now: Situation) -> Page:
         return rank(replace(page, icon="warning"), Action.RETRY, *ways)
     has_key_field = now.has_file and now.product.activate is not None
     # A user who has had no trial has most likely bought before the download, and has a key.
-    if purchase and (cause in _HEADINGS or (cause in NOTHING_BOUGHT and not has_key_field)):
+    is_sale = cause in _HEADINGS or (cause in NOTHING_BOUGHT and not has_key_field)
+    if purchase is Action.RENEW or (purchase and is_sale):
         return rank(page, purchase, *ways)
     if now.renewal is not None or not now.has_file:
         return rank(page, now.offer_renewal() or Action.USE_SERVER, *ways)

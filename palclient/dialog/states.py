@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import datetime
+from datetime import date, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
+from palclient.client import wall_clock
 from palclient.client.lease import Lease
 from palclient.client.local.license import read_today
 from palclient.config import TypedServers
@@ -40,7 +41,7 @@ from palclient.errors import (
 )
 from palclient.events import Waiting
 from palclient.formats.servername import parse_servername
-from palclient.keys.shop import NO_KEY, ShopUnreachable, tidy
+from palclient.keys.shop import NO_KEY, NoLicenseFetched, ShopUnreachable, tidy
 from palclient.licenses.computer import computer_id
 from palclient.models import SeatHolder, ServerName
 from palclient.platforms.clock import monotonic
@@ -120,7 +121,7 @@ class Acquisition:
         self._left_field = (-1, "")
         # What an entered license has brought, until the user is thanked for it.
         self._gain: Gain | None = None
-        self._kept_key = self._work.kept_key
+        self._kept_key, self._key_ends_at = self._work.kept_key, 0.0
         self._damage = self._shop_address = self._support_address = ""
         # Why there is no seat, and why the user's last request failed.
         self._error: PalError | None = None
@@ -142,6 +143,25 @@ class Acquisition:
         self._calls: dict[str, tuple[BackgroundCall[Any], Callable[[Any], None]]] = {}
         self._look_at = self._show_at - QUIET_S / 2
         self._retry_at = self._list_at = self._watch_at = self._give_up_at = NEVER
+        # When the dialog last checked which keys are due, and the last day that it then found.
+        self._keys_checked_at = wall_clock.read_clock()
+        self._renewed_until: date | None = None
+        self._has_opened_shop = False
+
+    @property
+    def work(self) -> Work:
+        """The arguments of the checkout, and the calls that are made with them."""
+        return self._work
+
+    @property
+    def product(self) -> Product:
+        """The publisher's product; without one, a product with the name of the feature."""
+        return self._product
+
+    @property
+    def may_remind(self) -> bool:
+        """Whether the product has reminders, and the user has not just entered a license."""
+        return self._may_remind
 
     @classmethod
     def of_lease(cls, lease: Lease, title: str | None, product: Product | None) -> Self:
@@ -179,7 +199,8 @@ class Acquisition:
                 self._end_call(purpose, call, take)
         if now >= self._give_up_at:
             self._cancel("task")
-            self._fail_task(ShopUnreachable(f"The shop has not answered in {ACTIVATION_S:g} s."))
+            failure = ShopUnreachable if self._state is State.DEACTIVATION else NoLicenseFetched
+            self._fail_task(failure(f"The shop has not answered in {ACTIVATION_S:g} s."))
         if now >= self._retry_at:
             self._try()
         if now >= self._list_at:
@@ -193,6 +214,7 @@ class Acquisition:
         # The end of a task shows the lease anew; to do so twice would move the focus twice.
         if now >= self._watch_at and "task" not in self._calls:
             self._watch()
+        self._renew_if_due()
         if self._work.places:
             self._place = self._work.places.pop()
         return None if self.is_done or now < self._show_at else self._compose()
@@ -417,11 +439,12 @@ class Acquisition:
                 self._list_at = 0.0
             return
         self._stop()
-        if isinstance(error, ServerNameError):
+        may_ask = self._product.offers_servers
+        if isinstance(error, ServerNameError) and may_ask:
             self._correct(error)
             self._enter(State.SERVER)
         elif isinstance(error, ConfigError) and error.reason == "no-server":
-            self._enter(State.NO_LICENSE if error.local_license else State.SERVER)
+            self._enter(State.SERVER if may_ask and not error.local_license else State.NO_LICENSE)
         elif isinstance(error, TriadUnavailable) and not isinstance(error, CheckoutDenied):
             self._enter(State.NO_ANSWER)
             self._retry_at = monotonic() + RETRY_S
@@ -542,6 +565,23 @@ class Acquisition:
         else:
             self._problem = translate(NO_KEY)
 
+    def _renew_if_due(self) -> None:
+        """Renew the kept keys while the user waits for a license, or pays in the browser."""
+        is_waiting = self._lease is None or self._has_opened_shop
+        is_busy = not self._calls.keys().isdisjoint(("task", "purchase", "renewal"))
+        if is_waiting and not is_busy and self._work.is_check_due(self._keys_checked_at):
+            self._keys_checked_at = wall_clock.read_clock()
+            self._start("renewal", partial(self._work.renew_due, self._lease), self._take_renewal)
+
+    def _take_renewal(self, last_day: date | None) -> None:
+        """Ask for the lease again if a renewal has brought a license, unless the user is typing."""
+        is_typing = self._state in (State.SERVER, State.OWN_LICENSE) or bool(self._task)
+        if self._lease is not None or is_typing:
+            return
+        if last_day not in (None, self._renewed_until):
+            self._start_again()
+        self._renewed_until = last_day
+
     def _ask_shop(self, call: Callable[[], Result], take: Callable[[Result], None]) -> None:
         self._start_task(translate("Asking your supplier"), call, take)
         self._give_up_at = monotonic() + ACTIVATION_S
@@ -628,9 +668,10 @@ class Acquisition:
             return
         self._look_at = 0.0
         self._is_deactivated = False
+        is_waiting = old.kind is Kind.LOST or self._state is State.PURCHASE
         if self._state is State.LEASE:
             self._notice = ""
-        elif old.kind is Kind.LOST and self._typed is None and not self._compose().starts_in_field:
+        elif is_waiting and self._typed is None and not self._compose().starts_in_field:
             self._show_lease()
 
     # -------------------------------------------------------------------- links, details and pages
@@ -645,7 +686,11 @@ class Acquisition:
             self._open(self._support_address)
         else:
             own = self._seen.computer_id or computer_id()
-            self._shop_address = (self._product.buy_url or "").replace("{computer_id}", own)
+            link = self._product.renew_url if action is Action.RENEW else None
+            self._shop_address = (link or self._product.buy_url or "").replace("{computer_id}", own)
+            self._has_opened_shop = True
+            note = partial(self._work.note_purchase, wall_clock.read_clock())
+            self._start("purchase", note, lambda _: None)
             self._step_aside(State.PURCHASE)
             self._open(self._shop_address)
 
@@ -683,7 +728,8 @@ class Acquisition:
         cancel = Action.CANCEL if self._lease is None else Action.CONTINUE
         # An activation keeps its key before it ends, and the page would change under its task.
         if not self._task:
-            self._kept_key = self._work.kept_key
+            self._kept_key, self._key_ends_at = self._work.kept_key, self._work.key_ends_at
+        kept = self._kept_key
         situation = Situation(
             state=State.HELP if self._shows_help else self._state,
             product=self._product,
@@ -697,6 +743,8 @@ class Acquisition:
             standing=self._standing,
             site_has_feature=self._site_has_feature,
             kept_key=self._kept_key,
+            key_ends_at=self._key_ends_at,
+            is_key_for_feature=bool(kept and kept.has_brought(self._work.feature)),
             is_asking_shop=self._work.is_asking_shop,
             is_deactivated=self._is_deactivated,
             can_go_back=self._can_go_back,

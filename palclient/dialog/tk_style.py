@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tkinter as tk
 from contextlib import suppress
 from tkinter import font, ttk
@@ -148,7 +149,8 @@ class Emblem:
             str(self._tcl.call("image", "create", "photo")) for _ in range(3)
         )
         self._has_logo = bool(logo) and load_logo(logo, self._decode)
-        if self._has_logo:
+        # On a Mac this would replace the icon of the whole program in the Dock.
+        if self._has_logo and sys.platform != "darwin":
             self._tcl.call("wm", "iconphoto", top, self._logo)
 
     def _decode(self, data: bytes) -> bool:

@@ -9,9 +9,11 @@ from __future__ import annotations
 import sys
 import tkinter as tk
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from tkinter import filedialog, ttk
+from typing import Any
 
 from palclient.dialog.page import Action, Page
 from palclient.dialog.tk_style import Emblem, Look
@@ -19,14 +21,21 @@ from palclient.dialog.tk_style import Emblem, Look
 WIDTH_CHARS, TABLE_ROWS = 54, 5
 # Tcl aborts the process if an interpreter is freed on another thread, as the garbage collector may
 # do. So those that were made here stay until the end.
-_interpreters: list[object] = []
+_interpreters: list[Any] = []
 
 
 class TkView:
-    """See ``View``. Without a parent it uses the default root, or a hidden one of its own."""
+    """The ``View`` for Tk. Without a parent it uses the default root, or a hidden root of its own.
 
-    def __init__(self, parent: tk.Misc | None) -> None:
+    A view that is not modal leaves the keyboard and the mouse with the program.
+    """
+
+    def __init__(self, parent: tk.Misc | None, *, is_modal: bool = True) -> None:
         self.pressed: deque[Action] = deque()
+        self._is_modal = is_modal
+        # The parent of ``acquire`` may have been a splash screen.
+        if not is_modal and not _exists(parent):
+            parent = None
         parent = parent or getattr(tk, "_default_root", None)
         self._own_root = None if parent else _make_root()
         owner = parent or self._own_root
@@ -36,7 +45,8 @@ class TkView:
         # Tcl reports each callback that has failed to this command.
         handler = self._owner.tk.eval("lindex [interp bgerror {}] 0")
         self._trace = ("execution", handler, "enter", "lappend ::palclient_failed")
-        self._owner.tk.call("trace", "add", *self._trace)
+        if is_modal:
+            self._owner.tk.call("trace", "add", *self._trace)
 
     def run_events(self, duration_ms: int) -> bool:
         """See ``View``."""
@@ -45,11 +55,18 @@ class TkView:
         if tcl.eval("info exists ::palclient_failed") == "1":
             self._raise_exit()
         with suppress(tk.TclError):  # the application is destroyed
-            if self._window is None:
-                return bool(self._owner.winfo_exists())
-            return self._window.tick()
+            return self._tick()
         self._raise_exit()
         return False
+
+    def is_open(self) -> bool:
+        """See ``View``."""
+        with suppress(tk.TclError):  # the application is destroyed
+            return self._tick()
+        return False
+
+    def _tick(self) -> bool:
+        return bool(self._owner.winfo_exists()) if self._window is None else self._window.tick()
 
     def _raise_exit(self) -> None:
         """Raise the SystemExit of a callback, which tkinter keeps for the end of ``mainloop``."""
@@ -63,7 +80,9 @@ class TkView:
     def draw(self, title: str, page: Page) -> None:
         """See ``View``."""
         if self._window is None:
-            self._window = _Window(self._owner, title, page.logo, self.pressed)
+            self._window = _Window(
+                self._owner, title, page.logo, self.pressed, is_modal=self._is_modal
+            )
         self._window.draw(page)
 
     def read_field(self) -> str:
@@ -94,14 +113,33 @@ class TkView:
 
     def close(self) -> None:
         """See ``View``."""
-        with suppress(tk.TclError):
-            self._owner.tk.call("trace", "remove", *self._trace)
+        if self._is_modal:
+            with suppress(tk.TclError):
+                self._owner.tk.call("trace", "remove", *self._trace)
         with suppress(tk.TclError):
             if self._window is not None:
                 self._window.close()
         if self._own_root is not None:
             with suppress(tk.TclError):
                 self._own_root.destroy()
+
+
+def repeat_in_tk(parent: tk.Misc | None, step: Callable[[], int | None]) -> None:
+    """Let Tk's event loop call ``step``, after the pauses in ms that it returns, until None."""
+    widget = parent or getattr(tk, "_default_root", None)
+    _repeat(widget.tk if widget else _interpreters[-1], step)
+
+
+def _repeat(tcl: Any, step: Callable[[], int | None]) -> None:
+    # Not ``after``: this timer belongs to the thread, so it also works once its root is destroyed.
+    if (pause_ms := step()) is not None:
+        tcl.createtimerhandler(pause_ms, partial(_repeat, tcl, step))
+
+
+def _exists(widget: tk.Misc | None) -> bool:
+    with suppress(tk.TclError):  # its root is destroyed
+        return widget is not None and bool(widget.winfo_exists())
+    return False
 
 
 def _make_root() -> tk.Tk:
@@ -115,15 +153,27 @@ class _Window:
     """The widgets of all pages; `draw` hides those that a page does not need."""
 
     def __init__(
-        self, owner: tk.Tk | tk.Toplevel, title: str, logo: str, pressed: deque[Action]
+        self,
+        owner: tk.Tk | tk.Toplevel,
+        title: str,
+        logo: str,
+        pressed: deque[Action],
+        *,
+        is_modal: bool,
     ) -> None:
         self._owner, self._pressed = owner, pressed
         self._page: Page | None = None
         self._old_grab = owner.tk.call("grab", "current", owner)
         self._old_focus = owner.tk.call("focus", "-lastfor", owner)
-        self._is_modal = False
+        if not is_modal:
+            self._old_focus = str(owner.tk.call("focus")) or self._old_focus
+        self._is_modal, self._has_appeared = is_modal, False
         self.top = top = tk.Toplevel(owner)
         top.withdraw()
+        if not is_modal:
+            # An X11 window manager then does not give the keyboard to the window when it appears.
+            top.focusmodel("active")
+            top.bind("<ButtonPress>", self._take_keyboard)
         top.title(title)
         top.resizable(width=False, height=False)
         # The dialog of a hidden window would be hidden, too.
@@ -263,13 +313,16 @@ class _Window:
         if old is None or not page.has_buttons_of(old):
             last = str(self.top.tk.call("focus", "-lastfor", self.top))
             focused = next((key for key, each in self._buttons.items() if str(each) == last), None)
+            # Otherwise the focus would be taken from the program's window in which the user types.
+            may_focus = self._is_modal or self._has_keyboard()
             self._make_buttons(page)
             # Until a widget is laid out it cannot have the focus, and keys would be lost.
             self.top.update_idletasks()
-            if focused is not None and page.keeps_focus(old, focused):
-                self._buttons[focused].focus_set()
-            else:
-                self._find_focus().focus_set()
+            keeps_focus = focused is not None and page.keeps_focus(old, focused)
+            if may_focus:
+                (
+                    self._buttons[focused] if focused and keeps_focus else self._find_focus()
+                ).focus_set()
         if old is None:
             self._appear()
 
@@ -376,7 +429,18 @@ class _Window:
         # A second screen has negative places, but a small owner must not push it off the first.
         left = max(min(x, 0), x + (width - top.winfo_reqwidth()) // 2)
         top.geometry(f"+{left}+{max(min(y, 0), y + (height - top.winfo_reqheight()) // 3)}")
-        top.deiconify()
+        if self._is_modal:
+            top.deiconify()
+        else:
+            # On Windows, ``deiconify`` would also take the keyboard.
+            top.state("normal")
+
+    def _has_keyboard(self) -> bool:
+        return f"{self.top.tk.call('focus')}.".startswith(f"{self.top}.")
+
+    def _take_keyboard(self, _: tk.Event[tk.Misc]) -> None:
+        if not self._has_keyboard():
+            self._find_focus().focus_force()
 
     def tick(self) -> bool:
         """Move the bar, and take the input once on the screen; return whether the window exists."""
@@ -385,14 +449,24 @@ class _Window:
         if self._page is not None and self._page.is_busy:
             self._ticks += 1
             self._bar.place(relx=(self._ticks / 70 + 0.6) % 1.3 - 0.3, relwidth=0.3, relheight=1)
-        if not self._is_modal and self.top.winfo_viewable():
-            self._is_modal = True
-            # The window may have had the keyboard for a moment, and a Tab has moved the focus.
-            last = self.top.focus_lastfor()
-            (last if last and last is not self.top else self._find_focus()).focus_force()
-            with suppress(tk.TclError):  # another program has the pointer
-                self.top.grab_set()
+        if not self._has_appeared and self.top.winfo_viewable():
+            self._has_appeared = True
+            (self._take_input if self._is_modal else self._leave_input)()
         return True
+
+    def _take_input(self) -> None:
+        # The window may have had the keyboard for a moment, and a Tab has moved the focus.
+        last = self.top.focus_lastfor()
+        (last if last and last is not self.top else self._find_focus()).focus_force()
+        with suppress(tk.TclError):  # another program has the pointer
+            self.top.grab_set()
+
+    def _leave_input(self) -> None:
+        """Give the keyboard back if the system has moved it here, but let the user move it here."""
+        if self._has_keyboard() and self._old_focus:
+            with suppress(tk.TclError):  # that widget is gone
+                self.top.tk.call("focus", "-force", self._old_focus)
+        self.top.focusmodel("passive")
 
     def _cancel(self) -> None:
         assert self._page is not None
@@ -412,11 +486,12 @@ class _Window:
             self._pressed.append(self._page.default)
 
     def close(self) -> None:
+        had_keyboard = self._is_modal or self._has_keyboard()
         self.top.destroy()
         self._emblem.close()
-        if self._old_focus:
+        if self._old_focus and had_keyboard:
             self._owner.tk.call("focus", self._old_focus)
-        if self._old_grab:
+        if self._old_grab and self._is_modal:
             self._owner.tk.call("grab", "set", self._old_grab)
 
 

@@ -8,13 +8,14 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 from palclient import __version__
 from palclient._api import checkout
+from palclient.client import wall_clock
 from palclient.client.arguments import (
     Defaults,
     check_arguments,
@@ -34,6 +35,7 @@ from palclient.dialog.local_terms import (
     claim_reminder,
     find_refusal,
     judge_gain,
+    read_last_reminder,
     read_terms,
 )
 from palclient.dialog.server_field import Finding, examine
@@ -48,9 +50,15 @@ from palclient.errors import (
 )
 from palclient.events import Event, Waiting
 from palclient.formats.access_key import ACCESS_KEY_VARIABLE, hide_access_key, parse_access_key
-from palclient.keys.keyring import Keyring
+from palclient.keys.keyring import ATTEMPT_S, Keyring
 from palclient.keys.model import KeptKey
-from palclient.keys.renewer import Renewer, leave_removed_license
+from palclient.keys.renewer import (
+    Renewer,
+    describe_lease,
+    is_check_due,
+    leave_removed_license,
+    take_up_license,
+)
 from palclient.keys.shop import hide_key
 from palclient.licenses.versions import version_key
 from palclient.models import FeatureUsage, SeatHolder, ServerName
@@ -271,18 +279,28 @@ class Work:
         # The trial would otherwise hide from a buyer why the key has brought no license.
         if lease.is_trial and self._keyring is not None and self._keyring.has_lapsed():
             return claim_reminder(product.name)
-        terms, last_day = self._read_terms(lease), lease.license_expires
-        if last_day is None or (terms is not None and terms.outlasts(last_day)):
-            return False
-        if lease.expires_in() > product.remind_days * DAY_S:
+        last_day, remind_s = lease.license_expires, product.remind_days * DAY_S
+        if last_day is None or lease.expires_in() > remind_s:
             return False
         if self.renewer is not None and self._keyring is not None and self._keyring.read():
-            if self.renewer.holds_back_reminder():
+            last_days_at = wall_clock.read_clock() + lease.expires_in() - remind_s
+            if self.renewer.holds_back_reminder() and not self._has_missed(product, last_days_at):
                 return False
             # The shop may have answered meanwhile.
             if (self._keyring.read_last_day() or last_day) > last_day:
                 return False
-        return claim_reminder(product.name)
+        terms = self._read_terms(lease)
+        return not (terms and terms.outlasts(last_day)) and claim_reminder(product.name)
+
+    def _has_missed(self, product: Product, last_days_at: float) -> bool:
+        """Return whether the shop's previous answer should have led to a reminder, and did not.
+
+        The program then ended before the answer, or runs no event loop in which a late reminder
+        could appear. Its user would never be warned if each reminder waited for the shop.
+        """
+        if (kept := self.kept_key) is None or kept.answered_at < last_days_at:
+            return False
+        return read_last_reminder(product.name) < kept.answered_at - DAY_S
 
     def _read_terms(self, lease: Lease | None) -> LocalTerms | None:
         if lease is None or not lease.is_local or self.license_file is None:
@@ -296,6 +314,33 @@ class Work:
     def kept_key(self) -> KeptKey | None:
         """The key as of the latest attempt, task or `look_around`, if one is kept. Never blocks."""
         return next(iter(self._keyring.keys), None) if self._keyring else None
+
+    @property
+    def key_ends_at(self) -> float:
+        """When the license of `kept_key` ends; 0 if that key has no valid license. Never blocks."""
+        return self._keyring.ends_at if self._keyring else 0.0
+
+    def is_check_due(self, checked_at: float) -> bool:
+        """Return whether to repeat the `renew_due` of the time ``checked_at``. Never blocks."""
+        if self._keyring is None or not self._keyring.product.renews:
+            return False
+        return is_check_due(self._keyring, checked_at, wall_clock.read_clock())
+
+    def renew_due(self, lease: Lease | None) -> date | None:
+        """Make the calls of the shop that are due, and give a new license to the lease.
+
+        Returns the last day of the bought license; None if there is no such license, or no key.
+        """
+        assert self._keyring is not None
+        self._keyring.renew_due(**describe_lease(lease), limit_s=ATTEMPT_S)
+        if lease is not None:
+            take_up_license(self._keyring, lease, may_revive=True)
+        return self._keyring.read_last_day() if self._keyring.keys else None
+
+    def note_purchase(self, pressed_at: float) -> None:
+        """Store that the user has gone to the shop, so that a payment is noticed in a minute."""
+        if self._keyring is not None:
+            self._keyring.note_purchase(pressed_at)
 
     def repeat_with_key(self) -> None:
         """Let the next `check_out` or `refresh` try the kept key: "Try again". Does not block."""

@@ -6,7 +6,6 @@ import os
 import warnings
 from collections.abc import Collection
 from functools import partial
-from pathlib import Path
 
 from palclient import logs
 from palclient.client.arguments import check_keys, check_license_file
@@ -45,7 +44,7 @@ def activate_license(
         ConfigError: An argument is invalid, or the file cannot be written.
         PalError: The shop could not be reached. Each error's ``user_message`` is for the user.
     """
-    keyring, _ = _open_keyring(product, license_file, publisher_keys)
+    keyring = _open_keyring(product, license_file, publisher_keys)
     if product.activate is None:
         raise ConfigError("activate_license needs a Product with activate, which calls the shop.")
     given: object = key
@@ -55,7 +54,7 @@ def activate_license(
         raise ActivationRefused(translate(shop.NO_KEY))
     call = BackgroundCall(partial(keyring.activate, key))
     if not wait_until(lambda: call.is_done, shop.ANSWER_S):
-        raise shop.ShopUnreachable(f"The shop has not answered in {shop.ANSWER_S:g} s.")
+        raise shop.NoLicenseFetched(f"The shop has not answered in {shop.ANSWER_S:g} s.")
     try:
         _, new = call.take()
     except LocalLicenseRefused as refusal:
@@ -83,29 +82,22 @@ def renew_license(
     Raises:
         ConfigError: An argument is invalid.
     """
-    keyring, path = _open_keyring(product, license_file, publisher_keys)
+    keyring = _open_keyring(product, license_file, publisher_keys)
     if not product.renews:
         logs.write("warning", "%s: renew_license needs a Product with renews=True", product.name)
         return False
-    before = _read_content(path)
+    before = keyring.lines.read_content()
     keyring.renew_due(limit_s=shop.ANSWER_S)
-    return _read_content(path) != before
+    return keyring.lines.read_content() != before
 
 
 def _open_keyring(
     product: object, license_file: str | os.PathLike[str], publisher_keys: Collection[str]
-) -> tuple[Keyring, Path]:
-    """Check the arguments, and return the product's keys and the absolute path of the file."""
+) -> Keyring:
+    """Check the arguments, and return the product's keys. Raises ConfigError."""
     if not isinstance(product, Product):
         raise ConfigError(f"product must be a Product, not {type(product).__name__}.")
     keys = check_keys(publisher_keys)
     if (path := check_license_file(license_file, keys)) is None:
         raise ConfigError("license_file must be a path, got None.")
-    return Keyring(product, path, keys), Path(path)
-
-
-def _read_content(path: Path) -> bytes | None:
-    try:
-        return path.read_bytes()
-    except OSError:
-        return None
+    return Keyring(product, path, keys)

@@ -13,10 +13,12 @@ from palclient.client.local.first_and_last_use import FirstAndLastUse
 from palclient.client.local.install import remove_lines
 from palclient.client.local.license import DAY_S, has_trial_ended, read_today
 from palclient.errors import ConfigError
+from palclient.file_in_use import open_when_free
 from palclient.keys.model import KeptKey, Line, Outcome
 from palclient.keys.schedule import list_dated
 from palclient.licenses import computer
 from palclient.licenses.file.feature_lines import FeatureLine
+from palclient.licenses.file.lexer import SIZE_LIMIT_BYTES
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import read_sign
@@ -33,19 +35,25 @@ class KeyLines:
     def __init__(self, license_file: str, publisher_keys: tuple[bytes, ...]) -> None:
         self._file = license_file
         self._publisher_keys = publisher_keys
+        # The content of the file as it was last read, and its lines for this computer.
+        self._parsed: tuple[bytes, list[FeatureLine]] = b"", []
+
+    def read_content(self) -> bytes:
+        """Return the bytes of the file; none if it is missing or cannot be read."""
+        with suppress(OSError, ValueError), open_when_free(self._file) as file:
+            return file.read(SIZE_LIMIT_BYTES + 1)
+        return b""
 
     def read(self, keys: Collection[KeptKey]) -> dict[KeptKey, list[Line]]:
         """Return for each key its lines in the file that are meant for this computer."""
-        present: Collection[FeatureLine] = ()
-        if keys:
+        content, present = self._parsed
+        if keys and (new := self.read_content()) != content:
+            present = []
             with suppress(ConfigError):
-                present = read_license_file(self._file).features
+                present = [*filter(self._is_for_this_computer, read_license_file(new).features)]
+            self._parsed = new, present
         return {
-            kept: [
-                self._describe(line)
-                for line in present
-                if line.sign in kept.signatures and self._is_for_this_computer(line)
-            ]
+            kept: [self._describe(line) for line in present if line.sign in kept.signatures]
             for kept in keys
         }
 

@@ -45,7 +45,9 @@ class Keyring:
     Attributes:
         keys: The product's keys as this object has last read them. The key that matters most for
             the feature comes first, and is the key of which the license dialog tells.
-        has_license: Whether that first key had a valid line for the feature and version then.
+        ends_at: When the first key's license for the feature and version ends; 0 if it has no
+            valid license.
+        lines: The lines of ``license_file``.
         next_call_at: When the next call is due, as of the latest `renew_due`.
     """
 
@@ -59,13 +61,13 @@ class Keyring:
     ) -> None:
         self.product = product
         self.keys: tuple[KeptKey, ...] = ()
-        self.has_license = False
+        self.ends_at = 0.0
         self.next_call_at = inf
         self._file = license_file
         self._publisher_keys = publisher_keys
         self._feature = feature
         self._version = version
-        self._lines = KeyLines(license_file, publisher_keys)
+        self.lines = KeyLines(license_file, publisher_keys)
         self._keeps_keys = product.renews or product.deactivate is not None
 
     # -------------------------------------------------------------------------------------- reading
@@ -82,7 +84,7 @@ class Keyring:
         """Do what `read` does, with keys that have been read already."""
         name, now = self.product.name, wall_clock.read_clock()
         own = [e for e in stored.values() if e.product == name or e.has_brought(self._feature)]
-        lines = self._lines.read(own)
+        lines = self.lines.read(own)
 
         def find_end(kept: KeptKey) -> float:
             fitting = (e for e in lines[kept] if e.permits(self._feature, self._version))
@@ -96,7 +98,7 @@ class Keyring:
         # Of keys with the same rank, the key that was typed last comes first.
         own.reverse()
         self.keys = keys = tuple(sorted(own, key=rank))
-        self.has_license = bool(keys) and find_end(keys[0]) > 0
+        self.ends_at = find_end(keys[0]) if keys else 0.0
         return {kept: lines[kept] for kept in keys}
 
     def find_license(self) -> LocalLicense | None:
@@ -162,7 +164,7 @@ class Keyring:
                 asked_at=wall_clock.read_clock(),
                 dated_lines=tuple(line for each in same for line in each.dated_lines),
             )
-            stored[key] = self._lines.accept(kept, new)
+            stored[key] = self.lines.accept(kept, new)
             self._select(stored)
 
     # -------------------------------------------------------------------------------------- renewal
@@ -211,7 +213,7 @@ class Keyring:
             return
         deadline = monotonic() + ATTEMPT_S
         for kept in keys:
-            if self.has_license and not kept.has_brought(self._feature):
+            if self.ends_at and not kept.has_brought(self._feature):
                 continue
             counted = kept
             with suppress(ConfigError), changing_keys(self._file) as stored:
@@ -221,12 +223,12 @@ class Keyring:
             if self.read_last_day() != before or monotonic() >= deadline:
                 return
 
-    def note_purchase(self) -> None:
+    def note_purchase(self, pressed_at: float) -> None:
         """Store that the user has pressed Buy or Renew, which makes the keys due each minute."""
         if self.product.renews and self.read():
             with suppress(ConfigError), changing_keys(self._file) as stored:
                 for kept in self._select(stored):
-                    stored[kept.key] = replace(kept, purchase_at=wall_clock.read_clock())
+                    stored[kept.key] = replace(kept, purchase_at=pressed_at)
 
     def _count_call(self, stored: dict[str, KeptKey], key: str) -> KeptKey:
         """Note in ``stored`` that a call with this key begins, and return the changed key."""
@@ -236,7 +238,7 @@ class Keyring:
         refused_since = None if kept.outcome is Outcome.ACCEPTED else kept.refused_since
         if kept.outcome is Outcome.REFUSED and refused_since is None:
             refused_since = kept.answered_at
-        lines = self._lines.read([kept])[kept]
+        lines = self.lines.read([kept])[kept]
         if not kept.is_answered and not _is_under_way(kept) and kept.outcome is Outcome.ACCEPTED:
             detail = "activate had not returned when the program ended."
             kept = replace(kept, outcome=Outcome.UNREACHABLE, answered_at=now, detail=detail)
@@ -276,7 +278,7 @@ class Keyring:
             with changing_keys(self._file) as stored:
                 has_tried = True
                 if key in stored:
-                    stored[key] = self._lines.accept(stored[key], install()[1])
+                    stored[key] = self.lines.accept(stored[key], install()[1])
                 self._select(stored)
         except ConfigError:
             if has_tried:
@@ -298,7 +300,7 @@ class Keyring:
                 # A call that has hung must not undo a license that has arrived since it began.
                 if kept is not None and (kept.has_failed or kept.outcome is Outcome.REFUSED):
                     stored[kept.key] = kept = _add_failure(kept, error, detail)
-                    if is_abandoned(kept, self._lines.read([kept])[kept], kept.answered_at):
+                    if is_abandoned(kept, self.lines.read([kept])[kept], kept.answered_at):
                         del stored[kept.key]
                 self._select(stored)
         except ConfigError:
@@ -339,7 +341,7 @@ class Keyring:
                 raise
         with changing_keys(self._file) as stored:
             brought = set(stored.pop(kept.key, kept).signatures)
-            self._lines.remove(brought - _list_signatures(stored.values()))
+            self.lines.remove(brought - _list_signatures(stored.values()))
 
 
 def _list_signatures(keys: Collection[KeptKey]) -> set[str]:

@@ -60,10 +60,12 @@ class Renewer:
         Blocks for `REMINDER_S` at most. A shop that never answers holds it back for `HOLD_S`.
         """
         is_checked = wait_until(lambda: self._check.is_done, REMINDER_S)
-        if is_checked and not self._keyring.is_call_under_way():
+        now = wall_clock.read_clock()
+        # A computer that has just woken has not asked the shop yet.
+        is_overdue = abs(now - self._checked_at) > 2 * CHECK_S
+        if is_checked and not is_overdue and not self._keyring.is_call_under_way():
             self._held_since = None
             return False
-        now = wall_clock.read_clock()
         # An older time is of a reminder that an answer has made needless since.
         if self._held_since is None or abs(now - self._held_since) > 10 * CHECK_S:
             self._held_since = now
@@ -91,8 +93,8 @@ class Renewer:
             if (state := self._read_lease()) is not None:
                 self._keyring.renew_due(**state, limit_s=keyring.ATTEMPT_S)
             # Also without a call: another program of the user may have renewed the license.
-            if self._keyring.keys and (lease := self.find_lease()) is not None:
-                self._take_up(lease)
+            if (lease := self.find_lease()) is not None:
+                take_up_license(self._keyring, lease, may_revive=self._may_revive)
         except Exception as error:
             # Nobody takes the result of this thread.
             logs.write("error", "the license is not renewed: %s", type(error).__name__)
@@ -105,14 +107,18 @@ class Renewer:
         lease = self.find_lease()
         return None if lease is None else describe_lease(lease)
 
-    def _take_up(self, lease: Lease) -> None:
-        """Move a lease on a local license or a trial to the best license that the file has now."""
-        # A seat or a loan is kept, since the user may have chosen it. The file serves after it.
-        if not lease.is_local or (found := self._keyring.find_license()) is None:
-            return
-        if _differs(lease, found) if lease.valid else self._may_revive:
-            with suppress(PalError):
-                lease.refresh()
+
+def take_up_license(keys: Keyring, lease: Lease, *, may_revive: bool) -> None:
+    """Move a lease on a local license or a trial to the best license that the file has now.
+
+    A lease that is lost already moves only with ``may_revive``. Blocks.
+    """
+    # A seat or a loan is kept, since the user may have chosen it. The file serves after it.
+    if not (keys.keys and lease.is_local) or (found := keys.find_license()) is None:
+        return
+    if _differs(lease, found) if lease.valid else may_revive:
+        with suppress(PalError):
+            lease.refresh()
 
 
 def is_check_due(keys: Keyring, checked_at: float, now: float) -> bool:

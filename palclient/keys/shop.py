@@ -12,11 +12,14 @@ from palclient.licenses import computer
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.product import Product
-from palclient.translation import mark
+from palclient.translation import mark, translate
 
 # How long a caller waits for the shop: the publisher's function may have no limit of its own.
 ANSWER_S = 60.0
 NO_KEY = mark("Enter the key that you got from your supplier.")
+BY_MAIL = mark(
+    "A computer that stays offline can get a license by mail: send its ID to your supplier."
+)
 # To hide a shorter key would also hide parts of ordinary words.
 _SECRET_CHARACTERS = 5
 
@@ -28,12 +31,21 @@ class ShopUnreachable(PalError):
     _for_user = mark("Your supplier could not be reached. Try again later.")
 
 
+class NoLicenseFetched(ShopUnreachable):
+    """The publisher's ``activate`` has failed, or has not returned in time."""
+
+    @property
+    def user_message(self) -> str:
+        """See `PalError`."""
+        return f"{super().user_message} {translate(BY_MAIL)}"
+
+
 def fetch_license(product: Product, key: str) -> bytes:
     """Return the shop's answer to a key, unchecked. Raises ActivationRefused or ShopUnreachable."""
     assert product.activate is not None
-    text = _call("activate", product.activate, key)
+    text = _call("activate", product.activate, key, NoLicenseFetched)
     if not isinstance(text, str | bytes):
-        raise ShopUnreachable(f"activate returned {type(text).__name__}, not a license.")
+        raise NoLicenseFetched(f"activate returned {type(text).__name__}, not a license.")
     return text.encode(errors="replace") if isinstance(text, str) else text
 
 
@@ -41,21 +53,23 @@ def free_place(product: Product, key: str) -> None:
     """Tell the shop that this computer no longer uses a key. Raises as `fetch_license` does."""
     assert product.deactivate is not None
     try:
-        _call("deactivate", product.deactivate, key)
+        _call("deactivate", product.deactivate, key, ShopUnreachable)
     except ActivationRefused as refusal:
         if (hidden := hide_key(refusal.user_message, key)) == refusal.user_message:
             raise
         raise ActivationRefused(hidden) from None
 
 
-def _call(name: str, function: Callable[[str, str], object], key: str) -> object:
+def _call(
+    name: str, function: Callable[[str, str], object], key: str, failure: type[PalError]
+) -> object:
     try:
         return function(key, computer.computer_id())
     except ActivationRefused:
         raise
     except Exception as error:
         what = hide_key(f"{type(error).__name__}: {error}", key)
-        raise ShopUnreachable(f"{name} raised {what}") from error
+        raise failure(f"{name} raised {what}") from error
 
 
 def classify(error: PalError) -> Outcome:

@@ -279,13 +279,13 @@ def shop(begin, local_license):
     shop = Subscription(local_license)
     reach(dialog := begin("F", shop.product, **local_license.arguments), State.NO_LICENSE)
     dialog.press(Action.ACTIVATE, "KEY-12345")
-    reach(dialog, State.THANKS, "arrives by itself")
+    reach(dialog, State.THANKS, "renews by itself")
     finish(dialog).checkin()
     return shop
 
 
 @pytest.mark.parametrize("days, state", [(26, State.LEASE), (32, State.NO_LICENSE)])
-def test_a_subscriber_without_a_network_is_told_to_connect_and_not_to_buy(
+def test_a_subscriber_without_a_network_hears_of_mail_and_is_not_sent_to_buy(
     begin, shop, local_license, days, state
 ):
     shop.error = OSError("no route")
@@ -295,12 +295,12 @@ def test_a_subscriber_without_a_network_is_told_to_connect_and_not_to_buy(
         dialog.press(Action.RETRY)
     else:
         dialog = begin("F", shop.product, **local_license.arguments)
-    page = reach(dialog, state, "Connect to the internet")
+    page = reach(dialog, state, "by mail")
     assert (page.default, find_purchase(page)) == (Action.RETRY, None)
     shop.error, shop.days = None, 60
     dialog.press(Action.RETRY)
     if state is State.LEASE:
-        assert find_purchase(reach(dialog, State.LEASE, "arrives by itself")) is None
+        assert find_purchase(reach(dialog, State.LEASE, "renews by itself")) is None
     else:
         finish(dialog).checkin()
 
@@ -327,7 +327,7 @@ def test_a_subscriber_whose_license_runs_out_in_the_program_is_not_sent_to_the_s
     begin, shop, local_license
 ):
     dialog = begin(checkout("F", **local_license.arguments), shop.product)
-    reach(dialog, State.LEASE, "arrives by itself")
+    reach(dialog, State.LEASE, "renews by itself")
     local_license.move_clock(days=32)
     reach(dialog, State.LEASE, "has no license")
     assert reach(dialog, State.LEASE, "Action.RENEW").default is Action.RETRY

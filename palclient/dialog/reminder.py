@@ -1,0 +1,92 @@
+"""Remind the user that a license ends, after ``acquire`` has returned: in a window that waits.
+
+That is needed when the shop answers too late for the start, and in a program that stays open for
+days. The program's own event loop drives it, with a timer that calls `Reminder.step`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import partial
+
+from palclient.client import wall_clock
+from palclient.client.lease import Lease
+from palclient.dialog import loop
+from palclient.dialog.loop import View
+from palclient.dialog.page import Page
+from palclient.dialog.standing import DAY_S
+from palclient.dialog.states import Acquisition
+from palclient.runtime.background import BackgroundCall
+
+# The pause between two steps while there is no window.
+IDLE_MS = 500
+
+
+class Reminder:
+    """Opens the license window when a reminder is due, for the lease of a finished ``acquire``.
+
+    ``new_view`` returns a view that leaves the keyboard with the program.
+    """
+
+    def __init__(self, acquisition: Acquisition, new_view: Callable[[], View]) -> None:
+        self._work, self._product = acquisition.work, acquisition.product
+        self._title, self._new_view = acquisition.title, new_view
+        # A user who has just entered a license was shown its end on the page of thanks.
+        self._quiet_since = None if acquisition.may_remind else wall_clock.read_clock()
+        self._checks_seen = 0
+        self._is_due: BackgroundCall[bool] | None = None
+        self._window: tuple[View, Acquisition] | None = None
+        self._shown: Page | None = None
+        self._closing = ExitStack()
+
+    def step(self) -> int | None:
+        """Do what is due, without blocking. Return the milliseconds until the next step.
+
+        Returns None when no reminder can come any more, as after the lease was returned.
+        """
+        renewer = self._work.renewer
+        lease = renewer.find_lease() if renewer and self._product.remind_days else None
+        if renewer is None or lease is None:
+            self._close()
+            return None
+        if loop.is_dialog_open():
+            # That dialog tells the user as much.
+            self._close()
+        elif self._window is not None:
+            self._run_window(*self._window)
+        elif self._is_due is not None:
+            self._open_if_due(self._is_due, lease)
+        elif self._checks_seen != renewer.checks:
+            self._checks_seen = renewer.checks
+            self._ask_if_due(lease)
+        return IDLE_MS if self._window is None and self._is_due is None else loop.TICK_MS
+
+    def _ask_if_due(self, lease: Lease) -> None:
+        since = self._quiet_since
+        is_quiet = since is not None and abs(wall_clock.read_clock() - since) < DAY_S
+        if lease.is_local and lease.valid and not is_quiet:
+            with suppress(RuntimeError):  # no thread is left, or the program is exiting
+                ask = partial(self._work.is_reminder_due, lease, self._product)
+                self._is_due = BackgroundCall(ask)
+
+    def _open_if_due(self, is_due: BackgroundCall[bool], lease: Lease) -> None:
+        if not is_due.is_done:
+            return
+        self._is_due = None
+        if is_due.take():
+            dialog = Acquisition.of_lease(lease, self._title, self._product)
+            view = self._new_view()
+            self._closing.callback(view.close)
+            self._window = view, self._closing.enter_context(dialog)
+
+    def _run_window(self, view: View, dialog: Acquisition) -> None:
+        is_open = view.is_open()
+        if is_open:
+            self._shown = loop.update_view(view, dialog, self._shown)
+        if dialog.is_done or not is_open:
+            self._close()
+
+    def _close(self) -> None:
+        self._window = self._shown = None
+        self._closing.close()

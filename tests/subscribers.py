@@ -1,0 +1,219 @@
+"""A subscriber's programs on a virtual clock, without threads of the dialog or of the renewal.
+
+The keys, their files, the leases and the dialog's pages are real. Only the windows are left out.
+"""
+# ruff: noqa: D102 - helpers of the tests
+
+from collections import deque
+from datetime import UTC, datetime
+
+import pytest
+
+from palclient import Product, activate_license, renew_license
+from palclient.client import wall_clock
+from palclient.dialog import desktop, reminder, states
+from palclient.dialog.states import Acquisition, Action, State
+from palclient.keys import functions, keyring, renewer
+
+MINUTE, HOUR, DAY = 60, 3600, 86_400
+START = datetime(2031, 3, 3, 9, tzinfo=UTC).timestamp()
+
+
+class Call:
+    """A ``BackgroundCall`` that runs at once, or else when ``queue`` is worked off."""
+
+    def __init__(self, call, _discard=None, *, queue=None):
+        self._call, self.is_done = call, False
+        if queue is None:
+            self.run()
+        else:
+            queue.append(self)
+
+    def run(self):
+        self._result = self._error = None
+        try:
+            self._result = self._call()
+        except Exception as error:  # noqa: BLE001 - `take` raises it
+            self._error = error
+        self._call, self.is_done = None, True
+
+    def take(self):
+        if self._error is not None:
+            raise self._error
+        return self._result
+
+    def cancel(self):
+        pass
+
+
+class Window:
+    """The ``View`` of a reminder."""
+
+    def __init__(self, program):
+        self.pressed, self._program, self.is_closed = deque(), program, False
+        self.page = None
+
+    def is_open(self):
+        return True
+
+    def draw(self, _title, page):
+        if self.page is None:
+            self._program.computer.reminders.append(self._program.computer.now)
+        self.page = page
+
+    def read_field(self):
+        return ""
+
+    def close(self):
+        self.is_closed = True
+
+
+class Program:
+    """A program that calls ``acquire``. ``page`` is what that shows, until there is a ``lease``."""
+
+    def __init__(self, computer, feature, product, **arguments):
+        self.computer, self.lease, self.page, self.window = computer, None, None, None
+        arguments = computer.local.arguments | arguments
+        self.dialog = Acquisition(feature, None, arguments, product).__enter__()
+        self.reminder = None
+        self.step()
+
+    def step(self):
+        """Let the program's event loop run until nothing changes. The user closes no window."""
+        for _ in range(6):
+            if self.reminder is not None:
+                self.reminder.step()
+            elif not self.dialog.is_done:
+                before, self.page = self.page, self.dialog.advance()
+                if self.shows(State.LEASE) and (before is None or before.state is not State.LEASE):
+                    self.computer.reminders.append(self.computer.now)
+            else:
+                self.lease, self.page = self.dialog.take_lease(), None
+                self.dialog.__exit__()
+                self.reminder = reminder.Reminder(self.dialog, self._open_window)
+        if self.window is not None and self.window.is_closed:
+            self.window = None
+
+    def shows(self, state):
+        return self.page is not None and self.page.state is state
+
+    def _open_window(self):
+        self.window = Window(self)
+        return self.window
+
+    def press(self, action, text=""):
+        """Press a button of the reminder, or else of the dialog of ``acquire``."""
+        if self.window is not None:
+            self.window.pressed.append(action)
+        else:
+            self.dialog.press(action, text)
+        self.step()
+
+    def dismiss(self):
+        """Close a reminder, if there is one."""
+        if self.window is not None or self.shows(State.LEASE):
+            self.press(Action.CLOSE)
+
+    @property
+    def is_licensed(self):
+        return self.lease is not None and self.lease.valid
+
+    def end(self):
+        self.computer.programs.remove(self)
+        self.dialog.__exit__()
+        if self.lease is not None:
+            self.lease.checkin()
+            self.reminder.step()
+
+
+class Computer:
+    """``shop(key)`` answers for the publisher. ``calls`` has the time and key of each call."""
+
+    def __init__(self, local_license, monkeypatch):
+        self.local, self.now = local_license, START
+        self.shop = lambda _key: local_license.issue("F", days=30)
+        self.free = lambda _key: None
+        self.calls, self.reminders, self.programs, self.opened = [], [], [], []
+        self._ticks, self._checks = [], deque()
+        monkeypatch.setattr(wall_clock, "read_clock", lambda: self.now)
+        for module in (states, reminder, keyring, functions):
+            monkeypatch.setattr(module, "BackgroundCall", Call)
+        # A check of the keys runs only after ``acquire`` has returned, as with a slow shop.
+        monkeypatch.setattr(renewer, "BackgroundCall", lambda call: Call(call, queue=self._checks))
+        monkeypatch.setattr(renewer, "repeat", lambda tick, *_: self._ticks.append(tick))
+        monkeypatch.setattr(renewer, "REMINDER_S", 0.0)
+        # A stall of the machine is no sleep.
+        monkeypatch.setattr(renewer, "WAKING_S", 3600.0)
+        monkeypatch.setattr(desktop, "open_link", lambda link: not self.opened.append(link))
+        self.product = self.make_product()
+
+    def make_product(self, **members):
+        usual = {"buy_url": "https://shop.test/buy", "renews": True, "activate": self._activate}
+        usual["deactivate"] = lambda key, _: self.free(key)
+        return Product("Sketch", **(usual | members))
+
+    def _activate(self, key, _computer):
+        self.calls.append((self.now, key))
+        return self.shop(key)
+
+    def fail(self, error):
+        def shop(_key):
+            raise error
+
+        self.shop = shop
+
+    @property
+    def _files(self):
+        return {"license_file": self.local.path, "publisher_keys": self.local.publisher_keys}
+
+    def activate(self, key="KEY-12345"):
+        activate_license(key, product=self.product, **self._files)
+
+    def renew(self):
+        return renew_license(product=self.product, **self._files)
+
+    def start(self, feature="F", *, settles=True, **arguments):
+        self.programs.append(program := Program(self, feature, self.product, **arguments))
+        if settles:
+            self.settle()
+        return program
+
+    def move_clock(self, seconds):
+        self.now += seconds
+        self.local.move_clock(days=seconds / DAY)
+
+    def tick(self):
+        """Let the renewal threads start the checks that are due, which do not run yet."""
+        self._ticks = [tick for tick in self._ticks if tick()]
+
+    def settle(self):
+        """Let the threads and event loops of all programs do what is due now."""
+        self.tick()
+        for _ in range(2):
+            self.run_checks()
+            for program in self.programs:
+                program.step()
+
+    def run_checks(self):
+        while self._checks:
+            (check := self._checks.popleft()).run()
+            check.take()
+
+    def drop_checks(self):
+        """Forget the checks that have not run, as when their program exits at once."""
+        self._checks.clear()
+
+    def wait(self, seconds, step=MINUTE):
+        for _ in range(int(seconds // step)):
+            self.move_clock(step)
+            self.settle()
+
+    def end_programs(self):
+        for program in tuple(self.programs):
+            program.end()
+
+
+@pytest.fixture
+def computer(local_license, monkeypatch):
+    yield (computer := Computer(local_license, monkeypatch))
+    computer.end_programs()
