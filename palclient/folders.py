@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 
 from palclient.errors import ConfigError
@@ -59,6 +60,22 @@ def list_config_directories(app: str) -> tuple[tuple[str, str], ...]:
 
 def find_state_directory(app: str) -> Path:
     """Return the user's state folder. Raises ConfigError if the user has no home."""
+    home = os.environ.get("HOME")
+    if home and sys.platform != "win32":
+        return _recall_state_directory(app, home, os.environ.get("XDG_STATE_HOME"))
+    return _ask_state_directory(app)
+
+
+@lru_cache(maxsize=8)
+def _recall_state_directory(app: str, *_variables: str | None) -> Path:
+    """Remember the folder for each value of the variables that decide it.
+
+    Each checkout looks there for loans, and platformdirs would take a twentieth of its time.
+    """
+    return _ask_state_directory(app)
+
+
+def _ask_state_directory(app: str) -> Path:
     from platformdirs import user_state_path
 
     # Older versions of platformdirs return a path that begins with "~" instead of raising.
@@ -80,7 +97,7 @@ def has_borrowed_files() -> bool:
     """Return whether the user may have borrowed a seat. Reads no file."""
     try:
         # Every checkout asks, and ``Path.glob`` takes several times as long.
-        names = os.listdir(find_borrowed_directory())
+        names = os.listdir(f"{find_state_directory('palclient')}/borrowed")
     except (ConfigError, ImportError, OSError):  # also: the process is out of file descriptors
         return False
     return any(name.endswith(".json") for name in names)

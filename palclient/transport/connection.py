@@ -78,7 +78,9 @@ class Connection(httpcore.NetworkStream):
         self.received_bytes, self._start = 0, b""
         url = httpcore.URL(scheme=b"http", host=self._origin.host, port=self.key[1], target=target)
         parts = [body] if body else []
-        request = httpcore.Request(method, url, headers=list(headers), content=parts)
+        request = httpcore.Request(method, url, content=parts)
+        # They are bytes already, and h11 validates them. The constructor would convert each again.
+        request.headers = list(headers)
         response = self._http.handle_request(request)
         if not self.received_bytes:
             raise TransportError(Outcome.NOT_HTTP, "answered an earlier request twice")
