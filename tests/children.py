@@ -57,7 +57,10 @@ def clean_environment(more: Mapping[str, str] | None = None) -> dict[str, str]:
         for name, value in os.environ.items()
         if not name.startswith(("PALCLIENT_", "NO_COLOR", "FORCE_COLOR"))
     }
-    return kept | {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"} | dict(more or {})
+    # Benchmarks run outside pytest, and must measure the start of a program as users have it.
+    folders = [ROOT, ROOT / "tests" / "child_site"] if "PYTEST_VERSION" in kept else [ROOT]
+    path = os.pathsep.join(map(str, folders))
+    return kept | {"PYTHONPATH": path, "PYTHONUNBUFFERED": "1"} | dict(more or {})
 
 
 def hold_until_lost(servername: str) -> None:

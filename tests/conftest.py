@@ -142,6 +142,9 @@ def _collect_garbage() -> Iterator[None]:
     """Report an unclosed socket or file in the module that left it, not in a later one."""
     yield
     gc.collect()
+    # What is left are imports and caches. With the syntax trees of one module's tests among them,
+    # each later collection would take half a second.
+    gc.freeze()
 
 
 @pytest.fixture(scope="module")
