@@ -45,6 +45,7 @@ CLIENT_TESTS = [
     "tests/palclient/client",
     "tests/property/test_following.py",
     "tests/property/test_loans.py",
+    "tests/property/test_moving.py",
     "tests/property/test_passages.py",
     "tests/integration/test_sources.py",
 ]
@@ -85,7 +86,7 @@ AREAS = {
     ),
     "kept-keys": Area(
         ["palclient/keys/*.py"],
-        ["tests/integration/test_key_renewal.py"],
+        ["tests/palclient/keys", "tests/integration/test_key_renewal.py"],
     ),
     "triad-keys": Area(
         ["palserver/triad/key_changes.py", "palserver/triad/key_certificates.py"],

@@ -1,0 +1,273 @@
+"""A running lease changes between its license file, the servers, a loan and the trial."""
+
+from datetime import date
+from math import inf
+
+import pytest
+
+import palclient
+from palclient import Client, ConfigError, PalError, Reacquired, SeatsTaken, TriadUnavailable
+from palclient.client import wall_clock
+from palclient.core.lease_table import TRIAL_PAUSE_S
+from palclient.issuing import Feature, issue_on
+from tests.palserver.virtual_site import DAY_S
+from tests.property.moving_site import own_default_clients  # noqa: F401 - a fixture
+from tests.property.test_following import ONE, TWO, day  # noqa: F401 - a fixture
+from tests.property.virtual_office import TTL_S, Network
+
+pytestmark = pytest.mark.usefixtures("own_default_clients")
+TODAY, TOMORROW = date(2030, 3, 1), date(2030, 3, 2)
+
+
+class Desk:
+    """A program with a license file that does not exist yet, and a trial."""
+
+    def __init__(self, site_day):
+        self.day, self.office, self.site = site_day, site_day.office, site_day.old
+        self.path, self.trial = site_day.folder / "own.lic", site_day.folder / "trial.lic"
+        self.trial.write_text(self._issue(None, trial_days=30))
+        self.site.options.write_text("")
+        self.site.stop()
+        self.site.start()
+
+    def _issue(self, hostid, **terms):
+        features = [Feature("F", **terms)]
+        return issue_on(None, self.office.key, vendor="acme", features=features, hostid=hostid)
+
+    def buy(self, *terms):
+        """Write the license file, with a line for each of ``terms``."""
+        self.path.write_text("".join(self._issue(palclient.computer_id(), **e) for e in terms))
+
+    def checkout(self, *, has_trial=False, **arguments):
+        """Return a lease."""
+        trial = self.trial if has_trial else None
+        client = Client(license_file=self.path, trial_file=trial, **self.day.admin.arguments)
+        lease = self.day.checkout(client, **arguments)
+        self.day.events.clear()
+        return lease
+
+    def sleep_until_midnight(self, before_s):
+        """Let the day pass."""
+        self.office.sleep(DAY_S - self.office.wall_s % DAY_S - before_s)
+
+    def watch(self, lease, seconds):
+        """Return the sources that a lease has in this time, looking each second."""
+        seen = []
+        for _ in range(seconds):
+            self.office.wait(1)
+            seen.append(source_of(lease))
+        return list(dict.fromkeys(seen))
+
+
+def source_of(lease):
+    kinds = {"trial": lease.is_trial, "file": lease.is_local, "loan": lease.is_borrowed, "seat": 1}
+    return next(name for name, is_so in kinds.items() if is_so) if lease.valid else None
+
+
+@pytest.fixture
+def desk(day):  # noqa: F811
+    return Desk(day)
+
+
+@pytest.fixture
+def asked(monkeypatch):
+    """The host and the method of each request from now on."""
+    requests, send = [], Network.exchange
+
+    def exchange(network, call, wakeup):
+        requests.append((call.endpoint.host, call.request.method))
+        return send(network, call, wakeup)
+
+    monkeypatch.setattr(Network, "exchange", exchange)
+    return requests
+
+
+# --- the end of a source --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("has_trial", [False, True])
+def test_a_license_that_the_file_continues_asks_no_server(desk, asked, has_trial):
+    desk.buy({"expires": TODAY})
+    lease = desk.checkout(has_trial=has_trial)
+    desk.buy({"expires": TODAY}, {"starts": TOMORROW})
+    desk.sleep_until_midnight(20)
+    assert (desk.watch(lease, 30), asked) == (["file"], [])
+    assert (lease.expires_in() > DAY_S, len(desk.day.heard(Reacquired))) == (True, 1)
+
+
+@pytest.mark.parametrize(
+    "reacquire, is_off, sources",
+    [
+        ("auto", False, ["file", "seat"]),
+        ("auto", True, ["file", "trial"]),
+        ("never", False, ["file", None]),
+    ],
+)
+def test_what_follows_a_license_that_ends(desk, reacquire, is_off, sources):
+    desk.buy({"expires": TODAY})
+    lease, desk.site.is_off = desk.checkout(has_trial=True, reacquire=reacquire), is_off
+    desk.sleep_until_midnight(20)
+    assert desk.watch(lease, 30) == sources
+    assert desk.site.in_use() == sources.count("seat")
+
+
+def test_a_date_that_stands_still_does_not_start_a_license_again(desk, monkeypatch):
+    desk.buy({"expires": TODAY})
+    desk.sleep_until_midnight(20)
+    now, desk.site.is_off = desk.office.wall_s, True
+    monkeypatch.setattr(wall_clock, "read_clock", lambda: now)
+    lease = desk.checkout()
+    assert (desk.watch(lease, 25), lease.valid) == (["file", None], False)
+
+
+def test_a_trial_gives_way_to_a_license_that_is_installed_before_it_takes_a_seat(desk):
+    desk.site.is_off = True
+    lease = desk.checkout(has_trial=True, timeout=1)
+    desk.site.is_off = False
+    desk.buy({})
+    desk.office.wait(TRIAL_PAUSE_S + 5)
+    assert (source_of(lease), desk.site.in_use()) == ("file", 0)
+    assert [event.same_seat for event in desk.day.heard(Reacquired)] == [False]
+
+
+@pytest.mark.parametrize("reacquire, source", [("auto", "file"), ("never", None)])
+def test_a_seat_that_is_lost_goes_on_with_a_license_that_was_installed(desk, reacquire, source):
+    lease, desk.site.is_off = desk.checkout(reacquire=reacquire), True
+    desk.buy({})
+    assert desk.watch(lease, int(TTL_S) + 5) == ["seat", source]
+
+
+@pytest.mark.parametrize("offline, source", [("auto", "loan"), ("never", None)])
+def test_a_seat_that_is_lost_goes_on_with_a_loan_if_it_may(desk, offline, source):
+    desk.day.client.borrow("F", for_s=3600)
+    lease, desk.site.is_off = desk.checkout(offline=offline), True
+    assert desk.watch(lease, int(TTL_S) + 5) == ["seat", source]
+
+
+def test_no_trial_replaces_a_loan_before_its_end(desk):
+    lease = desk.checkout(has_trial=True)
+    lease.borrow(for_s=100)
+    desk.site.is_off = True
+    desk.office.wait(80)
+    assert desk.watch(lease, 19) == ["loan"]
+
+
+# --- refresh --------------------------------------------------------------------------------------
+
+
+def test_refresh_reports_only_a_change_of_the_license(desk):
+    lease = desk.checkout()
+    for terms, moves in [({"expires": TODAY}, 1), (None, 1), ({"expires": TOMORROW}, 2)]:
+        if terms:
+            desk.buy(terms)
+        lease.refresh()
+        desk.office.wait(1)
+        assert (source_of(lease), len(desk.day.heard(Reacquired))) == ("file", moves)
+        assert desk.site.in_use() == 0
+
+
+def test_refresh_of_a_seat_or_a_loan_asks_for_nothing(desk, asked):
+    lease = desk.checkout()
+    for source in ("seat", "loan"):
+        asked.clear()
+        desk.day.events.clear()
+        lease.refresh()
+        assert (source_of(lease), asked, desk.day.events) == (source, [], [])
+        lease.borrow(for_s=3600)
+
+
+def test_refresh_of_a_loan_waits_two_seconds_for_new_servers_that_are_silent(desk):
+    lease = desk.checkout()
+    lease.borrow(for_s=3600)
+    desk.day.admin.move(TWO)
+    desk.office.running.computer.trouble, desk.office.running.computer.trouble_until = "deaf", inf
+    began = desk.office.now
+    lease.refresh(timeout=30)
+    assert (source_of(lease), desk.office.now - began <= 2.1) == ("loan", True)
+
+
+def test_refresh_takes_the_end_of_a_loan_from_its_file(desk):
+    lease = desk.checkout()
+    desk.day.client.borrow("F", for_s=3600)
+    desk.site.is_off = True
+    desk.office.wait(TTL_S + 5)
+    lease.refresh(timeout=1)
+    assert (source_of(lease), round(lease.expires_in(), -2)) == ("loan", 3500)
+
+
+def test_refresh_with_an_invalid_file_raises_and_keeps_the_seat(desk):
+    lease = desk.checkout()
+    desk.day.admin.write("[License]\nSERVERNAME=@@\n")
+    with pytest.raises(ConfigError):
+        lease.refresh()
+    assert desk.day.stays_valid(lease)
+
+
+def test_refresh_of_a_trial_takes_a_seat_at_once_or_keeps_the_trial(desk):
+    desk.site.is_off = True
+    lease = desk.checkout(has_trial=True, timeout=1)
+    lease.refresh(timeout=1)
+    assert (source_of(lease), desk.day.heard(Reacquired)) == ("trial", [])
+    desk.site.is_off = False
+    lease.refresh()
+    assert (source_of(lease), desk.site.in_use()) == ("seat", 1)
+
+
+def test_refresh_of_a_lost_lease_raises_why_it_gets_no_seat(desk):
+    lease, desk.site.is_off = desk.checkout(), True
+    desk.office.wait(3 * TTL_S)
+    began = desk.office.now
+    with pytest.raises(TriadUnavailable):
+        lease.refresh(timeout=3)
+    assert desk.office.now - began <= 3.1
+    desk.office.tick()
+    assert desk.site.take("theirs", count=2) == 201
+    desk.site.is_off = False
+    with pytest.raises(SeatsTaken):
+        lease.refresh()
+    desk.site.give("theirs")
+    lease.refresh()
+    assert (source_of(lease), desk.site.in_use()) == ("seat", 1)
+
+
+# --- to other servers -----------------------------------------------------------------------------
+
+
+def test_one_denial_stands_for_the_leases_of_its_kind_only(desk, asked):
+    admin = desk.day.admin
+    desk.site.is_off, old = True, admin.move({"seats": 9})
+    pairs, single = [desk.day.checkout(count=2) for _ in range(3)], desk.day.checkout()
+    old.is_off, new = True, admin.move(ONE)
+    desk.office.wait(TTL_S - 5)
+    assert new.in_use() == 1
+    asked.clear()
+    desk.office.wait(40)
+    assert ([each.valid for each in pairs], single.valid) == ([False] * 3, True)
+    assert 5 <= asked.count((admin.names[0], "PUT")) <= 12  # one in four seconds
+
+
+def test_a_call_follows_three_changes_of_the_file_at_most(desk):
+    admin, sites = desk.day.admin, []
+
+    def redirect_again():
+        if not sites or sites[-1].logged().count("DENIED"):
+            sites.append(admin.move(ONE))
+
+    desk.checkout().checkin()
+    desk.office.check = redirect_again
+    with pytest.raises(PalError):
+        desk.day.checkout(count=3, timeout=30)
+    assert sum("DENIED" in site.logged() for site in sites) == 3
+
+
+def test_the_wait_in_a_queue_does_not_begin_again_at_the_new_servers(desk):
+    def redirect():
+        desk.site.is_off = True
+        assert desk.day.admin.move(ONE).take("theirs") == 201
+
+    assert desk.site.take("theirs", count=2) == 201
+    desk.day.later(20, redirect)
+    began = desk.office.now
+    with pytest.raises(SeatsTaken):
+        desk.day.checkout(wait=40, timeout=10)
+    assert desk.office.now - began == pytest.approx(40, abs=1)
