@@ -150,4 +150,4 @@ def _judge_start(files: Files, settings: Settings) -> tuple[Judgment, list[Alert
     others = ask_before_start(settings.state_dir, files, is_running=False)
     judged = judge_change(last and last.served, served, Use(), others, wall_s)
     # A start does not refuse harmful files. It warns of them.
-    return judged._replace(harms=[]), memory.alerts(last, served, settings, wall_s)
+    return judged._replace(problems=[]), memory.alerts(last, served, settings, wall_s)

@@ -224,7 +224,7 @@ def _load(
             raise ConfigError(f"{given['config']} names no license.", advice=advice)
         advice = f"Add --config with the {settings_file.NAME} of `init`, or --license PATH."
         raise ConfigError("--license or --config is required.", advice=advice)
-    outranked = [k.replace("_", "-") for k, v in in_file.items() if v != values.get(k, False)]
+    replaced_keys = [k.replace("_", "-") for k, v in in_file.items() if v != values.get(k, False)]
     first, *others = values.pop("license")
     values = {k: tuple(v) if isinstance(v, list) else v for k, v in values.items()}
     return Settings(
@@ -232,7 +232,7 @@ def _load(
         license=first,
         more_licenses=tuple(others),
         overridden=overridden,
-        origin=Origin(given.keys(), outranked, partial(_load, given, overridden)),
+        origin=Origin(given.keys(), replaced_keys, partial(_load, given, overridden)),
     )
 
 

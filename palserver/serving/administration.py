@@ -101,7 +101,7 @@ class Administration:
         use = Use(count_held(self._node.held()))
         judged = judge_change(self.disk.served, found, use, others, self._node.agreed_s())
         changes = [*judged.changes, *keys.changes, *_list_settings(plan)]
-        return judged._replace(changes=changes, harms=[*judged.harms, *keys.harms])
+        return judged._replace(changes=changes, problems=[*judged.problems, *keys.problems])
 
     async def _keep_password(self, password: Password) -> Mapping[str, object]:
         folder = self._node.settings.state_dir
@@ -133,8 +133,8 @@ class Administration:
                     return describe_files(
                         files, judged, alerts, self.disk.plan.waiting, node.agreed_s()
                     )
-                if judged.harms and not force:
-                    raise ConfigError("\n".join(judged.harms), advice=FORCE)
+                if judged.problems and not force:
+                    raise ConfigError("\n".join(judged.problems), advice=FORCE)
                 self._lock.hold(files.license, files.server)
             except PalError as error:
                 if preview:
@@ -146,8 +146,8 @@ class Administration:
             log.info("Reread %s", ", ".join(files.license_paths))
             for change in judged.changes:
                 log.info("Changed: %s", change)
-            for harm in judged.harms:
-                log.warning("Forced: %s", harm)
+            for problem in judged.problems:
+                log.warning("Forced: %s", problem)
             for warning in judged.warnings if force else ():
                 log.warning("Forced: %s", warning)
             before = self.disk.served
@@ -304,8 +304,8 @@ def describe_files(
         "summary": [f"{name}: {describe_seats(each, wall_s)}" for name, each in pools],
         "changes": judged.changes,
         "after_restart": dict(waiting or {}),
-        "problems": judged.harms,
-        "needs_force": bool(judged.harms),
+        "problems": judged.problems,
+        "needs_force": bool(judged.problems),
         "hold": judged.hold,
         "warnings": [*files.remarks, *files.settings.remarks, *warnings],
     }

@@ -74,8 +74,8 @@ class ChangeWarnings:
         found = judge_change(before.served, served, before.use, Others(), self._node.agreed_s())
         for change in found.changes:
             log.info("Changed since the last run: %s", change)
-        for harm in found.harms:
-            log.warning("A reread would have refused this: %s", harm)
+        for problem in found.problems:
+            log.warning("A reread would have refused this: %s", problem)
         self._note(before, served)
         return ([*before.served.rules], before.served.terms) != (served.rules, served.terms)
 

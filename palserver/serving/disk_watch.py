@@ -111,12 +111,12 @@ class DiskWatch:
         self.notes = self._list_notes(self.plan)
         use = Use(all_held(self.served))
         wall_s = self._node.agreed_s()
-        changes, harms, *_ = judge_change(self.served, self.found, use, Others(), wall_s)
+        changes, problems, *_ = judge_change(self.served, self.found, use, Others(), wall_s)
         if shrunk := list_shrunk(self.served, self.found, wall_s):
-            harms.append(f"They have fewer seats of {some_of(shrunk)}.")
-        causes = [without_folders(each, node.settings) for each in harms[:1]]
+            problems.append(f"They have fewer seats of {some_of(shrunk)}.")
+        causes = [without_folders(each, node.settings) for each in problems[:1]]
         unread = ", ".join([*["the files"] * bool(changes), *self.plan.changes])
-        self._publish([*self.notes, *map(_unfit, causes)], "" if harms else unread)
+        self._publish([*self.notes, *map(_unfit, causes)], "" if problems else unread)
         if files.refusal:
             raise files.refusal
         return files

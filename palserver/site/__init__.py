@@ -1,17 +1,24 @@
 """What the administrator gives a server: settings, licenses, options, keys, and its machine.
 
-`loaded_files.read_files` turns the `settings` into one `Files`, at a start and at each reread. It
-takes its parts from these modules:
+At a start and at each reread, `loaded_files.read_files` reads all files that the `settings` name,
+and returns them as one `Files`. `judgment.judge_change` then says what these files would change for
+seats and clients.
 
-- `license_sources` reads the license files and the options file.
-- `coming_lines` says when other lines of these files will count.
-- `machine` finds this server's SERVER line and its addresses; `late_addresses` waits for more.
-- `access_keys` and `tls` read the keys and certificates.
-- `client_text` writes the license as clients get it.
-- `settings_slips` warns of values that cannot be meant; `wording` fits messages to the site.
+Where to change what:
 
-Before new files are put in force, `changes` and `license_terms` compare them with the served ones,
-and `reread_plan` says which settings need a restart. `fingerprint` notices edits that nobody has
-reread. `license_memory` and `options_memory` remember across a restart which files were in force.
-`license_lock` keeps a second server on this machine from serving the same license.
+    the settings         settings, settings_slips (warnings of valid values that are mistakes),
+                         etcd_choice (own member of etcd or not), wording (flag or key in messages)
+    reading the files    loaded_files (all together), license_sources (licenses and options),
+                         replaced_license (which of two licenses should stay), access_keys, tls,
+                         coming_lines (renewals that start later),
+                         client_text (the license as clients get it)
+    this machine         machine (its SERVER line and addresses), late_addresses (as from DHCP),
+                         license_lock (no second server for the same license)
+    judging a change     judgment (the one entry), changes (seats, keys and certificates),
+                         license_terms (all other keywords), reread_plan (what needs a restart),
+                         fingerprint (notices edits on disk)
+    former servers       server_memory (who they are), status_request (asks them),
+                         former_servers (whether this server must hold back for them)
+    across restarts      served_memory (what was served), license_memory and options_memory
+                         (the names of the files)
 """

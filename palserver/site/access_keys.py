@@ -1,4 +1,7 @@
-"""Read the file of ``--access-keys``. No message quotes a line of it."""
+"""Read the file of ``--access-keys``.
+
+Any line may be a secret key, so errors and warnings give only the number of a line.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +33,9 @@ _STRAY = {
 
 
 def read_access_keys(path: Path | None) -> tuple[frozenset[bytes], list[str]]:
-    """Return the digests of the keys, and warnings; none without a file.
+    """Return the digest of each key in a file, and warnings of lines that hardly are keys.
 
-    Blocks. Raises ConfigError.
+    Both are empty if ``path`` is None. Blocks. Raises ConfigError.
     """
     if path is None:
         return frozenset(), []
@@ -63,7 +66,10 @@ def read_access_keys(path: Path | None) -> tuple[frozenset[bytes], list[str]]:
 
 
 def key_alerts(settings: Settings) -> list[Alert]:
-    """Warn if the keys travel without TLS. A reverse proxy is expected to provide it."""
+    """Warn if clients can send their access keys without TLS.
+
+    A server with ``--trusted-proxy`` gets no warning, since that proxy is expected to provide TLS.
+    """
     if not settings.access_keys:
         return []
     if settings.tls_cert and settings.allow_plain:

@@ -1,4 +1,4 @@
-"""Compare new files with what is served and held: what changes, and whom that harms. No I/O."""
+"""Compare new files with the files in force: what changes, and who would lose seats. No I/O."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Seats(NamedTuple):
 
 
 class Held(NamedTuple):
-    """How many checkouts hold one version of a feature, and the names of their first holders."""
+    """How many checkouts hold one version of a feature, and ``user@host`` of the first few."""
 
     feature: str
     version: str
@@ -47,21 +47,26 @@ class Held(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Served:
-    """A summary of a server's files, with all that `compare` needs.
+    """A summary of what a server's files serve, with all that `compare` needs.
 
-    ``palserver check`` gets it from a running server as JSON, so the names of its members must
-    stay.
+    It is stored in the state folder, and a running server sends it to ``palserver check`` as JSON.
+    Other releases read both, so the names of the members must not change.
 
     Attributes:
-        signers: The public keys behind each feature; an empty one stands for unsigned lines.
+        pools: The served license lines of each feature.
+        signers: For each feature, the publishers' public keys that have signed its lines. An empty
+            string stands for unsigned lines.
         rules: The lines of the options file, without comments.
-        certificates: By their use, such as ``TLS``.
-        access_keys: The beginning of the digest of each.
-        closed: The features that the options file gives to nobody, with the cause.
-        licenses: The paths of the files; ``left_out`` has those of flags that are not served.
-        shared: By how many seats a pool is smaller than the sum of its lines, through rival orders.
-        terms: All that the lines say. None from a server before 0.4.0.
-        unserved: Why a feature has no pool, although the files have a line for it.
+        certificates: The certificates by their use, which is ``TLS`` or ``etcd``.
+        access_keys: The first 16 digits of the digest of each access key.
+        servers: The SERVER lines in the form of SERVERNAME.
+        closed: The features that the options file gives to nobody, each with the cause.
+        licenses: The paths of the license files.
+        left_out: The files that ``--license`` names but that are not served, each with the cause.
+        shared: For each feature, the sum of its lines' seats minus the size of its pool. Rival
+            orders of 5 and 3 seats make a pool of 5, so the value is 3.
+        terms: Every keyword of every license line. None if the server is older than 0.4.0.
+        unserved: The features that have a line in the files but get no seat, each with the cause.
         has_foreign_certificate: Whether the TLS certificate is for none of the server's names.
         allows_plain: Whether ``--allow-plain`` is set.
     """
@@ -119,7 +124,7 @@ class Served:
 
     @classmethod
     def from_json(cls, members: Mapping[str, Any]) -> Served:
-        """Read what ``asdict`` has written."""
+        """Rebuild a summary from the JSON that ``dataclasses.asdict`` has made of it."""
         return cls(
             pools={name: list(map(Seats._make, pool)) for name, pool in members["pools"].items()},
             signers=members["signers"],
@@ -148,7 +153,7 @@ class Served:
         return sum(line.seats for line in self.valid(feature, wall_s)) - self.shared.get(feature, 0)
 
     def covers(self, held: Held, wall_s: float) -> bool:
-        """Return whether these checkouts could be granted now."""
+        """Return whether a line that is valid at ``wall_s`` licenses the version in ``held``."""
         wanted = version_key(held.version)
         return any(version_key(e.version) >= wanted for e in self.valid(held.feature, wall_s))
 
@@ -156,15 +161,21 @@ class Served:
 class Comparison(NamedTuple):
     """What new files would do, in sentences for the administrator.
 
-    ``harms`` would take seats from running programs, or lock clients out.
+    Attributes:
+        changes: How they differ from the files in force.
+        problems: How they would take seats from running programs, or lock clients out. A reread
+            refuses such files without ``--force``.
     """
 
     changes: list[str]
-    harms: list[str]
+    problems: list[str]
 
 
 def signers_by_feature(license_file: LicenseFile) -> dict[str, list[str]]:
-    """Return the sorted public keys behind each feature; an empty one stands for unsigned lines."""
+    """Return for each feature the sorted public keys that have signed its lines.
+
+    An empty string stands for unsigned lines.
+    """
     signers: dict[str, list[str]] = {}
     for feature, key in sorted(set(find_signers(license_file))):
         signers.setdefault(feature, []).append(key)
@@ -172,7 +183,10 @@ def signers_by_feature(license_file: LicenseFile) -> dict[str, list[str]]:
 
 
 def count_held(seats: Iterable[SeatRecord]) -> list[Held]:
-    """Count the checkouts of each feature and version. ``seats`` has the first seat of each."""
+    """Count the checkouts of each feature and version.
+
+    ``seats`` has one record for each checkout. Seats that only linger after a return do not count.
+    """
     counts = Counter[tuple[str, str]]()
     holders: dict[tuple[str, str], list[str]] = {}
     for seat in seats:
@@ -187,21 +201,27 @@ def count_held(seats: Iterable[SeatRecord]) -> list[Held]:
 
 
 def all_held(served: Served) -> list[Held]:
-    """Return what may be held at some time: the highest version of each line."""
+    """Return an entry for each licensed feature and version, as if all of them were in use.
+
+    With these entries, `compare` also reports what no program happens to hold at the moment.
+    """
     pools = served.pools.items()
     return list(dict.fromkeys(Held(name, line.version) for name, pool in pools for line in pool))
 
 
 def compare(old: Served, new: Served, held: Collection[Held], wall_s: float) -> Comparison:
     """Say what changes if ``new`` takes the place of ``old`` while these seats are ``held``."""
-    harms = [*_harm_to_holders(old, new, held, wall_s), *_harm_to_all(old, new, wall_s)]
-    if harms:  # a refusal is shown without the remarks on the files, which have this cause
-        harms += [
+    problems = [
+        *_problems_for_holders(old, new, held, wall_s),
+        *_problems_for_all(old, new, wall_s),
+    ]
+    if problems:  # a refusal is shown without the remarks on the files, which have this cause
+        problems += [
             f"The new line of {feature} is not served: {reason}."
             for feature, reason in new.unserved.items()
             if feature in old.pools
         ]
-    harms += [
+    problems += [
         f"The seats of {path} would be lost. {cause}"
         for path, cause in new.left_out.items()
         if path in old.licenses
@@ -210,8 +230,8 @@ def compare(old: Served, new: Served, held: Collection[Held], wall_s: float) -> 
     is_mended = old.has_foreign_certificate and not new.has_foreign_certificate
     for use, certificate in new.certificates.items():
         before = old.certificates.get(use)
-        harms += _harm_of_certificate(use, before, certificate, wall_s, may_rename=is_mended)
-    return Comparison(list(_list_changes(old, new)), harms)
+        problems += _problems_of_certificate(use, before, certificate, wall_s, may_rename=is_mended)
+    return Comparison(list(_list_changes(old, new)), problems)
 
 
 def list_shrunk(old: Served, new: Served, wall_s: float) -> list[str]:
@@ -260,13 +280,17 @@ def _list_license_changes(old: Served, new: Served) -> Iterator[str]:
 
 
 def _machine(served: Served, subject: str) -> tuple[str | None, ...]:
-    """Return the host ID and the key of a SERVER line."""
+    """Return the host ID and the key of the SERVER line that is named like ``SERVER 2``."""
     lines = (served.terms or {}).get(subject, ())
     return tuple(line.get(term) for line in lines for term in ("hostid", "key"))
 
 
 def _describe_certificate(use: str, old: Certificate | None, new: Certificate) -> Iterator[str]:
-    """Describe a new certificate, and warn of what may lock out clients that we cannot see."""
+    """Yield sentences about a certificate that is new or has changed.
+
+    Another issuer or a dropped name is pointed out, but is no reason to refuse the certificate: the
+    server cannot know which issuers its clients trust, or which names they use.
+    """
     if old is None or old.digest != new.digest:
         yield f"The {use} certificate is new, and lasts until {last_day(new.until_s)}."
     if old is None or use != "TLS":
@@ -289,10 +313,13 @@ def _describe(served: Served, feature: str) -> str:
     return " and ".join(parts) or "no seats"
 
 
-def _harm_to_holders(
+def _problems_for_holders(
     old: Served, new: Served, held: Collection[Held], wall_s: float
 ) -> Iterator[str]:
-    """Name the holders whose feature, version or publisher's key the new files lack."""
+    """Yield a sentence for each held feature and version whose holders would lose their seats.
+
+    They do if the new files lack the feature or the version, or are signed with another key.
+    """
     for each in held:
         feature = each.feature
         if feature not in old.pools:
@@ -311,15 +338,16 @@ def _harm_to_holders(
 
 
 def _needs_other_key(old: Served, new: Served, feature: str) -> bool:
-    """Whether a publisher's key is new, which the applications of the holders may not know.
+    """Whether the new lines are signed with a key that running programs may not accept.
 
-    If the feature had an unsigned line, no application that checks keys holds a seat of it.
+    If the feature had an unsigned line before, the answer is False: programs that check signatures
+    could not get a seat of it, so no present holder checks them.
     """
     return all(old.signers[feature]) and not {*new.signers[feature]} <= {*old.signers[feature]}
 
 
-def _harm_to_all(old: Served, new: Served, wall_s: float) -> Iterator[str]:
-    """Find changes that would leave all clients without a seat, even if none is held now."""
+def _problems_for_all(old: Served, new: Served, wall_s: float) -> Iterator[str]:
+    """Yield a sentence for each change after which nobody would get a seat of a feature."""
     working = [feature for feature in old.pools if old.valid(feature, wall_s)]
     kept = [feature for feature in working if feature in new.pools]
     if ended := [feature for feature in kept if not new.valid(feature, wall_s)]:
@@ -336,10 +364,13 @@ def _harm_to_all(old: Served, new: Served, wall_s: float) -> Iterator[str]:
         )
 
 
-def _harm_of_certificate(
+def _problems_of_certificate(
     use: str, old: Certificate | None, new: Certificate, wall_s: float, *, may_rename: bool
 ) -> Iterator[str]:
-    """Say why no connection would succeed with a new certificate, if that is so."""
+    """Yield the reason, if no connection would succeed with a certificate that replaces another.
+
+    With ``may_rename``, the new certificate need not share a host name with the old one.
+    """
     if old is None or old.digest == new.digest:
         return
     what = f"No connection would succeed: the new {use} certificate"

@@ -41,11 +41,14 @@ def _without_notes(record: Record, line: FeatureLine | PackageLine) -> list[Toke
 
 
 def _order_packages(served: LicenseFile, today: date) -> list[PackageLine]:
-    """Return the packages that a line enables, the most useful one first.
+    """Return the PACKAGE lines that a feature line enables, in the order for clients.
 
-    Of several packages with one name and version, clients up to 0.3.0 read only the first, and
-    refuse the components that it lacks. Servers up to 0.3.0 served the first one in the files. So
-    the package that keeps most of that one's components leads, and then the largest.
+    The order matters if several packages have the same name and version. Clients up to 0.3.0 read
+    only the first of them, and refuse any component that it lacks. Those clients are used to the
+    package that comes first in the files, since servers up to 0.3.0 served only that package.
+
+    So packages with a valid license come first. Among them, the order is by how many components of
+    that accustomed package each still has, and then by the number of all its components.
     """
     enabled = [(line, package) for line, package, _ in enabled_packages(served)]
     valid = {package.line for line, package in enabled if not line.is_expired(today)}
@@ -73,7 +76,7 @@ def _write_tokens(tokens: Iterable[Token]) -> str:
 
 
 def _write_token(token: Token) -> str:
-    """Return a word that is read as the same token. The reader has removed its quotes."""
+    """Return a token as license text, with quotes around its value where it needs them."""
     if token.is_quoted:
         return f'"{token.text}"'
     if _is_plain(token.text):

@@ -23,11 +23,15 @@ from palserver.site.license_sources import Sources, utc_day
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ComingLines:
-    """The coming changes of the served lines. Times are in seconds since 1970.
+    """The days on which other license lines will be served, as when a renewal starts.
+
+    Times are in seconds since 1970.
 
     Attributes:
-        from_s: With ``until_s``, the period in which this value and the served lines stay right.
-        pools: For each change within the notice of ``--warn-days``, what is served from then on.
+        from_s: The start of the period in which neither the served lines nor this object change.
+        until_s: The end of that period. The server must then choose its lines again.
+        pools: For each change within the next ``--warn-days``, its time and the lines that are
+            served from then on.
         new_keys: A warning for each of these changes that brings another publisher's key.
     """
 
@@ -40,12 +44,15 @@ class ComingLines:
 def find_coming_lines(
     sources: Sources, served: LicenseFile, wall_s: float, notice_s: float
 ) -> ComingLines:
-    """Return what follows ``served``, which is what these files serve at ``wall_s``."""
+    """Return how the served lines will change within ``notice_s`` seconds after ``wall_s``.
+
+    ``served`` has the lines that the files of ``sources`` serve at ``wall_s``.
+    """
     joined = sources.joined
     if not depends_on_day(joined):
         return ComingLines()
     turns = [datetime.combine(day, time(), UTC).timestamp() for day in list_turns(joined)]
-    # The result also changes when a turn comes within the notice.
+    # The result changes on each of these days, and also ``notice_s`` before, when warnings begin.
     marks = [*turns, *(each - notice_s for each in turns)]
     chosen = {
         turn: choose_lines(joined, utc_day(turn), has_main=sources.main is not None)

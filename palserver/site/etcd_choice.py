@@ -1,7 +1,9 @@
 """Decide whether a server runs its own member of etcd, and remember that in ``etcd.json``.
 
-Three SERVER lines without a setting mean ``--with-etcd``. But a server that has only lost its
-setting ``etcd`` would then begin an empty cluster, away from the other two. All calls block.
+With three SERVER lines and no setting for etcd, a server runs its own member. That is wrong for a
+server that has used an external etcd, and whose setting ``etcd`` was deleted by mistake: it would
+start an empty etcd, and never meet the other two servers. The file lets such a start be refused.
+All calls block.
 """
 
 from __future__ import annotations
@@ -24,7 +26,11 @@ SEATS_FILE = "triad.db"
 
 
 def choose_etcd(settings: Settings, read: LicenseFile) -> Settings:
-    """Return the settings, with ``with_etcd`` if the license implies it. Raises ConfigError."""
+    """Return the settings, with ``with_etcd`` turned on if a triad names no other etcd.
+
+    Raises ConfigError if the settings for etcd do not fit the number of SERVER lines, each other,
+    or the etcd that the state folder has used before.
+    """
     if not read.is_triad:
         if settings.uses_etcd:
             flag = "--with-etcd" if settings.with_etcd else "--etcd"
@@ -48,7 +54,7 @@ def choose_etcd(settings: Settings, read: LicenseFile) -> Settings:
 
 
 def note_choice(settings: Settings) -> None:
-    """Store which etcd a server of a triad starts with, if the disk allows it."""
+    """Store whether this server runs its own member of etcd. A failed write is ignored."""
     if _read(settings.state_dir) is not bool(settings.with_etcd):
         with suppress(OSError):
             members = {"version": VERSION, "with_etcd": bool(settings.with_etcd)}
@@ -56,7 +62,7 @@ def note_choice(settings: Settings) -> None:
 
 
 def _check_past(folder: Path) -> None:
-    """Raise ConfigError if the state folder has served with an etcd that it does not run itself."""
+    """Raise ConfigError if the state folder was last used with an external etcd."""
     had_own = _read(folder)
     if had_own is None:  # a new folder, or one from before 0.5.0
         had_own = not _has_seats(folder) or _has_member(folder)

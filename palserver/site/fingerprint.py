@@ -12,7 +12,10 @@ from palserver.site.loaded_files import Files
 
 
 def fingerprint(*known: Files) -> object:
-    """Return a value that changes with these files. Blocks, but reads none of them."""
+    """Return a value that changes when a file behind ``known`` is edited, added or removed.
+
+    It is made of the files' paths, sizes and times. Blocks, but reads no file's content.
+    """
     paths = {str(path) for files in known for path in (*files.paths, *files.settings.paths())}
     licenses = {path for files in known for path in files.settings.licenses}
     for folder in filter(os.path.isdir, licenses):

@@ -58,13 +58,15 @@ class Status:
 
 
 class Others(NamedTuple):
-    """The former servers that have answered, by what they mean for this server.
+    """The former servers that have answered, sorted by what they mean for this server.
 
     Attributes:
-        serving: They serve the same seats, or follow a master that does.
+        serving: They grant the same seats as this server would, or follow a master that does.
         starting: They have no master, but may have one in a moment.
-        idle: They run with the same seats, but cannot serve them beside this server.
-        returned: They are this very process or its present partners, and so no former servers.
+        idle: They run with the same seats, but cannot grant them at the same time as this server.
+            An example is the last running server of a triad.
+        returned: Their address has led to this very process, or to a member of its present triad.
+            They need not be asked again.
     """
 
     serving: Sequence[Status] = ()
@@ -79,7 +81,10 @@ class Others(NamedTuple):
 
 
 def sort_answers(own: Status, memory: ServerMemory, answers: Sequence[Status]) -> Others:
-    """Say what the answers of former servers mean for the server with the status ``own``."""
+    """Sort the answers of former servers by whether they keep this server from granting seats.
+
+    ``own`` is this server's status. An answer from a server with other seats is dropped.
+    """
     returned = [each for each in answers if _is_self_or_partner(own, each)]
     running = [e for e in answers if e not in returned and _has_same_seats(own, memory, e)]
     serving, starting, idle = [], [], []
@@ -117,9 +122,10 @@ def _count_common(own: Status, other: Status) -> int:
 
 
 def _has_same_seats(own: Status, memory: ServerMemory, other: Status) -> bool:
-    """Whether it is still the server of that time, and has valid seats of one of our features.
+    """Whether the server that has answered has the same seats as this server's state folder.
 
-    Another product's server may have its address by now, or its license may have ended.
+    It needs a valid license for one of this server's features, and either the same cluster id or a
+    license that names this server. Otherwise another product's server may have taken the address.
     """
     if other.features is not None and {*other.features}.isdisjoint(own.features or ()):
         return False
@@ -139,7 +145,7 @@ def _serves(own: Status, other: Status, running: Sequence[Status]) -> bool:
 
 
 def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
-    """Whether a server without a master is about to have one."""
+    """Whether a former server that knows no master may have one in a few seconds."""
     if len(other.triad) == 1:
         # Two single servers that start at the same time would each find the other not serving.
         return own.node in other.gives_way_to and _goes_first(other, own)
@@ -150,15 +156,20 @@ def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
 
 
 def _goes_first(one: Status, other: Status) -> bool:
-    """Of two servers that give way to each other, a triad goes first, and else the lower name."""
+    """Whether ``one`` may serve, if two servers each have the other as a former server.
+
+    A triad goes before a single server. Otherwise the alphabetical order of the names decides.
+    """
     return (len(one.triad) == 1, sorted(one.triad)) < (len(other.triad) == 1, sorted(other.triad))
 
 
 class Hold:
-    """Says for how long a server holds back. Times are elapsed seconds.
+    """Decides from a series of answers whether a server holds back, and so grants no seat.
+
+    Times are seconds of `clock.elapsed_s`.
 
     Attributes:
-        waits_for: The servers for which it holds back; empty if it may grant seats.
+        waits_for: The former servers for which it holds back; empty if it may grant seats.
     """
 
     def __init__(self, started_at: float) -> None:
@@ -168,7 +179,7 @@ class Hold:
         self._is_free = False
 
     def update(self, others: Others, now: float) -> None:
-        """Take the latest answers into account."""
+        """Set ``waits_for`` by the latest answers of the former servers."""
         if others.serving:
             self._served_at = now
             self.waits_for = others.serving
@@ -181,5 +192,5 @@ class Hold:
         self._is_free = not self.waits_for
 
     def keep_only(self, former: Collection[str]) -> None:
-        """Stop waiting for a server that is no longer among these addresses."""
+        """Stop waiting for each server whose address is not in ``former`` any more."""
         self.waits_for = [each for each in self.waits_for if each.address in former]

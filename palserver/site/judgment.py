@@ -4,7 +4,7 @@ All three call `judge_change`, and differ only in what they do with its result:
 
     result     reread                  start                     check
     changes    prints and logs them    logs them                 prints them
-    harms      refuses, unless forced  serves, and warns         as the reread, or else the start
+    problems   refuses, unless forced  serves, and warns         as the reread, or else the start
     warnings   warns                   warns                     warns
     hold       grants no seat          grants no seat            exits with 2
 """
@@ -21,7 +21,12 @@ from palserver.site.former_servers import Others, Status
 
 
 class Use(NamedTuple):
-    """The checkouts that are held, and whether some clients of a server with TLS lack TLS."""
+    """How clients use a server, as far as that decides whom new files would affect.
+
+    Attributes:
+        held: The checkouts of each feature and version.
+        has_plain_clients: Whether a server with ``--allow-plain`` has clients without TLS.
+    """
 
     held: Sequence[Held] = ()
     has_plain_clients: bool = False
@@ -32,13 +37,13 @@ class Judgment(NamedTuple):
 
     Attributes:
         changes: How they differ from the files that were served before.
-        harms: How they take seats from running programs, or lock all clients out.
+        problems: How they take seats from running programs, or lock all clients out.
         warnings: What else the administrator must do, such as redirect the clients.
         hold: Why no seat is granted with them for now; empty if seats are granted.
     """
 
     changes: list[str]
-    harms: list[str]
+    problems: list[str]
     warnings: list[str]
     hold: str = ""
 
@@ -46,19 +51,19 @@ class Judgment(NamedTuple):
 def judge_change(
     before: Served | None, after: Served, use: Use, others: Others, wall_s: float
 ) -> Judgment:
-    """Compare new files with what the state folder last served, and with its former servers.
+    """Say what new files do to seats and to clients.
 
-    ``before`` is None if the folder has no note of what it served. ``others`` are the answers that
-    the former servers give now.
+    ``before`` is what the state folder last served, or None if that is unknown. ``after`` is what
+    the new files serve. ``others`` are the answers that the former servers give now.
     """
-    changes, harms = compare(before, after, use.held, wall_s) if before else Comparison([], [])
+    changes, problems = compare(before, after, use.held, wall_s) if before else Comparison([], [])
     warnings = [*_new_names(before, after), *_new_transport(before, after, use)] if before else []
     warnings += [
         f"{each.node} has had the same seats as this server, and still runs with another license."
         " If this server has the right license, run `palserver service --uninstall` there."
         for each in (*others.starting, *others.idle)
     ]
-    return Judgment(changes, harms, warnings, explain_hold(others.serving))
+    return Judgment(changes, problems, warnings, explain_hold(others.serving))
 
 
 def explain_hold(servers: Sequence[Status]) -> str:

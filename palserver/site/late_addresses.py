@@ -26,7 +26,10 @@ log = logging.getLogger("palserver")
 async def wait_for_address(
     server: ServerLine, wanted: str | None, stop: asyncio.Event, on_wait: Callable[[], None]
 ) -> None:
-    """Return when this machine has an address to listen on, or at ``stop``."""
+    """Wait until this machine has an address to listen on, or until ``stop`` is set.
+
+    ``wanted`` is the value of ``--listen``. ``on_wait`` is called once, if there is no address yet.
+    """
     host, _ = machine.find_place(server, wanted)
     is_waiting = False
     while not stop.is_set():
@@ -44,7 +47,10 @@ async def wait_for_address(
 
 
 async def new_sockets(host: str, port: int, bound: Collection[str]) -> AsyncIterator[socket.socket]:
-    """Yield a listening socket for each further address of this machine that ``host`` gets."""
+    """Keep looking up ``host``, and yield a listening socket for each new address that it gets.
+
+    Only addresses of this machine count. ``bound`` has the addresses that have a socket already.
+    """
     known = set(bound)
     began_at = clock.elapsed_s()
     while host not in known and not is_loopback(host):

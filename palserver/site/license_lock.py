@@ -1,9 +1,9 @@
 """Keep a second server on this machine from granting the same seats.
 
-Two servers with one license would each grant all its seats. So each feature has a lock, whose name
-is made of parts that the signature covers and nobody can change. Another port, folder, user,
-selection of lines or publisher's key makes no difference, and a license cannot run beside its
-renewal.
+Two servers with one license would each grant all its seats. So a server takes a machine-wide lock
+for each feature. The lock's name is made from signed parts of the license: host ID, server key,
+vendor and feature. A second server therefore needs the same lock even if it has another port,
+folder or account, or a renewal of the license.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from palserver.site.machine import place_of
 
 
 class AlreadyServed(ConfigError):
-    """Another server on this machine has a lock."""
+    """Another server on this machine serves a feature of the same license."""
 
 
 class LicenseLock:
@@ -38,7 +38,10 @@ class LicenseLock:
         self._held: dict[str, Callable[[], None]] = {}
 
     def hold(self, license_file: LicenseFile, server: ServerLine) -> None:
-        """Hold the locks of this license only. Raises ConfigError, and then changes nothing."""
+        """Take the locks for the features of this license, and release all other locks.
+
+        Raises ConfigError if another server has one of them. The held locks then stay as they were.
+        """
         alike = [each for each in license_file.servers if _identity(each) == _identity(server)]
         # A license may name one machine on several SERVER lines, and so allow it several servers.
         # Hosts and ports are not signed, so they cannot tell these servers apart: each takes one of
@@ -56,7 +59,10 @@ class LicenseLock:
         return self._hold(choices[-1] | (line if len(alike) > 1 else {}))
 
     def _hold(self, wanted: dict[str, str]) -> None:
-        """Take the new locks before the old ones are released, so that no other server gets in."""
+        """Hold exactly the ``wanted`` locks, which are given as lock name and feature.
+
+        New locks are taken before old ones are released, so that no other server starts in between.
+        """
         with ExitStack() as undo:
             for name, feature in wanted.items():
                 if name not in self._held:
@@ -78,8 +84,8 @@ class LicenseLock:
 def is_served(license_file: LicenseFile, server: ServerLine) -> bool:
     """Return whether a server on this machine has the locks of this license. Blocks.
 
-    Linux lists its locks. Other systems tell only those who try to take one, so there a server that
-    starts in the same moment may be refused.
+    On Linux this reads the system's list of locks. Elsewhere it must take the locks for a moment to
+    find out, so a server that starts in that moment may be refused.
     """
 
     def look(name: str, feature: str) -> Callable[[], None]:
@@ -98,7 +104,10 @@ def is_served(license_file: LicenseFile, server: ServerLine) -> bool:
 
 
 def _lock_names(license_file: LicenseFile, server: ServerLine, slot: object) -> dict[str, str]:
-    """Return the features by the names of their locks."""
+    """Return the name of each lock that a server needs, with the feature that it protects.
+
+    ``slot`` tells apart several servers that the license allows on one machine.
+    """
     names = {}
     for line in license_file.features:
         publisher, _ = read_sign(line.sign or "") or (b"", b"")
@@ -115,7 +124,7 @@ def _identity(server: ServerLine) -> object:
 
 
 def _take(name: str, feature: str) -> Callable[[], None]:
-    """Take a lock, and return what releases it."""
+    """Take a lock, and return a function that releases it. Raises ConfigError if it is taken."""
     with ExitStack() as held:
         try:
             if _lock(name, held):

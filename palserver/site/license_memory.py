@@ -1,7 +1,7 @@
-"""``licenses.json``: the license files that were last in force. All calls block.
+"""``licenses.json``: the paths of the license files that were last in force. All calls block.
 
-A refused reread keeps them in force. With this list a restart does so too, when somebody has put
-an unfit file into their folder.
+If somebody puts a broken file into the license folder, a reread is refused, and the server goes on
+with its old files. With this list, a restart can go on with the same files too.
 """
 
 from __future__ import annotations
@@ -20,16 +20,17 @@ VERSION = 1
 
 
 def note_served(folder: Path, paths: Collection[str]) -> None:
-    """Store the paths in a state folder, if the disk allows it."""
+    """Store the paths of the served license files in a state folder. A failed write is ignored."""
     if {*paths} != read_served(folder):
         with suppress(OSError):
             write_json(folder / NAME, {"version": VERSION, "licenses": sorted(paths)})
 
 
 def find_served(settings: Settings) -> list[Path]:
-    """Return the files that were last in force, if the flags still stand for them; else none.
+    """Return the license files that were last in force, without files that were added since.
 
-    New files in a folder make no difference. Raises ConfigError.
+    The list is empty if one of those files is gone from its folder, or if ``--license`` now names
+    other files. Raises ConfigError.
     """
     served = read_served(settings.state_dir)
     found = []

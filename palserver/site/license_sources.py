@@ -27,12 +27,13 @@ ERRORS_SHOWN = 10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sources:
-    """The license files and the options file as they were read, before a day chooses their lines.
+    """The license files and the options file with all their lines, whether valid today or not.
 
     Attributes:
-        main: The file whose SERVER lines and valid FEATURE lines outrank those of the others.
-        left_out: The files that are named and not among ``licenses``, with what is wrong.
-        passed_over: Warnings of the files in a folder that were not read; see `find_passed_over`.
+        main: The file that the last ``--license`` names, if it is a complete license. Its SERVER
+            lines count, and its valid FEATURE lines are preferred to those of other files.
+        left_out: The files that ``--license`` names but that cannot be served, each with the cause.
+        passed_over: A warning for each file that was not read because its name ends in ``.txt``.
     """
 
     licenses: Sequence[LicenseFile]
@@ -42,12 +43,12 @@ class Sources:
     passed_over: Sequence[Finding] = ()
 
     def judge(self, wall_s: float) -> Judgment:
-        """Return what these files serve at a time."""
+        """Return the lines that these files serve at ``wall_s``, and their errors and warnings."""
         judgment = judge_files(self.licenses, self.options, today=utc_day(wall_s), main=self.main)
         return replace(judgment, findings=(*judgment.findings, *self.passed_over))
 
     def choose_as_0_3(self, wall_s: float) -> LicenseFile:
-        """Return what release 0.3.0 would serve of these files at a time."""
+        """Return the lines of these files that release 0.3.0 would serve at ``wall_s``."""
         return choose_as_0_3(self.joined, utc_day(wall_s), has_main=self.main is not None)
 
     @property
@@ -57,17 +58,21 @@ class Sources:
 
 
 def utc_day(wall_s: float) -> date:
-    """Return the day by which licenses start and end."""
+    """Return the date in UTC of a time. Licenses start and end by that date."""
     return datetime.fromtimestamp(wall_s, UTC).date()
 
 
 def read_sources(
     settings: Settings, wall_s: float, only: Sequence[Path] = ()
 ) -> tuple[Sources, Judgment]:
-    """Read the files, or ``only`` these, and judge them for a time. Blocks. Raises ConfigError.
+    """Read the license files and the options file, and say what they serve at ``wall_s``.
 
-    Release 0.2.0 read only the last of repeated flags. So if that is a license for this machine,
-    a file of an earlier flag that cannot be served with it is left out.
+    If ``only`` has paths, these license files are read in place of those in the settings. Blocks.
+    Raises ConfigError.
+
+    Release 0.2.0 read only the last ``--license``, so a site may have a broken file in an earlier
+    flag. Such a site must still start: if the last flag alone is a license for this machine, each
+    earlier file that causes an error is put into `Sources.left_out` instead.
     """
     paths = settings.licenses
     read = partial(_read, settings=settings, wall_s=wall_s)
@@ -89,7 +94,10 @@ def read_sources(
 
 
 def read_servers(paths: Sequence[Path]) -> LicenseFile:
-    """Return the files without judging them, with the SERVER lines that count. Blocks."""
+    """Return the license files as one, for a caller that needs only the SERVER lines. Blocks.
+
+    Errors in the lines are not reported.
+    """
     last = read_licenses(paths[-1:])
     try:
         licenses = read_licenses(paths)
@@ -143,7 +151,7 @@ def _explain(error: ConfigError) -> str:
 
 
 def _refuse_errors(errors: Sequence[Finding]) -> None:
-    """Raise LicenseFileError with the first of these errors, if there are any."""
+    """Raise LicenseFileError that lists the first few of these errors, if there are any."""
     if not errors:
         return
     first = errors[0]

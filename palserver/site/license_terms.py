@@ -1,8 +1,8 @@
-"""Say how the lines of new license files differ from the old ones, for a preview. No I/O.
+"""Say how the lines of new license files differ from the old lines, keyword by keyword. No I/O.
 
-A *term* is here anything that a line says, such as its count or its BORROW. The terms are read from
-the members of each line, and not from a list of known keywords. So a keyword that a later version
-understands is compared too.
+In this module a *term* is anything that a license line says, such as its count or its BORROW. The
+terms are taken from all members of a line, and not from a list of known keywords. So a keyword that
+a later release adds is compared without a change here.
 """
 
 from __future__ import annotations
@@ -24,17 +24,20 @@ Terms = Mapping[str, Sequence[Line]]
 
 SEATS_AND_DATES = frozenset({"kind", "version", "count", "expiry", "START"})
 
-# Places in the file, the members that hold or repeat keywords, and signatures. A signature changes
-# with any term, and its key is compared elsewhere.
+# Members of a line that are not compared: line numbers, members that only repeat the keywords, and
+# signatures. A signature changes with every edit, and `changes` compares its key.
 _NO_TERMS = frozenset({"line", "superseded_by", "attributes", "components", "SIGN", "SIGN2"})
 _KEYWORDS = {"heartbeat_interval_s": "HEARTBEAT_INTERVAL", "primary_is_master": "PRIMARY_IS_MASTER"}
 
 COMPARED_LIMIT = 20
-"""Lines of one subject that are compared, since each new one is compared with each old one."""
+"""The most lines of one feature that are compared. The work grows with the square of this."""
 
 
 def list_terms(joined: LicenseFile) -> dict[str, list[Line]]:
-    """Return the terms of all lines, also of those that have not started or are outranked."""
+    """Return the keywords and values of all license lines, by feature or such as ``SERVER 1``.
+
+    Lines that are not served today are included, such as a renewal that has not started.
+    """
     lines: list[tuple[str, FeatureLine | PackageLine | ServerLine | VendorLine]] = [
         *((f"SERVER {number}", line) for number, line in enumerate(joined.servers, 1)),
         *((f"VENDOR {line.name}", line) for line in joined.vendors),
@@ -59,10 +62,11 @@ def _read_terms(line: FeatureLine | PackageLine | ServerLine | VendorLine) -> Li
 
 
 def compare_terms(subject: str, old: Terms, new: Terms, told: Collection[str]) -> Iterator[str]:
-    """Yield how each new line differs from the old one that is most like it.
+    """Yield a sentence for each changed license line of a ``subject``, such as a feature.
 
-    That is the line which it replaces, or else one beside which it is added. The terms in ``told``
-    are left out.
+    Each new line is compared with the most similar line that is gone, or with the most similar line
+    that stays if none is gone. For example: "F: the new line lacks BORROW=48." The keywords in
+    ``told`` are left out, since the caller has reported them.
     """
     before, after = old.get(subject, ()), new.get(subject, ())
     added = [line for line in after if line not in before]

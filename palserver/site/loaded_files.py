@@ -1,4 +1,7 @@
-"""Read and check the files of a server, at its start and for ``reread``: all of them, or none."""
+"""Read and check all files of a server, at its start and for ``reread``.
+
+An error in one file fails the whole call, so a server never runs with half of a change.
+"""
 
 from __future__ import annotations
 
@@ -85,21 +88,22 @@ class Files:
         license_of_0_3: The lines that release 0.3.0 would serve. The servers of a triad compare
             these, so that old and new ones agree during an upgrade.
         sources: The license files and the options file, each as it was read.
-        coming_lines: When other lines will count; see `at`.
+        coming_lines: When other license lines will be served; see `at`.
         closed: The features that the options file gives to nobody, with the cause.
         one_family: The lines of the options file that name only IPv4 or only IPv6 addresses.
         server: The SERVER line of this server, which has ``role``.
         lines: The served lines of each feature.
-        key_path: The file of ``signer``.
+        key_path: The file with the server's key, with which ``signer`` signs the answers.
         certificates: By use: ``TLS`` describes ``tls``, and in a triad ``etcd`` describes
             ``etcd_tls``.
-        etcd_member: With ``--with-etcd``, what the member takes from the license at its start.
+        etcd_member: With ``--with-etcd``, the hosts and the election timeout that the member of
+            etcd takes from the license. A change of these needs a restart.
         etcd_keys: The keys of the SERVER lines, if the certificates for etcd are derived from them.
         access_keys: The digest of each access key; none if the server serves everybody.
         remarks: What in the files has no effect, or may be a mistake.
         alerts: What needs the administrator for as long as these files are in force.
-        paths: The files that were read or looked for, beyond those of the flags.
-        refusal: Why the new files of a license folder are not among these.
+        paths: Files that no flag names, but that were read or looked for, such as ``VENDOR.opt``.
+        refusal: The error in new files of a license folder, if those were left out for it.
     """
 
     settings: Settings
@@ -133,7 +137,7 @@ class Files:
 
     @property
     def license_paths(self) -> list[str]:
-        """The license files, first the one whose SERVER lines count."""
+        """The paths of the license files. The file whose SERVER lines count comes first."""
         return [str(path) for _, path in self.license.parts] or [str(self.license.path)]
 
     @property
@@ -143,7 +147,7 @@ class Files:
 
     @property
     def certificate_until_s(self) -> float:
-        """The end of the certificate of ``tls``, in seconds since 1970."""
+        """When the TLS certificate expires, in seconds since 1970; infinite without TLS."""
         return self.certificates["TLS"].until_s if self.tls else NEVER
 
     @property
@@ -152,7 +156,7 @@ class Files:
         return any(each.kind == "certificate" for each in self.alerts)
 
     def alerts_at(self, wall_s: float) -> Iterator[Alert]:
-        """Yield ``alerts``, and what ends soon or has ended."""
+        """Yield all warnings about these files, including licenses and certificates that end."""
         notice_s = self.settings.notice_s
         yield from self.alerts
         for use, each in self.certificates.items():
@@ -168,7 +172,10 @@ class Files:
                 yield Alert(kind="options", text=_NOBODY)
 
     def has_lines_of(self, other: Files) -> bool:
-        """Whether both give the same lines to the licensing rules, to clients and to the triad."""
+        """Whether both serve the same license lines, so that a server need not be reconfigured.
+
+        This includes the text that clients get, and the lines that the servers of a triad compare.
+        """
         return self is other or (
             self.license.text == other.license.text
             and self.license_of_0_3.features == other.license_of_0_3.features
@@ -177,7 +184,10 @@ class Files:
         )
 
     def at(self, wall_s: float) -> Files:
-        """Return the same files with the lines that count at this time. Reads nothing."""
+        """Return these files with the license lines that are served at ``wall_s``.
+
+        The lines differ if a renewal has started since, for example. No file is read again.
+        """
         if self.coming_lines.from_s <= wall_s < self.coming_lines.until_s:
             return self
         judgment = self.sources.judge(wall_s)
@@ -193,7 +203,7 @@ class Files:
 
 
 def _choose(sources: Sources, judgment: Judgment, wall_s: float, notice_s: float) -> dict[str, Any]:
-    """Return the members of `Files` that depend on the day."""
+    """Return the members of `Files` that depend on the date, such as the served lines."""
     lines = licensed_lines(judgment.license)
     return {
         "license": judgment.license,
@@ -210,9 +220,10 @@ def _choose(sources: Sources, judgment: Judgment, wall_s: float, notice_s: float
 def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
     """Read and check all files. Blocks. Raises ConfigError with the cause and the remedy.
 
-    ``running`` is the SERVER line of a server that rereads; see `own_line`. If the fault is in a
-    new file in a license folder, the files that were last in force are returned, with the error as
-    their ``refusal``. So a stray file does not keep a server from starting.
+    For a reread, ``running`` is the present SERVER line of the server, which keeps that line.
+
+    A stray file in a license folder must not keep a server from starting. So if the files that were
+    last in force can still be read, they are returned, with the error in `Files.refusal`.
     """
     try:
         with fitting_errors(settings):
@@ -225,7 +236,7 @@ def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
 
 
 def refusal_alerts(files: Files, settings: Settings) -> list[Alert]:
-    """Warn of the ``refusal`` of these files."""
+    """Return a warning if new files in the license folder have an error, and were left out."""
     if files.refusal is None:
         return []
     name = Path(getattr(files.refusal, "path", None) or "").name or "that file"
@@ -237,13 +248,14 @@ def refusal_alerts(files: Files, settings: Settings) -> list[Alert]:
 
 
 def public_cause(error: PalError, settings: Settings) -> str:
-    """Return the first line of an error for clients."""
+    """Return the first line of an error without folders, so that clients may see it."""
     return without_folders(error.message.partition("\n")[0], settings, getattr(error, "path", None))
 
 
 def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[Path] = ()) -> Files:
     wall_s = clock.wall_s()
-    # First, so that a key that also stands in another file is hidden in the messages about it.
+    # The access keys are read first. If one was pasted into another file too, the messages about
+    # that file then hide it.
     access_keys, stray_lines = read_access_keys(settings.access_keys)
     sources, judgment = read_sources(settings, wall_s, only)
     licenses = sources.licenses
@@ -301,11 +313,14 @@ def _advise(refused: license_check.Objection, read: LicenseFile) -> str:
 
 
 def with_defaults(settings: Settings, files: Files) -> Settings:
-    """Return the settings of a server that starts with these files. Blocks.
+    """Return the settings with the defaults that follow from the files filled in. Blocks.
 
-    A server key that was found beside the license counts as named from then on, so that no reread
-    loses it. Only a server with such a key or with ``--with-etcd`` listens on all addresses if its
-    name leads to the loopback address (`widen`): older set-ups may rely on being unreachable.
+    A ``server.pem`` that was found beside the license becomes ``server_key``, so that a reread
+    keeps using it.
+
+    If the server's name leads only to the loopback address, ``listen`` becomes ``0.0.0.0``. But
+    that is done only for a server with such a found key, or with its own member of etcd. Other
+    set-ups may be older, and may rely on being unreachable from the network.
     """
     with_etcd = files.settings.with_etcd
     is_widened = not settings.listen and (with_etcd or files.key_path != settings.server_key)
@@ -314,7 +329,7 @@ def with_defaults(settings: Settings, files: Files) -> Settings:
 
 
 def _find_key(licenses: Sequence[LicenseFile], server: ServerLine) -> Path | None:
-    """Return the file beside a license that has the key of the SERVER line."""
+    """Return the ``server.pem`` beside a license that has the key of the SERVER line, if any."""
     for path in dict.fromkeys(Path(each.path or "").with_name(KEY_FILE) for each in licenses):
         with suppress(ConfigError, OSError):
             if server.key and path.is_file() and read_key(str(path)).public.hex() == server.key:
@@ -334,7 +349,10 @@ def _list_remarks(judgment: Judgment) -> Iterator[str]:
 
 
 def _check_keys(read: LicenseFile, server: ServerLine, key_path: Path | None) -> Iterator[str]:
-    """Say why applications with ``publisher_keys`` get no seat of a license that is for them."""
+    """Yield a warning for each reason why programs that check signatures would get no seat.
+
+    Only a license with a KEY on its SERVER line is meant for such programs; others get no warning.
+    """
     if not server.key:
         return
     effect = "so applications that check signatures get no seat."
@@ -356,7 +374,11 @@ def _check_keys(read: LicenseFile, server: ServerLine, key_path: Path | None) ->
 
 
 def _check_names(tls: Certificate | None, server: ServerLine, settings: Settings) -> Iterator[str]:
-    """Find another server's certificate, which a standby would show only after a failover."""
+    """Yield a warning if the TLS certificate is for none of this server's names.
+
+    It may have been copied from another server. On a standby, clients would otherwise show that
+    mistake only after a failover.
+    """
     host = host_of(server)
     if tls and not any(map(tls.is_for, (host, *settings.alias))):
         yield (

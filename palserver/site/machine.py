@@ -1,4 +1,7 @@
-"""Find the SERVER line of this machine (T12), and bind its address (T13). All calls block."""
+"""Find the SERVER line of this machine, and listen on its address. All calls block.
+
+These are the rules T12 and T13 of docs/explanation/triad.md.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,10 @@ def place_of(server: ServerLine) -> tuple[str, int | None]:
 
 
 def own_hostids(license_file: LicenseFile) -> list[str]:
-    """Return the host IDs of this machine."""
+    """Return the host IDs of this machine, in each form that a SERVER line can have.
+
+    The form ``INTERNET=`` needs a DNS lookup, and is included only if the license uses it.
+    """
     name = socket.gethostname()
     hostids = [*(own.hostid for own in machine_ids()), f"HOSTNAME={name}"]
     for server in license_file.servers:
@@ -50,9 +56,11 @@ def own_line(
     node: str | None,
     running: ServerLine | None = None,
 ) -> tuple[Role, ServerLine]:
-    """Return the one SERVER line that fits ``hostids`` and ``--node``. Raises ConfigError.
+    """Return this machine's role and SERVER line. Raises ConfigError unless exactly one fits.
 
-    A server that is ``running`` keeps its host and port, wherever a new license has them.
+    ``hostids`` are this machine's host IDs, and ``node`` is the role that ``--node`` names. For a
+    reread, ``running`` is the server's present line. The line with the same host and port is then
+    chosen, even if the new license has it in another position.
     """
     lines = zip(Role, license_file.servers, strict=False)
     own = [(role, server) for role, server in lines if is_hostid_of(server.hostid, hostids)]
@@ -75,7 +83,7 @@ def own_line(
 
 
 def own_addresses(host: str) -> list[str]:
-    """Return those addresses of a host that this machine has."""
+    """Look up a host name, and return those of its IP addresses that belong to this machine."""
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
@@ -84,10 +92,11 @@ def own_addresses(host: str) -> list[str]:
 
 
 def is_own(address: str) -> bool:
-    """Return whether this machine has an address.
+    """Return whether an IP address belongs to this machine.
 
-    A connection to a local address has that address as its source. Binding is not a reliable test,
-    because some systems allow binding non-local addresses. No packet is sent.
+    It connects a UDP socket to the address, which sends no packet. The system then chooses the same
+    address as the source only if it is local. To bind the address would not be a reliable test,
+    since some systems allow binding any address.
     """
     try:
         with socket.socket(_family(address), socket.SOCK_DGRAM) as probe:
@@ -108,7 +117,10 @@ def split_address(text: str) -> tuple[str, int | None]:
 
 
 def find_place(server: ServerLine, wanted: str | None) -> tuple[str, int | None]:
-    """Return the host and the port to listen on: of ``--listen``, or else of the SERVER line."""
+    """Return the host and the port to listen on.
+
+    They come from ``wanted``, the value of ``--listen``. The SERVER line gives what that lacks.
+    """
     host, port = split_address(wanted) if wanted else (host_of(server), None)
     if port and port > LAST_PORT:
         what = f"Cannot listen on port {port} of {host}: there is no such port."
@@ -117,7 +129,10 @@ def find_place(server: ServerLine, wanted: str | None) -> tuple[str, int | None]
 
 
 def find_addresses(server: ServerLine, wanted: str | None) -> list[str]:
-    """Return the addresses to listen on, for the host of `find_place`. Raises ConfigError."""
+    """Return the IP addresses to listen on. Raises ConfigError if this machine has none of them.
+
+    They are the addresses of the host in ``wanted`` (``--listen``), or else in the SERVER line.
+    """
     host, _ = find_place(server, wanted)
     addresses = [host] if host in {"0.0.0.0", "::"} else own_addresses(host)  # noqa: S104
     if not addresses:
@@ -141,7 +156,10 @@ def _advise_host(wanted: str | None) -> str:
 
 
 def listen_alerts(server: ServerLine, wanted: str | None, addresses: Sequence[str]) -> list[Alert]:
-    """Warn if a name has led to loopback addresses only, as a machine's own does on Debian."""
+    """Warn if the server listens only on loopback addresses, although its host is a real name.
+
+    On Debian a machine's own name leads to 127.0.1.1, which other computers cannot reach.
+    """
     host, _ = find_place(server, wanted)
     is_meant = is_loopback(host) or host.rstrip(".").rpartition(".")[2] == "localhost"
     if is_meant or not all(map(is_loopback, addresses)):
@@ -154,9 +172,10 @@ def listen_alerts(server: ServerLine, wanted: str | None, addresses: Sequence[st
 
 
 def widen(server: ServerLine) -> str | None:
-    """Return ``0.0.0.0`` if the host of the SERVER line is only a loopback address by mistake.
+    """Return ``0.0.0.0`` if the SERVER line's host name leads only to loopback, else None.
 
-    Other computers could not reach such a server; see `listen_alerts`. Otherwise returns None.
+    On Debian a machine's own name leads to 127.0.1.1, which other computers cannot reach. A host
+    such as ``localhost`` is taken as meant, and gives None.
     """
     addresses = own_addresses(host_of(server))
     return "0.0.0.0" if addresses and listen_alerts(server, None, addresses) else None  # noqa: S104
@@ -185,7 +204,11 @@ def listen(server: ServerLine, wanted: str | None) -> list[socket.socket]:
 
 
 def check_next_place(server: ServerLine, wanted: str | None, own_port: int) -> list[Alert]:
-    """Try where a server would listen after it has left ``own_port``. Raises ConfigError."""
+    """Test that the next start could listen, and return its warnings. Raises ConfigError.
+
+    ``wanted`` is the value of ``--listen``. The port is tried unless it is ``own_port``, which the
+    running server still has.
+    """
     _, port = find_place(server, wanted)
     if port not in {None, own_port}:
         for each in listen(server, wanted):

@@ -1,4 +1,4 @@
-"""``options.json``: remember the options file, to warn if it vanishes."""
+"""``options.json``: remember the name of the options file, to warn if that file vanishes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,11 @@ class OptionsMemory:
             self._name = str(read_json(self._path)["options"])
 
     def note(self, files: Files, *, forgets: bool = False) -> None:
-        """Note the files in force. A vanished options file stays noted, unless ``forgets``."""
+        """Store the name of the options file in force.
+
+        If there is none any more, the old name is kept, so that the warning goes on. With
+        ``forgets``, as after ``reread --force``, the name is dropped.
+        """
         options = files.options
         has_rules = options is not None and bool(options.rules or options.others)
         name = Path(options.path or "").name if options and has_rules else ""
@@ -38,7 +42,7 @@ class OptionsMemory:
                 write_json(self._path, {"version": VERSION, "options": name})
 
     def alerts(self, files: Files) -> Iterator[Alert]:
-        """Warn if these files lack the options file."""
+        """Yield a warning if the server had an options file with rules, and ``files`` have none."""
         if not self._name or files.has_options:
             return
         cause, remedy = "has vanished or is empty", "Restore it"

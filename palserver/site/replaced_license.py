@@ -1,4 +1,7 @@
-"""Of license files for different servers, find the one that should stay. All calls block."""
+"""Choose which license should stay, if a folder has licenses for different servers.
+
+They cannot be served together, and the error must name the file to take away. All calls block.
+"""
 
 from __future__ import annotations
 

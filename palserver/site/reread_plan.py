@@ -19,13 +19,15 @@ Read = Callable[[Settings, ServerLine], Files]
 
 
 class Plan(NamedTuple):
-    """What a reread and a restart would each make of the files on the disk of a running server.
+    """What a reread would make of the files on disk, and what a restart would make of them.
+
+    The two differ if a setting was changed that a running server cannot apply, such as ``listen``.
 
     Attributes:
-        reread: The files that a reread would put in force, with their settings.
-        restart: The files and the settings of the next start.
-        changes: The settings that a reread would change, as `differences` gives them.
-        waiting: The settings that a restart would change after that.
+        reread: The files and settings that a reread would put in force.
+        restart: The files and settings of the next start.
+        changes: The settings that a reread would change, each with a text like "from 30 to 45".
+        waiting: The changed settings that only a restart applies, in the same form.
     """
 
     reread: Files
@@ -35,14 +37,19 @@ class Plan(NamedTuple):
 
 
 def make_plan(running: Files, read: Read, flags: Sequence[str] = ()) -> Plan:
-    """Read the settings, with further ``flags``, and their files. Blocks. Raises ConfigError."""
+    """Read the settings and files of a running server again, without putting them in force.
+
+    ``running`` is what is in force now, and ``read`` reads the files for given settings. ``flags``
+    are those of ``palserver check``, which replace the server's own. Blocks. Raises ConfigError.
+    """
     now = running.settings
     with fitting_errors(now):
         wanted = now.origin.reload(flags) if now.origin else now
     live = with_reread(now, wanted)
     with fitting_errors(wanted):
         restart = read(wanted, running.server)
-        # Releases had no settings file, and what they accept as flags must stay accepted.
+        # Only a settings file is checked so strictly. Earlier releases accepted such values as
+        # flags, and those must stay accepted.
         if wanted.config:
             _check_edit(now, wanted, restart)
     next_settings = with_defaults(wanted, restart)

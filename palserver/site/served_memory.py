@@ -35,7 +35,7 @@ _DAMAGE = (OSError, ValueError, LookupError, TypeError, AttributeError, Overflow
 
 
 class Earlier(NamedTuple):
-    """What a server has served until the time ``until_s``, and how it was used then."""
+    """What a server has served before a change at the time ``until_s``, and who held seats then."""
 
     served: Served
     use: Use
@@ -43,7 +43,7 @@ class Earlier(NamedTuple):
 
 
 class ServedMemory:
-    """The content of the file. Calls block.
+    """Reads and writes ``served.json`` in a state folder. Calls block.
 
     Attributes:
         last: What was served last; None in a new folder, or in a folder of 0.5.0.
@@ -64,9 +64,10 @@ class ServedMemory:
     def alerts(
         self, change: Earlier | None, served: Served, settings: Settings, wall_s: float
     ) -> list[Alert]:
-        """Return the standing warnings for ``served``, which has replaced the files of ``change``.
+        """Return the warnings about the ``served`` files, compared with the files before them.
 
-        Every client can read them, so they name neither holders nor folders.
+        ``change`` has the files of the last run, if `note` has not stored that change yet. Every
+        client can read the warnings, so they name neither holders nor folders.
         """
         texts = [
             f"{without_folders(text, settings)} {CONFIRM}"
@@ -76,7 +77,11 @@ class ServedMemory:
         return [Alert(kind="files", text=text) for text in dict.fromkeys(texts)]
 
     def note(self, change: Earlier | None, served: Served, use: Use, wall_s: float) -> None:
-        """Store that ``served`` is in force; after a ``change``, also what it has replaced."""
+        """Store that ``served`` is in force. A failed write is ignored.
+
+        If it has just replaced other files, ``change`` has those. They are kept for as long as the
+        comparison with them gives a warning.
+        """
         earlier = self._with(change, served, wall_s)
         warned = [each for each in earlier if _list_warnings(each, served, wall_s)]
         self.unconfirmed = warned[-UNCONFIRMED_LIMIT:]
@@ -92,7 +97,7 @@ class ServedMemory:
                 self._stored = text
 
     def _with(self, change: Earlier | None, served: Served, wall_s: float) -> list[Earlier]:
-        """Return the unconfirmed changes, with this one."""
+        """Return the earlier files to compare with: ``unconfirmed``, and ``change`` if given."""
         if change is None:
             return self.unconfirmed
         recent = [each for each in self.unconfirmed if wall_s < each.until_s + WARNED_S]
@@ -110,7 +115,9 @@ def _list_warnings(earlier: Earlier, served: Served, wall_s: float) -> list[str]
     nameless = [Held(each.feature, each.version) for each in earlier.use.held]
     use = earlier.use._replace(held=nameless)
     found = judge_change(earlier.served, served, use, Others(), wall_s)
-    texts = [f"A reread would refuse the files of this start. {harm}" for harm in found.harms]
+    texts = [
+        f"A reread would refuse the files of this start. {problem}" for problem in found.problems
+    ]
     return texts + (found.warnings if wall_s < earlier.until_s + WARNED_S else [])
 
 

@@ -32,14 +32,19 @@ OWN_LIMIT = 5
 
 
 class Line(NamedTuple):
-    """A SERVER line: its ``port@host``, and its host ID with its key (empty for a bare ``ANY``)."""
+    """What tells the server of one SERVER line from other servers.
+
+    Attributes:
+        address: Its ``port@host``, in lower case.
+        machine: Its host ID and its key. Empty for the host ID ``ANY`` without a key.
+    """
 
     address: str
     machine: str = ""
 
     @classmethod
     def of(cls, server: ServerLine) -> Line:
-        """Return the parts of a license's line that tell servers apart."""
+        """Return the address and the machine of a SERVER line."""
         words = [*sorted(map(normalize_hostid, server.hostid.split())), server.key or ""]
         address = named((host_of(server).lower(), server.port or 0))
         return cls(address, " ".join(word for word in words if word not in {"", "any"}))
@@ -66,7 +71,11 @@ class ServerMemory:
     term: int = 0
 
     def with_lines(self, lines: Sequence[Line], wall_s: float) -> ServerMemory:
-        """Return the memory after a start or a reread with these lines, the own line first."""
+        """Return the memory after a start or a reread with these SERVER lines.
+
+        The first of ``lines`` is this server's own. Servers that the earlier lines named and these
+        lines do not become former servers.
+        """
         if [*lines] == [*self.lines]:
             return self
         partners = {each.address for each in lines[1:]}
@@ -108,7 +117,7 @@ class ServerMemory:
 
 
 def list_lines(servers: Sequence[ServerLine], own: ServerLine) -> list[Line]:
-    """Return the SERVER lines of a license for `ServerMemory.with_lines`."""
+    """Return the SERVER lines of a license, with this server's ``own`` line first."""
     return [Line.of(own), *(Line.of(each) for each in servers if each != own)]
 
 
@@ -129,6 +138,6 @@ def read_memory(folder: Path) -> ServerMemory:
 
 
 def write_memory(folder: Path, memory: ServerMemory) -> None:
-    """Store the memory, if the disk allows it. Blocks."""
+    """Store the memory in a state folder. A failed write is ignored. Blocks."""
     with suppress(OSError):
         write_json(folder / NAME, {"version": VERSION, **asdict(memory)})

@@ -28,25 +28,29 @@ class Origin(NamedTuple):
     """Where the settings came from, and how to read them again.
 
     Attributes:
-        flags: The names of those that the command line gave.
-        outranked: The keys whose value in the file of ``--config`` a flag has replaced.
-        reload: Returns the settings as they would be now, with further flags. Blocks, and raises
-            ConfigError.
+        flags: The names of the settings that were given on the command line.
+        replaced_keys: The keys of the settings file that have no effect, since a flag gives another
+            value.
+        reload: Reads the settings file again, and returns the new settings. It takes further flags
+            that replace the original ones. Blocks, and raises ConfigError.
     """
 
     flags: Collection[str]
-    outranked: Sequence[str]
+    replaced_keys: Sequence[str]
     reload: Callable[[Sequence[str]], Settings]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """The settings of a server: one member for each flag, under its name. Paths are absolute.
+    """The settings of a server: one member for each flag of ``palserver run``. Paths are absolute.
 
     Attributes:
-        license: A file or a folder; ``more_licenses`` are those of a repeated ``--license``.
-        overridden: Each flag whose file does not count, because the flag was repeated.
-        with_etcd: None until the license has decided it, if no setting does; see `choose_etcd`.
+        license: The file or folder of the first ``--license``.
+        more_licenses: The values of all further ``--license`` flags.
+        overridden: The flags that were repeated although only the last one counts, each with a path
+            that is therefore ignored.
+        with_etcd: Whether the server runs its own member of etcd. None if no setting says so;
+            `choose_etcd` then decides by the license.
     """
 
     config: Path | None = None
@@ -85,26 +89,29 @@ class Settings:
 
     @property
     def uses_etcd(self) -> bool:
-        """Whether the flags are those of a triad."""
+        """Whether the settings name an etcd, as only a server of a triad needs."""
         return self.with_etcd or bool(self.etcd)
 
     @property
     def notice_s(self) -> float:
-        """How long before its end a license or certificate is warned of."""
+        """How many seconds before a license or certificate ends the warnings begin."""
         return (DEFAULT_WARN_DAYS if self.warn_days is None else self.warn_days) * 24 * HOUR_S
 
     @property
     def remarks(self) -> list[str]:
-        """Name the lines of the settings file that have no effect. ``state-dir`` has an alert."""
+        """Return a warning for each key of the settings file that a flag makes ineffective.
+
+        ``state-dir`` is left out, since `state_dir_alerts` has a warning of its own for it.
+        """
         return [
             f"{key} in {self.config} has no effect, since a flag of the command outranks it."
             " For a service, repeat `palserver service --install` without that flag."
-            for key in (self.origin.outranked if self.origin else ())
+            for key in (self.origin.replaced_keys if self.origin else ())
             if key != "state-dir"
         ]
 
     def is_of_file(self, key: str) -> bool:
-        """Return whether the settings file decides a key: there is one, and no flag outranks it."""
+        """Return whether the server has a settings file, and no flag replaces this key of it."""
         flags = self.origin.flags if self.origin else ()
         return bool(self.config) and key in KEYS and key.replace("-", "_") not in flags
 
@@ -115,7 +122,7 @@ class Settings:
         return values | {"license": self.licenses, "with_etcd": bool(self.with_etcd)}
 
     def paths(self) -> list[Path]:
-        """Return what the flags name for reading."""
+        """Return the files and folders that the settings name, except for the state folder."""
         values = [getattr(self, each.name) for each in fields(self) if each.name != "state_dir"]
         return [*self.more_licenses, *(each for each in values if isinstance(each, Path))]
 
@@ -129,7 +136,10 @@ KEYS = tuple(
 
 
 def with_reread(running: Settings, wanted: Settings) -> Settings:
-    """Return the settings of a running server after it has reread the ``wanted`` ones."""
+    """Return the settings that a running server has after a reread.
+
+    They are the ``running`` settings, with the ``wanted`` values of all that needs no restart.
+    """
     names = [*REREAD]
     if wanted.server_key:  # without a restart, a server never stops signing its answers
         names.append("server_key")
@@ -139,7 +149,7 @@ def with_reread(running: Settings, wanted: Settings) -> Settings:
 
 
 def differences(old: Settings, new: Settings) -> dict[str, str]:
-    """Return the keys whose values differ, each with the two values in words."""
+    """Return the keys whose values differ, each with a text like "from 30 to 45"."""
     before, after = old.values(), new.values()
     return {
         name.replace("_", "-"): f"from {show_value(before[name])} to {show_value(after[name])}"
@@ -158,7 +168,10 @@ def show_value(value: object) -> str:
 
 
 def without_folders(text: str, settings: Settings, *more: str | None) -> str:
-    """Return a message for clients, who are not told where the files are."""
+    """Return a message with bare file names in place of paths, so that clients may see it.
+
+    The folders of the paths in the settings are removed, and the folders of the paths in ``more``.
+    """
     paths = [*settings.paths(), *(Path(each) for each in more if each)]
     folders = {str(folder) for path in paths for folder in (path, *path.parents) if folder.name}
     for folder in sorted(folders, key=len, reverse=True):

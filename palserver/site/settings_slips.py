@@ -1,6 +1,7 @@
 """Warn of settings that are valid, but do not do what the administrator must have meant.
 
-None is refused or corrected, since a site may have its seats in the folder that a slip has named.
+An example is ``state-dir = ~/state``, which makes a folder with the name ``~``. Such a value is
+neither refused nor corrected, since the site may have its seats in that very folder by now.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def is_host(text: str) -> bool:
 
 
 def slip_alerts(settings: Settings) -> Iterator[Alert]:
-    """Yield a warning for each slip."""
+    """Yield a warning for each ``alias``, ``etcd-prefix`` or ``state-dir`` that looks wrong."""
     for word in settings.alias:
         if not is_host(word):
             # Clients see the warning, and a URL may have a password.
@@ -42,8 +43,12 @@ def slip_alerts(settings: Settings) -> Iterator[Alert]:
 
 
 def state_dir_alerts(settings: Settings) -> Iterator[Alert]:
-    """Warn if the seats are not in the folder that the administrator has in mind."""
-    if settings.config and settings.origin and "state-dir" in settings.origin.outranked:
+    """Warn if the state folder is probably not the one that the administrator has meant.
+
+    That is so if a flag replaces the settings file's ``state-dir``, or if the path contains ``~``,
+    a variable or the text of another setting.
+    """
+    if settings.config and settings.origin and "state-dir" in settings.origin.replaced_keys:
         text = (
             f"state-dir in {settings.config.name} has no effect, since the flag --state-dir"
             " outranks it: the seats and the history are those of the flag's folder. A service has"
@@ -65,7 +70,10 @@ def state_dir_alerts(settings: Settings) -> Iterator[Alert]:
 
 
 def _written_parts(settings: Settings) -> tuple[str, ...]:
-    """Return the names in the state folder's path, without the folder that it is relative to."""
+    """Return the parts of the state folder's path that the administrator has typed.
+
+    If the folder is below that of the settings file, the parts of that common path are left out.
+    """
     with suppress(ValueError):
         return settings.state_dir.relative_to((settings.config or Path()).parent).parts
     return settings.state_dir.parts[1:]

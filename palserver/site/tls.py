@@ -41,14 +41,15 @@ Extension = TypeVar("Extension", bound=x509.ExtensionType)
 
 
 class Certificate(NamedTuple):
-    """What matters of a certificate chain: when it is valid, and for which hosts and addresses.
+    """A summary of a certificate chain: when it is valid, and for which hosts and addresses.
 
     Times are in seconds since 1970.
 
     Attributes:
-        sides: Who may show it: ``servers``, ``clients``, or both.
-        issuer: The name of the authority, and what identifies its key.
-        has_intermediate: Whether the authority is no root, and its certificate is in the chain.
+        sides: Whether it may identify ``servers``, ``clients``, or both, by its extended key usage.
+        issuer: The name of the authority that has signed it, and the id of that authority's key.
+        has_intermediate: Whether that authority is an intermediate one, and the chain includes its
+            certificate.
     """
 
     from_s: float
@@ -60,14 +61,14 @@ class Certificate(NamedTuple):
     has_intermediate: bool
 
     def is_for(self, name: str) -> bool:
-        """Return whether it is valid for a host or address."""
+        """Return whether the certificate is valid for a host name or an IP address."""
         name = comparable_host(name)
         return not {name, f"*.{name.partition('.')[2]}"}.isdisjoint(
             map(comparable_host, self.names)
         )
 
     def shares_name(self, other: Certificate) -> bool:
-        """Return whether both are valid for some name."""
+        """Return whether there is a host name for which both certificates are valid."""
         return any(map(self.is_for, other.names)) or any(map(other.is_for, self.names))
 
 
@@ -80,7 +81,7 @@ class RenewableContext(ssl.SSLContext):
     current: ssl.SSLContext
 
     def wrap_bio(self, *arguments: Any, **keywords: Any) -> ssl.SSLObject:
-        """See `ssl.SSLContext`."""
+        """Begin a connection with the context in ``current``. asyncio calls this."""
         return self.current.wrap_bio(*arguments, **keywords)
 
 

@@ -1,6 +1,7 @@
-"""Fit a warning or an error to the site that reads it.
+"""Adapt warnings and errors to the way in which a server is set up.
 
-Messages name a setting by its flag. Somebody who has a settings file needs the key in that file.
+Messages name a setting by its flag, such as ``--listen``. An administrator who uses a settings file
+is told the key in that file instead.
 """
 
 from __future__ import annotations
@@ -21,7 +22,11 @@ _FLAG = re.compile(
 
 
 def name_keys(text: str, settings: Settings) -> str:
-    """Return a message with keys of the settings file in place of flags, and that file's name."""
+    """Return a message with keys of the settings file in place of flags.
+
+    For example, "Add --listen 0.0.0.0" becomes "Add listen = 0.0.0.0 in palserver.ini". The message
+    is unchanged if the server has no settings file.
+    """
     if not settings.config:
         return text
     flags = [each for each in _FLAG.finditer(text) if settings.is_of_file(each["key"] or "")]
@@ -35,7 +40,11 @@ def name_keys(text: str, settings: Settings) -> str:
 
 @contextmanager
 def fitting_errors(settings: Settings) -> Iterator[None]:
-    """Let an error name the keys of the settings file, and the account that lacks a permission."""
+    """Reword a PalError that leaves the block, and raise it again.
+
+    Flags in its text become keys of the settings file. If a permission was denied, the text also
+    gets the name of the account under which the server runs.
+    """
     try:
         yield
     except PalError as error:

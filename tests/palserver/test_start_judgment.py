@@ -191,7 +191,7 @@ def test_a_new_name_that_can_be_master_needs_a_redirect_first(site, before, afte
     served = Served.of(read_files(site.settings))
     old, new = (replace(served, servers=each) for each in (before, after))
     judged = judge_change(old, new, Use(), Others(), site.wall_s())
-    assert (judged.harms, len(judged.warnings)) == ([], bool(role))
+    assert (judged.problems, len(judged.warnings)) == ([], bool(role))
     for warning in judged.warnings:
         assert f"is the {role}" in warning
         assert f"first: `palclient redirect --to {after}`. Or make that machine the ter" in warning
