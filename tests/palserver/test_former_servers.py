@@ -1,11 +1,13 @@
 """A server grants no seat while a former server of its state folder serves the same seats."""
 
+import asyncio
 import json
 from contextlib import closing
 from dataclasses import asdict, replace
 
 import pytest
 
+from palclient import ServerLine
 from palserver import cli
 from palserver.model.requests import Status as StatusRequest
 from palserver.serving.folder_traces import recall_servers
@@ -14,6 +16,7 @@ from palserver.site.changes import Served
 from palserver.site.former_servers import ELECTION_S, LINGER_S, Hold, Status, sort_answers
 from palserver.site.loaded_files import read_files
 from palserver.site.server_memory import FORGET_S, Line, ServerMemory, read_memory, write_memory
+from palserver.triad.absent_servers import AbsentServers
 from palserver.triad.lineage import Lineage, TableMeta, WriteId
 from palserver.triad.local_copy import LocalCopy
 from tests.palserver.virtual_site import DAY_S, Site
@@ -196,6 +199,25 @@ def test_it_holds_back_until_they_stop_and_again_when_they_return(site, partners
     partners.answer()
     assert (site.renew("a"), site.warnings("triad")) == (["a"], [])
     assert site.node.about()["term"] > 5000
+
+
+def test_files_with_which_it_only_held_back_do_not_count_as_served(site, partners):
+    site.start().stop()
+    assert not (site.settings.state_dir / "served.json").exists()
+    partners.answers = []
+    site.start().stop()
+    assert (site.settings.state_dir / "served.json").exists()
+
+
+@pytest.mark.parametrize("quorum", [True, False])
+def test_a_triad_warns_only_of_a_single_server_that_serves(quorum):
+    async def answer(*_):
+        return "", {"term": 4, "triad": [OWN], "quorum": quorum}
+
+    absent = AbsentServers()
+    absent.lines, absent._status = {"old": ServerLine(host="b", hostid="ANY", port=1)}, answer
+    asyncio.run(absent.ask(["old"]))
+    assert bool(absent.singles) == quorum
 
 
 def test_partners_that_do_not_answer_are_asked_again_after_a_restart(site, partners):

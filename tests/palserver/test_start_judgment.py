@@ -80,6 +80,15 @@ def test_the_holders_count_also_after_a_crash(site):
     assert "would lose F" in site.warnings("files")[0]
 
 
+def test_so_do_those_that_have_lost_their_seats_before_the_server_looks(site):
+    site.start().take("a", version="2.0")
+    site.stop()
+    for path in site.settings.state_dir.glob("seats.*"):
+        path.unlink()
+    edit(site, " 2.0 ", " 1.0 ")
+    assert "would lose F" in site.start().warnings("files")[0]
+
+
 def test_what_a_reread_accepts_without_a_word_gets_no_warning(site):
     site.start()
     edit(site, "INCREMENT F", "INCREMENT G")

@@ -118,6 +118,9 @@ def test_the_new_servers_wait_for_one_that_they_have_seen_serve(triad, line):
     assert_kept(triad, *grants)
     assert triad.take(count=3).problem == "seats-taken"
     wait_until(lambda: "triad warnings are over" in witness.said, "the log says so", LIMIT_S)
+    if line:
+        wait_for_warning(old.node, "is a new name, and is the primary")
+        assert old.node.administer("reread", "--force").returncode == 0
     wait_until(lambda: not any(node.warnings() for node in triad.nodes), "no warning is left")
 
 
