@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 
-from palserver import clock
 from palserver.serving.node import Node
 from palserver.site.changes import Served, count_held
 from palserver.site.former_servers import Others
@@ -25,7 +24,7 @@ class ChangeWarnings:
         self._node = node
         self._memory = ServedMemory(node.settings.state_dir)
         last = self._memory.last
-        self._before_start = last and last._replace(until_s=clock.wall_s())
+        self._before_start = last and last._replace(until_s=self._node.agreed_s())
         self._noted: Served | None = None
 
     def use(self) -> Use:
@@ -43,7 +42,9 @@ class ChangeWarnings:
             has_new_rules = self._judge_start(served)
         elif self._noted is not None and self._noted is not served:
             self._note(None, served)
-        alerts = self._memory.alerts(self._before_start, served, node.settings, clock.wall_s())
+        alerts = self._memory.alerts(
+            self._before_start, served, node.settings, self._node.agreed_s()
+        )
         node.notices["change"] = alerts
         return has_new_rules
 
@@ -54,14 +55,14 @@ class ChangeWarnings:
             self._before_start = None
             self._note(None, served)
         elif self._noted is not None:
-            self._note(Earlier(before, Use(), clock.wall_s()), served)
+            self._note(Earlier(before, Use(), self._node.agreed_s()), served)
         elif self._before_start is None:
-            self._before_start = Earlier(before, Use(), clock.wall_s())
+            self._before_start = Earlier(before, Use(), self._node.agreed_s())
 
     def note_stop(self) -> None:
         """Store what is held, for ``check`` while the server is stopped, and for the next start."""
         if self._noted is not None:
-            self._memory.note(None, self._noted, self.use(), clock.wall_s())
+            self._memory.note(None, self._noted, self.use(), self._node.agreed_s())
 
     def _judge_start(self, served: Served) -> bool:
         before, self._before_start = self._before_start, None
@@ -81,4 +82,4 @@ class ChangeWarnings:
 
     def _note(self, change: Earlier | None, served: Served) -> None:
         self._noted = served
-        self._memory.note(change, served, Use(), clock.wall_s())
+        self._memory.note(change, served, Use(), self._node.agreed_s())
