@@ -170,7 +170,7 @@ def test_a_cancelled_subscription_is_told_in_the_last_days_and_at_the_end(user):
     words = f"This key ended on {day(74)}."
     assert user.notices_nothing(after_days=60) == day(14)
     assert user.notices_nothing(after_days=1) == day(13)
-    user.is_reminded(7, "days")
+    assert user.is_reminded(7, str(day(13))).default is Action.RENEW
     assert find_purchase(reach(user.starts(after_days=7), State.NO_LICENSE, words))
 
 
