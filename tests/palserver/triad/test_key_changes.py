@@ -116,7 +116,7 @@ def lic1(monkeypatch):
 
 
 def locked_out(comparison):
-    return [harm.partition(" runs, and would be locked out")[0] for harm in comparison.harms]
+    return [harm.partition(" runs, and would be locked out")[0] for harm in comparison.problems]
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,7 @@ def test_a_member_that_answers_shows_whether_it_has_the_key(lic1, outcome, hosts
         lic1.others.remove("lic3")
     comparison, took_s = lic1.compare(NEW_THIRD)
     assert (locked_out(comparison), took_s) == (hosts, 0)
-    assert all("lacks its key c3" in harm for harm in comparison.harms)
+    assert all("lacks its key c3" in harm for harm in comparison.problems)
 
 
 def test_of_three_dropped_keys_those_of_this_server_and_a_running_one_are_refused(lic1):
@@ -173,13 +173,13 @@ def test_a_server_that_stays_present_runs_though_its_member_is_silent(
 
 def test_a_server_that_has_just_died_is_waited_for(lic1):
     comparison, took_s = lic1.compare(NEW_THIRD, at_2=lambda: lic1.others.remove("lic3"))
-    assert (comparison.harms, took_s) == ([], about(2))
+    assert (comparison.problems, took_s) == ([], about(2))
 
 
 def test_without_a_quorum_nobody_is_known_to_run(lic1):
     lic1.view.quorum = False
     comparison, took_s = lic1.compare(NEW_THIRD)
-    assert (comparison.harms, took_s) == ([], 0)
+    assert (comparison.problems, took_s) == ([], 0)
 
 
 def follow(lic1, is_busy, **later):
