@@ -26,12 +26,12 @@ A restart of the program must never help. So each thing that a client remembers 
     the INI files and the CA file       a call that is about to fail; 4 s while a lease has no seat
     a file that was in force            ten seconds after it has gone, if another file is valid
     the route for new calls             a call or a lease that another route has served
-    a new route's cluster id or error   4 s for the id; the next look for the error (`Route.answer`)
+    a new route's cluster id or error   4 s for the id; the next try for the error (`Route.answer`)
     which node is master, and its port  a failure of that node, or an answer with a later term
     the cluster id and its term         another cluster id from two nodes, or from the only node
     the round trip, the size of a batch the next answers (`Topology`)
-    the licenses that servers sent      nothing needs to: each answer names its license by digest
-    the features that servers proved    nothing; they only select whose word counts for a return
+    the licenses that servers sent      no end is needed: each answer names its license by digest
+    the features that servers proved    nothing; they only say who may confirm a return
     why a lease got no seat             its next claim: within 7 s, or a minute on the trial
     a return that nobody confirmed      the longer of a minute and the ttl
     a session without leases            8 newer sessions without leases (`open_session`)
@@ -50,6 +50,6 @@ Where to change what:
     the servers     session, returns, route, settings, following (changed settings),
                     name_log and explaining (what this computer can add to an error)
     the source      choosing (for a new lease), moving (for a running one),
-                    origin (what a lease remembers of its checkout, and the owner of a move)
+                    origin (what a lease remembers of its checkout, and its request to move)
     without servers loans/, local/ (license files and trials), wall_clock
 """

@@ -103,7 +103,7 @@ def check_arguments(
 ) -> CheckoutArguments:
     """Check the arguments of a checkout, and give it a new id. Raises ConfigError.
 
-    None stands for the default of the client, as ``holder`` does if it has none.
+    An argument that is None takes the client's default. ``holder`` is used if the client has none.
     """
     seats = check_request(feature, count, version)
     if offline not in ("auto", "prefer", "never"):
@@ -194,7 +194,7 @@ def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
         what = f"publisher_keys must be a list of keys as text, got a {type(keys).__name__}."
         raise ConfigError(what, advice=_KEYS_ADVICE) from None
     is_iterator, keys = isinstance(keys, Iterator), tuple(keys)
-    # One that an earlier call has used up would turn the check of signatures off.
+    # An iterator that an earlier call has used up would turn the check of signatures off.
     if is_iterator and not keys:
         raise ConfigError("publisher_keys is an iterator with no keys left.", advice="Pass a list.")
     for key in keys:
@@ -234,12 +234,12 @@ def check_timeout(seconds: float) -> float:
 
 
 def check_ttl(seconds: float) -> float:
-    """Return the time as a float. Raises ConfigError unless the protocol admits it."""
+    """Return ``ttl`` as a float. Raises ConfigError unless it is above 0 and at most a day."""
     return _check_period("ttl", seconds, MAX_TTL_S)
 
 
 def check_borrow_time(seconds: float) -> float:
-    """Return the time of a borrowing as a float. Raises ConfigError unless it is possible."""
+    """Return ``for_s`` as a float. Raises ConfigError unless it is above 0 and within ten years."""
     return _check_period("for_s", seconds, MAX_BORROW_S)
 
 

@@ -178,15 +178,15 @@ class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
         return self._checkout.__await__()
 
     def send(self, value: Any) -> Any:
-        """See ``Coroutine.send``; ``asyncio.create_task`` accepts only coroutines."""
+        """Resume the checkout. With this method, ``asyncio.create_task`` accepts the object."""
         return self._checkout.send(value)
 
     def throw(self, *error: Any) -> Any:
-        """See ``Coroutine.throw``."""
+        """Raise an exception inside the checkout, as asyncio does to cancel it."""
         return self._checkout.throw(*error)
 
     def close(self) -> None:
-        """See ``Coroutine.close``."""
+        """Close the coroutine of the checkout."""
         self._checkout.close()
 
     async def __aenter__(self) -> AsyncLease:
@@ -221,14 +221,14 @@ class AsyncLease(BaseLease):
         return not self.valid
 
     def _wait_while_held(self, until: float) -> Flow[None]:
-        """Wait until the seats are lost, or for ``until``; must be woken at every event."""
+        """Wait until the lease is not valid, or the instant ``until``. Every event must wake it."""
         now = monotonic()
         while self.valid and now < until:
             event = yield Step(wake_at=min(until, self._record.valid_until))
             now = event.now
 
     async def refresh(self, *, timeout: float | None = None, wait: float | None = 0.0) -> None:
-        """Choose the source of the lease again. See `Lease.refresh`."""
+        """Read the settings and licenses again, and take the best source. See `Lease.refresh`."""
         session, flow = self._begin_refresh(timeout, wait)
         await run(flow, session.transport, session.runs)
 
@@ -238,7 +238,7 @@ class AsyncLease(BaseLease):
         return await run(self._borrow_flow(for_s, timeout), session.transport, session.runs)
 
     async def return_borrowed(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> None:
-        """End the loan that this lease uses, and go on. See `Lease.return_borrowed`."""
+        """End this lease's loan, and keep its seats at the servers. See `Lease.return_borrowed`."""
         session = self._session
         await run(self._return_borrowed_flow(timeout), session.transport, session.runs)
 

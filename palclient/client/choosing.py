@@ -58,7 +58,8 @@ class Choice:
         self.request = request
         self.allowed = _ONLY_SERVERS
         self.tried: set[Source] = set()
-        # Why the servers gave no seat, and what that means for the other sources.
+        # Why the servers gave no seat, and the kind of that error, by which `choose_source`
+        # decides.
         self.error: PalError | None = None
         self.answer: Answer | None = None
         self.refusals: dict[Source, LocalLicenseRefused] = {}
@@ -73,7 +74,11 @@ class Choice:
         uses_files: bool = True,
         has_loans: bool | None = None,
     ) -> None:
-        """Say which sources this pass may use; see `AllowedSources`. Looks for the user's loans."""
+        """Set which sources may be tried, from the arguments and from the files that the user has.
+
+        `AllowedSources` explains the arguments. Without ``uses_files``, neither the license file
+        nor the trial is tried.
+        """
         sources = self.origin.sources
         if has_loans is None:
             has_loans = (
@@ -101,7 +106,11 @@ class Choice:
         raise NotImplementedError
 
     def try_without_request(self) -> Source | None:
-        """Try sources until one gives seats or needs a request; return it, or None at the end."""
+        """Try the sources in their order, and stop before the servers would have to be asked.
+
+        Returns the source that gave seats, or SERVER or QUEUE if that is next; None if none is
+        left.
+        """
         while source := choose_source(self.allowed, self.tried, self.answer):
             self.tried.add(source)
             if source in {Source.SERVER, Source.QUEUE}:
@@ -111,7 +120,10 @@ class Choice:
         return source
 
     def take_any(self, limits: WaitLimits) -> Flow[None]:
-        """Try all sources. Raises the error of the servers, with the reasons of the others."""
+        """Try the sources in their order until one gives seats.
+
+        If none does, raises the servers' error, which then also says why the other sources failed.
+        """
         try:
             while (source := self.try_without_request()) in {Source.SERVER, Source.QUEUE}:
                 waits = source is Source.QUEUE or not limits.wait_s
@@ -167,7 +179,7 @@ class Choice:
         progress: CheckoutProgress,
         on_place: Callable[[Waiting], None],
     ) -> Flow[CheckoutResult]:
-        """Ask the servers of a call for seats. Raises what a checkout raises."""
+        """Send a checkout to the servers of ``call.session``. Raises what a checkout raises."""
         context = call.session.context_for(self.origin.policy, call.on_silence)
         flow = checkout(
             request, context, call.limits, progress, now=monotonic(), on_waiting=on_place
@@ -180,9 +192,10 @@ class Choice:
 
 
 class Checkout(Choice, Generic[NewLease]):
-    """The choice for a new lease. ``request`` gets another id if it goes to other servers.
+    """Gets the seats for a new lease, from the first source that has some.
 
-    ``may_leave_tls`` is for ``palclient.checkout``, which reads its settings as a new process does.
+    ``kind`` creates the ``Lease`` or ``AsyncLease``. With ``may_leave_tls``, the checkout follows
+    changed settings even from TLS to plain HTTP, as ``palclient.checkout`` would in a new process.
     """
 
     def __init__(
@@ -220,7 +233,7 @@ class Checkout(Choice, Generic[NewLease]):
                 self.allowed = replace(self.allowed, shares_loan=is_shared)
 
     def flow(self, on_event: Listener | None) -> Flow[NewLease]:
-        """Run the checkout. If it ends early, return what a master may have granted."""
+        """Run the checkout. If it fails or is interrupted, give back any seats granted to it."""
         listeners = self.origin.session.family.listeners
         try:
             listener = listeners.bind(on_event)
@@ -242,7 +255,7 @@ class Checkout(Choice, Generic[NewLease]):
 
     @property
     def _may_be_taken(self) -> bool:
-        """Whether a master may hold seats or a place in its queue; never if nothing was sent."""
+        """Whether a master may hold seats, or a place in its queue, for this checkout's id."""
         route = self.origin.session.route
         has_sent = route is not self._route or route.last_sent is not self._last_sent
         return self._progress.may_be_taken and has_sent
@@ -294,7 +307,7 @@ class Checkout(Choice, Generic[NewLease]):
         return True
 
     def _settle_loans_later(self) -> None:
-        """Have the renewal thread ask whether the user's loans of the feature still stand."""
+        """Have the renewal thread check the user's loans of this feature against the servers."""
         session = self.origin.session
         with suppress(PalError):
             flow = _settle_loans(session, self.request.feature, self.origin.policy)
@@ -354,7 +367,7 @@ class Checkout(Choice, Generic[NewLease]):
 
 
 def _settle_loans(session: Session, feature: str, policy: RetryPolicy) -> Flow[bool]:
-    """Finish the unanswered changes of a feature's loans; return whether that has freed seats."""
+    """Finish unanswered requests about a feature's loans; return whether that has freed seats."""
     with suppress(ImportError, OSError):
         from palclient.client.loans.changes import settle_flow
 

@@ -186,9 +186,10 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
 
 
 def stream_usage(client: Client, *, timeout_s: float) -> Iterator[FeatureUsage]:
-    """Return the usage report as it arrives, for reports of any size.
+    """Yield the usage report feature by feature, fetching one page of it at a time.
 
-    A large pool comes in several parts. Each page may take ``timeout_s`` seconds.
+    A feature with many holders is yielded in several parts. Each page may take ``timeout_s``
+    seconds.
     """
     # Not a method: it is for the command line, and AsyncClient has no such use.
     after: int | None = 0

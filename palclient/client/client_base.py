@@ -124,27 +124,28 @@ class BaseClient(Generic[Injected]):
     _new_dispatcher: Callable[[], AnyDispatcher] = EventDispatcher
 
     def _adapter_for(self, injected: Injected) -> Callable[[Trust | None], AnyTransport]:
-        """Return a function that adapts the injected transport; None: without TLS.
+        """Return a function that wraps the application's ``transport=`` for use by palclient.
 
-        Raises ConfigError for an injected transport of a wrong type.
+        That function takes the trusted certificates, or None without TLS. Raises ConfigError for a
+        transport of a wrong type.
         """
         raise NotImplementedError
 
     @property
     def config(self) -> Config:
-        """The SERVERNAME in force and its source, read on first use; raises ConfigError.
+        """The SERVERNAME in force and where it was found, read on first use; raises ConfigError.
 
-        After a redirect it changes when the client has followed.
+        After a redirect, it changes once the client has begun to use the new servers.
         """
         return self._shared.open().config
 
     @property
     def counters(self) -> Counters:
-        """The current counts, including those of clients created by ``with_options``."""
+        """The counts of checkouts, renewals and failovers; ``with_options`` copies share them."""
         return self._open_locally().counters
 
     def _open_locally(self) -> Session:
-        """Return the session; with a license file, also if there is no configuration."""
+        """Return the session. With a license or trial file, a missing SERVERNAME is no error."""
         return self._shared.open(needs_servers=not self._sources.has_files)
 
     def with_options(
@@ -220,7 +221,6 @@ class BaseClient(Generic[Injected]):
         return call.session, return_borrowed_flow(call, feature, self._defaults.retry, others)
 
     def _borrowed_seats(self) -> tuple[BorrowedSeat, ...]:
-        """Return the seats that this user has borrowed; no configuration is read."""
         from palclient.client.loans.use import list_borrowed_seats
 
         if self.is_closed:

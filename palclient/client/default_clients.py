@@ -1,4 +1,4 @@
-"""The clients behind ``palclient.checkout`` and its siblings.
+"""The default clients, which ``palclient.checkout`` and the other top-level functions use.
 
 Each set of arguments has a client, which follows its own INI file. These clients are small, since
 they share one family: all that have equal settings use one session, with its thread and connection.
@@ -121,7 +121,7 @@ def read_variables() -> tuple[str | None, ...]:
 
 
 def list_default_sessions() -> list[Session]:
-    """Return the sessions of these clients, which the application itself cannot reach."""
+    """Return the open sessions of the clients behind ``palclient.checkout`` and ``acheckout``."""
     clients = [each for key, each in tuple(_default_clients.items()) if isinstance(key, type)]
     return [session for each in clients for session in each._shared.list_sessions()]  # noqa: SLF001
 
@@ -130,7 +130,8 @@ def _share(name: tuple[object, ...], new_client: Callable[[], Kind]) -> Kind:
     client: Kind | None = _default_clients.get(name)
     if client is None or client.is_closed:
         client = new_client()
-        # Under its class, the latest client leads to the family however many others are dropped.
+        # The newest client is also stored under its class, and that entry is never dropped. So each
+        # new client finds the shared family there.
         latest = _default_clients.get(type(client))
         if latest is not None and not latest.is_closed:
             client._shared.slot = latest._shared.slot  # noqa: SLF001 - the same package
@@ -140,7 +141,10 @@ def _share(name: tuple[object, ...], new_client: Callable[[], Kind]) -> Kind:
 
 
 def keep_latest(kept: dict[Any, Any], key: tuple[object, ...], value: object) -> None:
-    """Store a value; beyond `MOST_KEPT` entries, drop the oldest whose key is a tuple."""
+    """Store a value in a cache, and drop the oldest entry if there are more than `MOST_KEPT`.
+
+    Only entries whose key is a tuple are dropped.
+    """
     kept[key] = value
     if len(kept) > MOST_KEPT:
         kept.pop(next(each for each in tuple(kept) if isinstance(each, tuple)), None)

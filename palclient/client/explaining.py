@@ -22,7 +22,11 @@ from palclient.transport import is_urgent
 
 
 def explain_error(error: PalError, route: Route, settings: Settings) -> Flow[None]:
-    """Add to the error of a request over ``route`` what is wrong with SERVERNAME or the key."""
+    """Add to the advice of a failed request what this computer knows about the cause.
+
+    That may be a wrong entry of SERVERNAME, a user's INI file that hides the site's, a malformed
+    access key, or seats of the full pool that this process holds itself.
+    """
     config = settings.config or route.config
     if isinstance(error, TriadUnavailable):
         findings = yield from reports.explain_names(error, route.new_context(), now=monotonic())
@@ -38,9 +42,9 @@ def explain_error(error: PalError, route: Route, settings: Settings) -> Flow[Non
 
 
 def describe_redirect(former: Route, settings: Settings, why: PalError | str | None = None) -> str:
-    """Return lines that say why the present settings have not replaced the route ``former``.
+    """Return a message that says why the client still uses the route ``former`` after a redirect.
 
-    ``why`` is the error of the newly named servers, by default their last one, or a phrase. The
+    ``why`` is the error of the newly named servers, by default their latest, or a phrase. The
     result is empty if the settings are valid and still name the servers of ``former``.
     """
     route = settings.route
@@ -58,7 +62,7 @@ def describe_redirect(former: Route, settings: Settings, why: PalError | str | N
 
 
 def _name_site_servers(error: TriadUnavailable, config: Config) -> None:
-    """Name the site's SERVERNAME, if the user's own file hides it. Reads the site's file."""
+    """If the user's INI file overrides the site's SERVERNAME, add that to the error's advice."""
     if (site := find_site_config(config)) is not None:
         error._site_servername = str(site.servername)  # noqa: SLF001
         error.advice = (
@@ -69,7 +73,7 @@ def _name_site_servers(error: TriadUnavailable, config: Config) -> None:
 
 
 def _name_own_seats(error: SeatsTaken, cluster: str | None) -> None:
-    """Say so if this process holds seats of the full pool: it might wait for its own seat."""
+    """If this process holds seats of the full pool itself, add that to the error's advice."""
     if not (own := _count_own_seats(error.feature, cluster)):
         return
     others = error.advice

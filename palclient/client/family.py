@@ -28,11 +28,11 @@ class Family:
     together. All clients behind ``palclient.checkout`` have one family.
 
     Attributes:
-        sessions: Each a ``Session``; that module is built on this one.
+        sessions: The ``Session`` objects; their type is not named, since it imports this module.
         new_follower: Makes the ``Follower`` of a session.
         lock: The lock of all tables, so that a lease moves between two of them in one step.
         loan_lock: Held while a lease looks for a borrowed seat.
-        changed: Notified at every event. Its lock is ``changing``.
+        changed: Notified at every event, for ``wait_lost``. Its lock is ``changing``.
         watchers: Called at every event; they must not block.
     """
 
@@ -79,7 +79,7 @@ class Family:
         """Return the route for a configuration. Blocks; raises ConfigError.
 
         Equal settings give the same object, so ``is`` tells whether settings have changed. If the
-        configuration has an unusable access key, the key of ``former`` stays for the same servers.
+        access key is malformed and the servers are unchanged, the ``former`` route's key stays.
         With ``checks``, an unusable file of trusted certificates is an error.
         """
         address = connector.find_address(config)
@@ -137,7 +137,7 @@ class Family:
                 route.close()
 
     def forget(self) -> None:
-        """In a forked child: release what belongs to the parent."""
+        """In a forked child: replace the inherited condition, and drop the parent's connections."""
         self.changing = new_lock()
         self.changed = threading.Condition(self.changing)
         for route in self.list_routes():

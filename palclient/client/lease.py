@@ -37,7 +37,7 @@ class Lease(BaseLease):
         return not self.valid
 
     def refresh(self, *, timeout: float | None = None, wait: float | None = 0.0) -> None:
-        """Read the license files and the configuration again, and move to the first source.
+        """Read the license files and the configuration again, and take the best source of seats.
 
         For a valid or a lost lease. Blocks as ``checkout`` does, by default for the ``timeout`` of
         the checkout. Raises what ``checkout`` raises, and then the present license stays in force;

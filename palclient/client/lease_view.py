@@ -44,7 +44,7 @@ class BaseLease:
 
     @property
     def _session(self) -> Session:
-        """The session that has the lease now: it follows a changed configuration."""
+        """The session that holds the lease now; after a redirect it may not be the first one."""
         origin: SourceFinder | None = self._record.origin
         return self._first_session if origin is None else origin.session
 

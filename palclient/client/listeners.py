@@ -13,7 +13,10 @@ from palclient.runtime.event_dispatch import AnyDispatcher
 
 
 class Listeners:
-    """The listener of a client and those of its leases. The first one creates the dispatcher."""
+    """The ``on_event`` callbacks of a client and of its leases.
+
+    The dispatcher, which calls them on a thread or event loop, is created with the first callback.
+    """
 
     def __init__(
         self, on_event: Listener | None, new_dispatcher: Callable[[], AnyDispatcher]
@@ -33,13 +36,17 @@ class Listeners:
         return 0 if self._dispatcher is None else self._dispatcher.dropped
 
     def bind(self, listener: Listener | None = None) -> Listener | None:
-        """Return the listener to notify for this one. Called on the caller's thread or loop."""
+        """Tie a listener to the caller's event loop, if the client is asynchronous, and return it.
+
+        Call this on the caller's thread or loop. Even without a listener, it makes that loop the
+        one on which the client's own ``on_event`` is called.
+        """
         if listener is None and self._dispatcher is None:
             return None
         return self._get_dispatcher().bind(listener)
 
     def add(self, lease_id: str, listener: Listener, origin: object) -> None:
-        """Tell a bound listener the events of a lease, until that is returned."""
+        """Register a listener from `bind` for one lease's events, until the lease is returned."""
         self._of_leases[lease_id] = listener, origin
 
     def remove(self, lease_id: str) -> None:
@@ -57,7 +64,10 @@ class Listeners:
             self.remove(event.lease_id)
 
     def deliver_shared(self, event: Event, concerns: Callable[[Any], bool]) -> None:
-        """Queue an event for the client, and for each lease in a session that it ``concerns``."""
+        """Queue an event that names no lease, such as a change of master.
+
+        It goes to the client's listener, and to each lease whose session ``concerns`` accepts.
+        """
         if self._dispatcher is not None:
             leases = tuple(self._of_leases.values())
             own = [listener for listener, origin in leases if concerns(origin.session)]
@@ -85,14 +95,14 @@ class Tally:
         self.renewals = 0
 
     def add(self, *, checkouts: int = 0, failovers: int = 0, spent_s: float = 0.0) -> None:
-        """Raise the counts."""
+        """Add these amounts to the counts."""
         with self._lock:
             self.checkouts += checkouts
             self.failovers += failovers
             self.spent_s += spent_s
 
     def time_flow(self, flow: Flow[Result]) -> Flow[Result]:
-        """Run the flow, and add its duration."""
+        """Run the flow, and add its duration to ``spent_s``."""
         began = monotonic()
         try:
             return (yield from flow)

@@ -16,12 +16,12 @@ class NameLog:
         self._logged: set[str] = set()
 
     def check(self, topology: Topology) -> None:
-        """Log the entries that lead to a wrong server."""
+        """Log the entries of SERVERNAME that lead to a wrong server, such as another triad's."""
         if not topology.is_in_order:
             self._write(compare_answers(topology))
 
     def check_silent(self, findings: Iterable[IdentityFinding]) -> None:
-        """Log the entries without an answer whose server has another name."""
+        """Log each silent entry of SERVERNAME if the triad knows that server by another name."""
         self._write(each for each in findings if each.mismatch is Mismatch.OTHER_NAME)
 
     def _write(self, findings: Iterable[IdentityFinding]) -> None:

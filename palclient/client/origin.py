@@ -1,4 +1,4 @@
-"""What a lease remembers of its checkout, and its moves to other seats and other sessions."""
+"""What a lease remembers of its checkout (`Origin`), and its request for other seats (`Move`)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from palclient.values import Value, replace
 
 
 class Sources(Value):
-    """Where the checkouts of a client look for seats, besides its servers.
+    """The local license and the trial that a client's checkouts may use besides the servers.
 
     Attributes:
         license_file: An absolute path, or None.
@@ -35,7 +35,7 @@ class Sources(Value):
 
     @property
     def has_files(self) -> bool:
-        """Whether a checkout can succeed without a configuration."""
+        """Whether a license file or trial is set, so that a checkout may need no server."""
         return self.license_file is not None or self.trial_file is not None
 
 
@@ -80,16 +80,17 @@ class Origin:
         return self.settings.error or ConfigError("SERVERNAME was not set.", reason="no-server")
 
     def transfer(self, record: LeaseRecord, target: Session) -> None:
-        """Let the lease go on in ``target`` with the seat, loan or local license that it has."""
+        """Hand a lease to the session ``target``; it keeps its seats, loan or local license."""
         with target.leases.lock:
-            # A running change of its loan would look for the lease in the former table.
+            # A borrowing, extension or return that is under way would look for the lease in the
+            # former table.
             is_free = record.change is None and self.session is not target
             if is_free and self.session.leases.transfer(record, target.leases, monotonic()):
                 self.enter(record, target)
         target.watch_moved(record.id)
 
     def enter(self, record: LeaseRecord, target: Session) -> None:
-        """Note that the table of ``target`` has the lease now. Called under the table's lock."""
+        """Note that the lease now belongs to the session ``target``. Needs the table's lock."""
         former, self.session = self.session, target
         target.keep()
         target.follower.settings = self.settings
@@ -102,12 +103,11 @@ class Origin:
 class Move(CheckoutProgress):
     """A running lease's request for seats, which are to replace its present source.
 
-    The move owns the id of the request from before it is sent until the lease adopts the seats, or
-    `close` returns them. Each repetition has that id, and so finds a grant whose answer was lost,
-    or its place in the queue. ``may_be_taken`` says whether a master may hold either.
+    The request keeps one checkout id until the lease takes the seats (`adopt`) or they are returned
+    (`close`). So a repetition finds a grant whose answer was lost, or its place in the queue.
+    ``may_be_taken`` says whether a master may hold seats or such a place under that id.
 
     Args:
-        record: The lease.
         target: The session whose servers are asked.
         is_wanted: Returns whether the lease still needs these seats. It is called under the table's
             lock, so that two threads with a grant each do not both move the lease.
@@ -141,14 +141,17 @@ class Move(CheckoutProgress):
         return may_be_held and record.origin.session.leases.has_id(record, self.request.id)
 
     def send(self, asking: Flow[Served | Unanswered]) -> Flow[Served | Unanswered]:
-        """Run a request with the id of this move that is not a plain checkout."""
+        """Run the request ``asking``, and note whether a master may have granted seats to it."""
         was_taken, self.may_be_taken = self.may_be_taken, True
         ended = yield from asking
         self.may_be_taken = was_taken or isinstance(ended, Served) or ended.may_have_acted
         return ended
 
     def adopt(self, grant: Grant, sent_at: float) -> bool:
-        """Let the lease go on with granted seats; False if it is returned or needs none now."""
+        """Let the lease go on with the granted seats, and end its former source.
+
+        Returns False, and changes nothing, if the lease was returned or needs the seats no longer.
+        """
         record, target = self.record, self.target
         with target.leases.lock:
             leases = record.origin.session.leases
@@ -166,7 +169,7 @@ class Move(CheckoutProgress):
         return True
 
     def close(self) -> None:
-        """Return what the servers may hold under the id of this move, unless the lease has it."""
+        """Give back any seats that a master has granted to this move, unless the lease has them."""
         if self.may_be_taken and not self.target.is_foreign and not self.has_lease_id:
             self.target.returns.give_up(self.request.id)
         self.may_be_taken = False

@@ -17,10 +17,10 @@ CHECKIN_S = 2.0
 
 
 class Returns:
-    """Sends the returns of one session, and reports them.
+    """Sends the returns of one session's seats, and reports them as ``Returned`` events.
 
-    ``keep_trying`` has the returns that no master confirmed repeated in the background. A session
-    without a configuration has no servers, and sends nothing.
+    ``keep_trying`` starts the renewal thread, which repeats the returns that no master confirmed. A
+    session without servers sends nothing.
     """
 
     def __init__(
@@ -44,7 +44,7 @@ class Returns:
 
     @property
     def are_pending(self) -> bool:
-        """Whether a closing session has something to return, and the time for it.
+        """Whether a closing session still has seats to return, and its deadline has not passed.
 
         That includes what a master may have granted to checkouts that are just being stopped.
         """
@@ -68,7 +68,10 @@ class Returns:
             self._keep_trying()
 
     def send_all(self, until: float) -> Flow[None]:
-        """Return all leases and the running checkouts, which masters refuse from then on."""
+        """Return the seats of all leases and running checkouts, trying until the instant ``until``.
+
+        A master refuses a returned id, so a checkout that is still on its way takes no seat.
+        """
         until, leases = min(until, self.until), self._leases
         ids = tuple({**dict.fromkeys(tuple(self.requested)), **dict.fromkeys(leases.ids())})
         # Only these leases still need a ``Returned`` event.

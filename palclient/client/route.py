@@ -36,8 +36,8 @@ UNSET = Config(servername=parse_servername("1@unset.invalid"), source="", trail=
 class Address(NamedTuple):
     """The settings of a route, except its access key. Equal addresses lead to the same servers.
 
-    ``trusted`` is as the argument ``tls``. If it is a path, ``ca_content`` is a digest of that
-    file, and empty if the file cannot be read.
+    ``trusted`` is False without TLS, True for the system's certificates, an SSL context, or the
+    path of a CA file. ``ca_content`` is the digest of that file, and empty if it cannot be read.
     """
 
     servername: ServerName
@@ -48,7 +48,7 @@ class Address(NamedTuple):
 
 
 class MasterAnswer(NamedTuple):
-    """How a request for the master's cluster id has ended at the instant ``at``."""
+    """The cluster id that a route's master reported at the instant ``at``, or the error instead."""
 
     at: float
     cluster: str = ""
@@ -61,7 +61,8 @@ class Route:
     It is an ``AnyTransport`` itself, which adds the access key. So a key goes only to the servers
     that were configured together with it. The route of `UNSET` has no transport.
 
-    ``answer`` is set when a client that uses other servers has asked these for their cluster id.
+    ``answer`` is the result of the latest request for these servers' cluster id. A client sends
+    that request when its settings have changed to this route.
     """
 
     def __init__(
@@ -83,7 +84,7 @@ class Route:
         on_master: Callable[[Knowledge, MasterChanged], None],
         on_cluster: Callable[[Knowledge], None],
     ) -> None:
-        """Have a new master and a new cluster reported. Call this before the first request."""
+        """Set the callbacks for a change of master or of cluster id, before the first request."""
         self.knowledge = knowledge = Knowledge(
             self.knowledge.topology,
             new_lock(),
@@ -99,14 +100,18 @@ class Route:
         return other
 
     def may_lead_to(self, other: Route) -> bool:
-        """Return whether a client may go from this route to ``other`` unasked.
+        """Return whether a running client may follow changed settings from this route to ``other``.
 
-        An edit of a file must not turn TLS off.
+        It may unless this route has TLS and ``other`` has none: an edited file must not turn TLS
+        off.
         """
         return other.address.trusted is not False or self.address.trusted is False
 
     def new_context(self, *, is_isolated: bool = False) -> RequestContext:
-        """Return a context for requests over this route; see `isolate` for ``is_isolated``."""
+        """Return a ``RequestContext`` for sending requests over this route.
+
+        With ``is_isolated``, unproven answers do not change what the client knows; see `isolate`.
+        """
         context = RequestContext(
             knowledge=self.knowledge, policy=self._policy, random=draw_random, via=self
         )
@@ -118,7 +123,7 @@ class Route:
         return None if self._transport is None else self._transport.last_sent
 
     def exchange(self, call: Call, wakeup: Nudged) -> AnyExchange:
-        """Create a call; with the key if it is a checkout, a loan or a usage report."""
+        """Prepare an HTTP request, and add the access key to a checkout, loan or usage request."""
         assert self._transport is not None
         request, key = call.request, self.config.access_key
         if key is not None and (request.method == "PUT" or request.target.startswith("/v1/usage")):
@@ -142,11 +147,11 @@ class Route:
 
 
 def isolate(context: RequestContext) -> RequestContext:
-    """Return the context for a request that is about no feature, such as a report.
+    """Return a context whose answers do not change what the client knows about its servers.
 
-    With publisher keys, each server that the publisher has licensed may answer such a request, for
-    whatever feature. So the answer must not change what the client knows: a wrong term or cluster
-    id would make the client ignore the real master.
+    This is for requests about no feature, such as a usage report. With publisher keys, a server
+    that is licensed for any other feature can sign such an answer. If the client believed its term
+    or cluster id, it might ignore the real master. Without keys the context is returned as it is.
     """
     if context.via.verifier is None:
         return context
@@ -173,7 +178,7 @@ class Connector:
         self._publisher_keys = publisher_keys
 
     def find_address(self, config: Config) -> Address:
-        """Return the address for a configuration. Reads the file of trusted certificates."""
+        """Return the `Address` (servers, TLS, proxy) of a configuration. Reads the CA file."""
         # Kept, so that a later change of the working directory does not select another file.
         self._tls = _make_absolute(self._tls)
         trusted = _make_absolute(config.tls.argument) if self._tls is None else self._tls
@@ -204,7 +209,7 @@ class Connector:
         return SignedTransport(sender, verifier)
 
     def list_unused(self, config: Config) -> Iterator[str]:
-        """Name the settings that an injected transport does not follow."""
+        """Yield a warning for a CA file or proxy that the application's ``transport=`` ignores."""
         if self._adapt is None:
             return
         trusted = config.tls.argument if self._given_tls is None else self._given_tls
@@ -250,7 +255,7 @@ def _make_transport(trust: Trust | None, proxy: Proxy | str) -> AnyTransport:
 
 
 def make_verifier(publisher_keys: tuple[bytes, ...]) -> Verifier | None:
-    """Return what checks signed answers; None if unsigned ones count."""
+    """Return the checker of the servers' signatures; None if there are no publisher keys."""
     if not publisher_keys:
         return None
     from palclient.licenses.file.signing import require_cryptography

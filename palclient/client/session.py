@@ -35,7 +35,8 @@ from palclient.runtime.flow_run import FlowRun, Stoppable
 from palclient.runtime.renewal_thread import RenewalThread
 from palclient.values import replace
 
-# Shorter leases do not shorten the attempts of a caller. T, a twelfth of this ttl, is 1 s.
+# One attempt of a request may take a twelfth of the ttl. A ttl below this one is ignored for a
+# caller's requests, whose attempts would otherwise get less than 1 s.
 MIN_TTL_S = 12.0
 # How long ``close_flow`` waits for the flows of callers to end, and how often it checks.
 STOP_S, STOP_POLL_S = 0.1, 0.001
@@ -49,8 +50,8 @@ class Session:
 
     Attributes:
         route: The way to these servers. It changes if the settings give them other names, or TLS.
-        follower: Follows the settings while these servers give no seat; see ``following.py``.
-        is_retired: The session was idle, and its family has let go of it; see `open_session`.
+        follower: Reads the settings again while these servers give no seat; see ``following.py``.
+        is_retired: The session was unused, and was removed from its family; see `open_session`.
     """
 
     def __init__(self, family: Family, route: Route) -> None:
@@ -86,7 +87,7 @@ class Session:
 
     @property
     def transport(self) -> Route:
-        """What a runner sends the calls of this session's flows through."""
+        """The route, in its role as the transport through which a runner sends calls."""
         return self.route
 
     @property
@@ -96,12 +97,12 @@ class Session:
 
     @property
     def knowledge(self) -> Knowledge:
-        """What is known of the servers."""
+        """What the client has learned about the servers: their master, term and cluster id."""
         return self.route.knowledge
 
     @property
     def verifier(self) -> Verifier | None:
-        """What checks signed answers; None if unsigned ones count."""
+        """The checker of the servers' signatures; None if the client has no ``publisher_keys``."""
         return self.route.verifier
 
     @property
@@ -111,7 +112,7 @@ class Session:
 
     @property
     def counters(self) -> Counters:
-        """The current counts."""
+        """The client's counts of checkouts, renewals and so on, over all of its sessions."""
         sessions = tuple(self.family.sessions)
         return Counters(
             checkouts=self._tally.checkouts,
@@ -122,7 +123,7 @@ class Session:
         )
 
     def list_records(self) -> list[LeaseRecord]:
-        """Return the leases of the client, after those that have ended have tried other sources."""
+        """Return the leases of all of the client's sessions, with their sources up to date."""
         sessions = tuple(self.family.sessions)
         for each in sessions:
             each.leases.move_expired(monotonic())
@@ -130,13 +131,13 @@ class Session:
             return [record for each in self.family.sessions for record in each.leases.list_all()]
 
     def list_clusters(self) -> set[str]:
-        """Return the cluster of the servers; if none has answered yet, those of the leases."""
+        """Return the servers' cluster id; before any answer, the ids in the leases' grants."""
         if (cluster := self.knowledge.topology.cluster) is not None:
             return {cluster}
         return {each.grant.cluster for each in self.leases.list_all() if not each.grant.is_local}
 
     def take_route(self, route: Route) -> None:
-        """Reach the same servers in another way from now on, also for the requests under way."""
+        """Switch to another route to the same servers, also for the requests that are under way."""
         former, self.route = self.route, route
         if former.address != route.address:
             logs.write(
@@ -146,7 +147,10 @@ class Session:
         self.leases.claim_now()
 
     def submit(self, flow: Flow[None]) -> FlowRun[None] | None:
-        """Have the renewal thread run a flow whose first step is empty, or else close the flow."""
+        """Run a flow on the renewal thread; if that cannot start, close the flow and return None.
+
+        The flow must begin with ``yield Step()``, which is skipped here.
+        """
         next(flow)  # a generator that is closed before its first step runs no ``finally``
         try:
             return self.renewal_thread.submit(flow)
@@ -161,10 +165,9 @@ class Session:
         *,
         is_isolated: bool = False,
     ) -> RequestContext:
-        """Return the context for the requests of a caller; see `isolate` for ``is_isolated``.
+        """Return the ``RequestContext`` for a request that the application waits for.
 
-        The ttl of the leases limits the duration of an attempt. Below 12 s it is ignored, since a
-        caller can wait longer than a renewal.
+        With ``is_isolated``, unproven answers do not change what the client knows; see `isolate`.
         """
         ttl_s, route = self.leases.ttl_s, self.route
         context = RequestContext(
@@ -181,7 +184,10 @@ class Session:
     # --- checkouts ---
 
     def register(self, checkout_id: str) -> None:
-        """Note the id of a running checkout, which closing returns. Raises ClientClosed."""
+        """Note the id of a running checkout, so that closing the client returns its seats.
+
+        Raises ClientClosed.
+        """
         # Before the checks, so that a concurrent ``close_flow`` or ``retire`` either is noticed
         # here, or sees the id.
         self.returns.requested.add(checkout_id)
@@ -206,7 +212,10 @@ class Session:
         return lease
 
     def start_serverless(self, lease_id: str, lease: object) -> None:
-        """Report a new lease whose loan or local license is in the table. Raises ClientClosed."""
+        """Count and report a new lease that uses a loan or local license. Raises ClientClosed.
+
+        The caller has added the lease to the table.
+        """
         use = self.leases.find_use(lease_id)
         # A concurrent ``close_flow`` either is noticed here, or sees the seat.
         if self.is_closed or use is None:
@@ -226,7 +235,7 @@ class Session:
                 record.origin.move_without_request(record)
 
     def watch_moved(self, lease_id: str, events: Sequence[Event] = ()) -> None:
-        """Keep a lease that has moved to another source or to this session, and report that."""
+        """After a lease has changed its source or session: wake the threads, report ``events``."""
         self._start()
         self._wake()
         for event in events:
@@ -239,7 +248,7 @@ class Session:
     # --- returns ---
 
     def _end_use(self, use: ServerlessUse | None) -> None:
-        """Finish a lease with a loan or local license that was taken from the table."""
+        """Release the loan or local license of a removed lease, and report ``Returned``."""
         if use is not None:
             use.end()
             if use.record.is_asked:
@@ -247,7 +256,7 @@ class Session:
             self._report(Returned(lease_id=use.record.id, confirmed=True))
 
     def _end_lease(self, lease_id: str) -> str:
-        """End a lease. Returns the id under which its seats must be returned, or an empty one."""
+        """Remove a lease from the table; return the checkout id to give back, or "" for none."""
         # In one step: a lease can move between the servers' seats and borrowed ones.
         with self.leases.lock:
             record, use = self.leases.remove(lease_id), self.leases.remove_use(lease_id)
@@ -303,7 +312,7 @@ class Session:
         return self.leases.is_empty and not (self.runs or self.returns.requested)
 
     def retire(self) -> None:
-        """If the session is idle, take it from its family, and end its thread and connections."""
+        """If the session is unused, take it from its family, and end its thread and connections."""
         with self.family.lock:
             if self.is_retired:
                 return
@@ -319,7 +328,10 @@ class Session:
         self.route.drop_connections()
 
     def keep(self) -> None:
-        """Undo `retire`, for a thread that got the session just before, and now gives it work."""
+        """Put a retired session back into its family; do nothing for any other session.
+
+        One thread may retire a session just after another thread has got it for a checkout.
+        """
         if not self.is_retired:
             return
         with self.family.lock:
@@ -332,7 +344,8 @@ class Session:
     def close_flow(self, timeout_s: float = CHECKIN_S, *, is_followed: bool = False) -> Flow[None]:
         """Return all seats in few requests, and stop the threads without waiting for them.
 
-        ``is_followed``: the caller calls ``close_later`` next.
+        This closes the client's other sessions too. With ``is_followed``, the caller promises to
+        call `close_later` next, for the returns that are left.
         """
         if self.is_foreign:
             return
@@ -374,7 +387,7 @@ class Session:
             self.transport.close()
 
     def close_later(self) -> bool:
-        """Return what ``close_flow`` had no time for, on a thread; False if none is started."""
+        """Start a thread for the returns that `close_flow` had no time for; say if one started."""
         if self.returns.are_pending:
             # If the system has no thread left, the exit of the process returns the seats.
             with suppress(RuntimeError):
@@ -385,7 +398,7 @@ class Session:
         return False
 
     def forget(self) -> None:
-        """In a forked child: release what belongs to the parent."""
+        """In a forked child: let go of the parent's connections and loans, and return no seat."""
         self.family.forget()
         self.renewal_thread.forget()
         for use in self.leases.list_uses():
@@ -410,10 +423,10 @@ class Session:
 
 
 def open_session(family: Family, route: Route) -> Session:
-    """Return the family's session for a route. Raises ClientClosed.
+    """Return the family's session for a route, or create it. Raises ClientClosed.
 
-    Each new session retires the oldest idle ones beyond `MOST_IDLE`. So a process that has used
-    hundreds of servers keeps threads and connections only for its leases and for the latest few.
+    Of the sessions without leases or work, only the latest 8 are kept. So a process that has used
+    hundreds of servers does not keep a thread and a connection for each.
     """
     with family.lock:
         # Closing sets this under the lock, so it either sees the new session or prevents it.

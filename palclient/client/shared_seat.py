@@ -32,7 +32,8 @@ from palclient.runtime.thread_loop import LONG_SLICE_S
 
 # How long a seat without users is kept: the next task of a pool often follows at once.
 LINGER_S = 2.0
-# For a thread that has spent its timeout on waiting for another: it needs an error of its own.
+# A thread that has spent its timeout waiting for another thread's checkout still asks the servers
+# for this long, so that it gets an error of its own.
 LAST_TRY_S = 0.1
 # How long a thread with the timeout 0, which asks each node once, waits for another.
 ONCE_S = 5.0
@@ -54,7 +55,7 @@ def share_lease(
     trial_file: str | os.PathLike[str] | None,
     **arguments: Any,
 ) -> SharedLease:
-    """Return a new user's view of the shared seat; see ``palclient.seat``."""
+    """Implement ``palclient.seat``: join the process's lease of a feature, or check one out."""
     timeout, wait = arguments.pop("timeout"), arguments.pop("wait")
     limits = WaitLimits(
         timeout_s=check_timeout(DEFAULT_TIMEOUT_S if timeout is None else timeout),
@@ -80,7 +81,8 @@ def share_lease(
             variables=variables,
         )
     except ConfigError:
-        # A file that is gone or half written does not take the process's seat from its parts.
+        # While the INI file is gone or half written, callers still join the seat that the process
+        # holds.
         if (seat := _Call(named, variables).find_used_seat()) and (shared := seat.join(user)):
             return SharedLease(shared, user)
         raise
@@ -99,10 +101,12 @@ def share_lease(
 
 
 class _Call(NamedTuple):
-    """What decides which calls of ``seat`` share a seat.
+    """The arguments and settings of one call of ``seat``, which decide whose seat it may share.
 
-    ``kind`` is what the calls must agree in besides their servers. ``address`` is that of the
-    servers that are set now, and ``path`` is their file. All three are None without settings.
+    Calls share a seat if their ``arguments`` and environment ``variables`` are equal. They also do
+    if their ``kind`` (feature, version, count, keys and license files) is equal, and so is the
+    ``address`` of their servers or the ``path`` of their INI file. The last three are None if no
+    server is set.
     """
 
     arguments: object
@@ -112,7 +116,11 @@ class _Call(NamedTuple):
     path: str | None = None
 
     def may_join(self, shared: LeaseUsers) -> bool:
-        """Return whether the lease is this call's seat. After a redirect it may be elsewhere."""
+        """Return whether this call of ``seat`` may share a lease that earlier calls have got.
+
+        A call with the same INI file may, even if that file now names other servers than the
+        lease's.
+        """
         lease = shared.lease
         for other in tuple(shared.calls):
             has_same_settings = other.variables == self.variables or lease.is_local
@@ -125,18 +133,22 @@ class _Call(NamedTuple):
         return False
 
     def find_used_seat(self) -> SharedSeat | None:
-        """Return the seat whose lease this call may join, if there is one."""
+        """Return the shared seat whose lease this call of ``seat`` may join, or None."""
         for seat in tuple(_seats.values()):
             if (shared := seat.get_used()) is not None and self.may_join(shared):
                 return seat
         return None
 
     def find_seat(self) -> SharedSeat:
-        """Return the seat to join or to check out. Threads that begin together get the same."""
+        """Return the shared seat for this call of ``seat``, or create one without a lease.
+
+        Threads that make the same call at once get the same object, so only one of them checks out.
+        """
         seat, number = self.find_used_seat(), 0
         name = (self.kind, self.address) if self.kind else self.arguments
         while seat is None:
-            # setdefault is atomic. A lease that has left these servers keeps its place here.
+            # setdefault is atomic. An entry whose lease has moved to other servers stays, so the
+            # next number is tried.
             found = _seats.setdefault((name, number), SharedSeat())
             shared, number = found.get_used(), number + 1
             seat = found if shared is None or self.may_join(shared) else None
@@ -162,11 +174,11 @@ def return_unused_seats() -> None:
 
 
 class LeaseUsers:
-    """A lease with its users."""
+    """A lease that is shared through ``seat``, and the callers that use it now."""
 
     def __init__(self, lease: Lease, user: int, call: _Call) -> None:
         self.lease = lease
-        # As keys, the latest calls that have got this lease.
+        # The latest calls that have got this lease; the dict serves as an ordered set.
         self.calls = {call: None}
         # By number. Removed without a lock, since a finalizer may do it.
         self.users: dict[int, None] = {user: None}
@@ -179,7 +191,7 @@ class LeaseUsers:
 
 
 class SharedSeat:
-    """The lease that new users get, if there is one."""
+    """Holds the lease that callers of ``seat`` join, and lets one thread at a time check out."""
 
     def __init__(self) -> None:
         # Held during a checkout, so that others wait for its result.
@@ -191,7 +203,7 @@ class SharedSeat:
         self._was_unanswered = False
 
     def get_used(self) -> LeaseUsers | None:
-        """Return the lease with its users, if it belongs to this process and is not returned."""
+        """Return the shared lease; None if there is none, or it is returned or a fork's copy."""
         shared = self.current
         if shared is None or shared.lease._session.is_foreign:  # noqa: SLF001
             return None
@@ -200,7 +212,10 @@ class SharedSeat:
     def acquire(
         self, user: int, checkout: Callable[..., Lease], limits: WaitLimits, call: _Call
     ) -> LeaseUsers:
-        """Join the lease, or check it out. Waiting for another thread uses up the limits."""
+        """Add a user to the shared lease, or check out a new lease if there is no valid one.
+
+        The time spent waiting for another thread's checkout counts against ``limits``.
+        """
         began, turn = monotonic(), self.acquiring.lock
         until = began + (limits.timeout_s or ONCE_S) + limits.wait_s
         try:
@@ -220,7 +235,7 @@ class SharedSeat:
                 turn.release()
 
     def _find_redirected(self, call: _Call) -> Lease | None:
-        """Return the lease if it is lost, and the settings now name other servers than it asks."""
+        """Return the shared lease if it is lost and the settings name other servers; else None."""
         shared = self.get_used()
         if shared is None or not shared.users or shared.lease.valid or call.address is None:
             return None
@@ -229,7 +244,11 @@ class SharedSeat:
         return shared.lease if is_redirected and record.reacquire else None
 
     def _reduce(self, limits: WaitLimits, waited_s: float) -> dict[str, float]:
-        """Return what is left of the limits, as the arguments ``timeout`` and ``wait``."""
+        """Return ``timeout`` and ``wait`` for a checkout, less the time waited for another thread.
+
+        With a timeout of 10 s and a wait of 60 s, 4 s of waiting leave 10 s and 56 s. If the other
+        thread got no answer from the servers, they leave 6 s and 60 s.
+        """
         queued_s = 0.0 if self._was_unanswered else min(waited_s, limits.wait_s)
         timeout_s = max(limits.timeout_s - (waited_s - queued_s), min(limits.timeout_s, LAST_TRY_S))
         return {"timeout": timeout_s, "wait": limits.wait_s - queued_s}
@@ -266,7 +285,7 @@ class SharedSeat:
             return shared
 
     def begin(self, lease: Lease, user: int, call: _Call) -> LeaseUsers:
-        """Share a new lease; a lost one stays with those who use it."""
+        """Make a new lease the one that callers join. A former, lost lease stays with its users."""
         shared = LeaseUsers(lease, user, call)
         with self._changing.lock:
             self.current = shared
@@ -302,7 +321,7 @@ class SharedSeat:
                 return
 
     def return_if_unused(self, shared: LeaseUsers) -> bool:
-        """Return the lease unless it has a user; say whether it had none."""
+        """Check the lease in and return True, unless it still has a user."""
         with self._changing.lock:
             if shared.users:
                 return False
@@ -312,9 +331,9 @@ class SharedSeat:
 
 
 class SharedLease(Lease):
-    """The lease of a shared seat, as one of its users has it.
+    """What ``seat`` returns: one caller's handle on the lease that the process shares.
 
-    ``checkin`` ends this use; the seat is returned a little after the last one.
+    ``checkin`` ends this caller's use. The seat is returned 2 s after the last use has ended.
     """
 
     __slots__ = ("_shared", "_user")

@@ -20,7 +20,7 @@ from palclient.runtime import process_exit
 
 
 class FamilySlot:
-    """Holds the `Family` of this process for the clients that share one, until they are closed."""
+    """Holds the `Family` of one or more clients. A forked child puts a new family into it."""
 
     def __init__(self, new_family: Callable[[], Family]) -> None:
         self.new_family = new_family
@@ -30,11 +30,11 @@ class FamilySlot:
 
 
 class SharedSession:
-    """What a client shares with the clients that its ``with_options`` returns.
+    """Opens a client's session on first use. The copies from ``with_options`` share this object.
 
     Attributes:
-        found: The latest result of the search for settings, if the client's owner does the search.
-        typed: The servers that the user has typed, if ``found`` has those.
+        found: For a default client, the configuration that ``get_default`` has read; else None.
+        typed: The servers that the user has typed into the dialog, if ``found`` names them.
         settings: Set by `open`.
         holder: Describes this process; set by `open`.
     """
@@ -99,7 +99,7 @@ class SharedSession:
         return [each for each in (family.sessions if family else ()) if not each.is_foreign]
 
     def when_open(self, call: Callable[[Session], None]) -> None:
-        """Pass the session to ``call``: now, or on the thread that opens it. Does not block."""
+        """Run the function ``call`` with the session: now if one is open, else when one opens."""
         # Appended first: a concurrent ``open`` finds the call, or its session is seen here.
         self._waiting.append(call)
         if sessions := self.list_sessions():
@@ -111,7 +111,10 @@ class SharedSession:
                 self._waiting.pop()(session)
 
     def close(self) -> Session | None:
-        """Open no more sessions. Returns the session that closes them all, or None."""
+        """Refuse to open further sessions, and return an open one, or None.
+
+        The caller closes that session, which closes the other sessions of the client too.
+        """
         with self.slot.mutex.lock:
             sessions = self.list_sessions()
             self.slot.is_closed, self.slot.family = True, None

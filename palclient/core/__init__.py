@@ -6,14 +6,15 @@ No sockets, files, threads, clocks or logs; `tests/test_architecture.py` checks 
 Why a lease is never valid after its master has freed the seat:
 
 1. Its time counts from the *sending* of the last request that a master confirmed, and is shortened
-   for clocks that run at different speeds (`lease_timing.valid_until`). The master counts later.
+   for clocks that run at different speeds (`lease_timing.valid_until`). The master starts
+   its own count later, when the request arrives.
 2. Validity is computed from the clock when it is read (`LeaseRecord.is_valid`), so it is right
    even if no thread has run.
 3. Only the answer of a master of the newest known term counts (`topology.is_current`). A deposed
    master cannot extend a lease.
 4. A repeated request has the same id, so it takes no second seat. A returned id is never used
    again, since a late copy of its return would free the new seat (`LeaseTable._give_back`).
-5. Only `LeaseTable` changes a lease, under one lock, and by the table in `lease_states`.
+5. Only `LeaseTable` changes a lease, under one lock, and by the transitions in `lease_states`.
 
 Where to change what:
 

@@ -75,13 +75,13 @@ NOT_BOUGHT = (
 # Something answered, but not in this protocol.
 NOT_UNDERSTOOD = frozenset({Outcome.NOT_HTTP.value, Outcome.NOT_OURS.value})
 
-# The sets of outcomes that indicate a working network and an overloaded master.
+# If all attempts together had just these outcomes, the network works and the master is overloaded.
 BUSY = ({"overloaded"}, {"overloaded", "not-master"})
 
-# In the answer of a master that only renews seats.
+# A master whose storage has failed still renews seats, and refuses checkouts with these words.
 CANNOT_STORE = "cannot store seats"
 
-# What to say when a server, or the way to it, cannot be used.
+# For each outcome that makes a server unusable: the error's message, and the advice.
 NOT_USABLE = {
     Outcome.NO_PROXY.value: (
         "The proxy cannot be reached",
@@ -122,7 +122,8 @@ UNRESOLVED = (
 PROXY_LOGIN = "Write the user name and password in the URL of PROXY; only Basic is supported."
 LOCAL_NETWORK = "Allow this application under System Settings > Privacy & Security > Local Network."
 CLOSED = "{hosts} closed the connection: a server that wants TLS does so (TLS=yes in the INI file)."
-# For outcomes with a cause of their own: the outcome, a word of the system's text, the advice.
+# Advice for special failures. A row has the outcome, a word that its detail must contain, and the
+# advice.
 OUTCOME_ADVICE = (
     (Outcome.GATEWAY, "password", PROXY_LOGIN),
     (Outcome.UNREACHABLE, "Local Network", LOCAL_NETWORK),
@@ -159,7 +160,11 @@ def explain_no_seat(
 
 
 def find_denial(ended: Unanswered, feature: str = "") -> CheckoutDenied | None:
-    """Return the denial that follows from the answers of the nodes, though none was a master's."""
+    """Return a denial for a request that no master has served, if the answers amount to one.
+
+    They do if no server proved a license for the feature, or all that answered refused the access
+    key. Otherwise the result is None.
+    """
     if feature and ended.lacks_feature:
         servers = "\n".join(_format_servers(ended.probes))
         what = NOT_USABLE[Outcome.NOT_SIGNED.value][0]
@@ -177,7 +182,10 @@ def find_denial(ended: Unanswered, feature: str = "") -> CheckoutDenied | None:
 
 
 def explain_access(words: str, node: str, feature: str = "") -> CheckoutDenied:
-    """Return the error for a missing or wrong access key; without ``feature``, of a report."""
+    """Return the error for a missing or wrong access key. ``words`` are the server's message.
+
+    An empty ``feature`` means that the usage report was asked for.
+    """
     return CheckoutDenied(
         f"{feature or 'The usage report'}: (-39) {words} (from {node})",
         feature=feature,
@@ -188,7 +196,7 @@ def explain_access(words: str, node: str, feature: str = "") -> CheckoutDenied:
 
 
 def explain_denial(request: CheckoutRequest, reply: Reply) -> PalError:
-    """Return the error for a refusal of a serving master."""
+    """Return the error for a checkout that the master has denied, or left waiting in its queue."""
     if isinstance(reply, Queued):
         return SeatsTaken(
             f"{request.feature}: all seats are taken; still at place {reply.position} of"
@@ -246,7 +254,10 @@ def explain_wrong_grant(request: CheckoutRequest, grant: Grant, mismatch: str) -
 def explain_unavailable(
     request: Request, ended: Unanswered, *, master_answered: bool = False
 ) -> TriadUnavailable:
-    """Return the error when no master answered in time. See ``explain_no_seat``."""
+    """Return the error for a request that no master served in time, with each server's answer.
+
+    ``master_answered``: earlier in the same checkout, a master gave a place in its queue.
+    """
     tried = f"tried {request.name} for {ended.took_s:.1f} s"
     kind: type[TriadUnavailable]
     if any(each.outcome == "overloaded" and CANNOT_STORE in each.detail for each in ended.probes):
@@ -299,9 +310,9 @@ def explain_unavailable(
 
 
 def with_names(advice: str, findings: tuple[IdentityFinding, ...], names: tuple[str, ...]) -> str:
-    """Return the advice, preceded by the problems with SERVERNAME.
+    """Return the advice of an error, preceded by the wrong entries of SERVERNAME in ``findings``.
 
-    ``names`` are the triad's own, in order, if they are known.
+    ``names`` are the names that the servers report for themselves, or empty if they are unknown.
     """
     if not findings:
         return advice
@@ -311,7 +322,7 @@ def with_names(advice: str, findings: tuple[IdentityFinding, ...], names: tuple[
 
 
 def _list_advice(probes: tuple[Probe, ...]) -> Iterator[str]:
-    """Yield what to do about outcomes that have a cause of their own."""
+    """Yield the advice of each row of `OUTCOME_ADVICE` that matches one of these attempts."""
     for outcome, word, advice in OUTCOME_ADVICE:
         hosts = {
             probe.endpoint.host: None
@@ -323,7 +334,7 @@ def _list_advice(probes: tuple[Probe, ...]) -> Iterator[str]:
 
 
 def _format_servers(probes: tuple[Probe, ...]) -> list[str]:
-    """Return a line for each server, in the order in which they were first asked."""
+    """Return one line of an error message for each server, saying how the attempts there ended."""
     asked: dict[Endpoint, list[Probe]] = {}
     for probe in probes:
         asked.setdefault(probe.endpoint, []).append(probe)
@@ -356,9 +367,10 @@ def _summarize(attempts: list[Probe]) -> str:
 
 
 def _pick_probe(attempts: list[Probe]) -> Probe:
-    """Return the last answer, else the last one not understood, else the longest attempt.
+    """Return the attempt at one server that an error message shows.
 
-    The last attempt says little: the deadline of the call has cut it short.
+    That is the last answer of a license server, else of another program or a gateway, else the
+    longest attempt. The very last attempt says little, since the deadline has cut it short.
     """
     latest_first = attempts[::-1]
     answers = [probe for probe in latest_first if probe.answered]

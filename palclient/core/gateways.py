@@ -11,14 +11,14 @@ MEANINGS = {
     503: "a gateway has no license server available",
     504: "a gateway got no answer from the license server in time",
 }
-# What these mean if the client itself has sent the request to a proxy.
+# What a status means if the client itself has sent the request to a proxy.
 PROXY_MEANINGS = {
     401: MEANINGS[407],
     403: "the proxy does not allow this host or port",
     500: "the proxy could not reach the license server",
     **MEANINGS,
 }
-# After these, no license server has seen the request.
+# After an answer with such a status, no license server has seen the request.
 NOT_FORWARDED = frozenset({401, 407, 429})
 
 

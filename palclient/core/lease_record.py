@@ -16,19 +16,25 @@ RENEWABLE = (Phase.HELD, Phase.SUSPECT)
 
 
 class LeaseOrigin(Protocol):
-    """Finds a lease another source. The methods read files, and are called without a lock."""
+    """What `core` calls to find another source for a lease; ``SourceFinder`` implements it.
+
+    The methods read files, so they are called without a lock.
+    """
 
     def move_without_request(self, record: LeaseRecord) -> None:
-        """Move a lease that is not valid to a source that needs no request, if there is one."""
+        """Let a lease that is not valid go on with a local license, loan or trial, if one fits."""
 
     def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
-        """Read the settings; return whether to claim seats for a lease now, and the time.
+        """Read the settings before a claim; return whether to send the claim, and the clock's time.
 
-        If not, the claim has been put off, or the lease has gone to another table.
+        The result is False if the claim was put off, or the lease has moved to another session.
         """
 
     def end_loan(self, record: LeaseRecord) -> None:
-        """Begin to move a lease from a loan that is about to end; its claim is then not due."""
+        """Start to look for another source for a lease whose loan is about to end.
+
+        This takes the place of the lease's claim, which is cancelled.
+        """
 
 
 class LeaseRecord:
@@ -39,8 +45,9 @@ class LeaseRecord:
 
     Attributes:
         id: What the application knows the lease by. Servers know it by ``grant.id``, which is the
-            same until the client has given seats back and wants others: a returned id is dead.
-        returned_id: The id of those seats, until the next claim.
+            same until the client has given seats back and wants others: servers refuse an id
+            that was returned.
+        returned_id: The id under which the lease has given its seats back, until its next claim.
         confirmed_at: When the last confirmed request was sent.
         touched_at: When the user was last active; ``inf`` if the program does not tell.
         tried_at: When a claim last failed, or the seats were given back.
@@ -48,7 +55,7 @@ class LeaseRecord:
         reacquire: Claim the seats also after they were lost.
         may_borrow: Go on with a borrowed seat rather than be lost.
         change: The object that is turning the seats into a loan or back; else None.
-        busy: How many computations count as activity just now.
+        busy: How many ``with lease.busy()`` blocks are running; the lease is not idle meanwhile.
         error: Why the servers last gave this lease no seat; None since they have given one.
         is_asked: A server may hold seats, or a place in its queue, under ``grant.id``, although the
             lease has no seats from it.
@@ -98,7 +105,7 @@ class LeaseRecord:
         until: float | None = None,
         error: PalError | None = None,
     ) -> None:
-        """``until`` is the fixed end of a loan or local license."""
+        """Create the record. For a loan or local license, ``until`` is the instant of its end."""
         self.id = lease_id or grant.id
         self.returned_id = ""
         # Members of the request that the grant lacks; a claim needs them.
@@ -127,7 +134,7 @@ class LeaseRecord:
         return ended
 
     def take(self, grant: Grant, *, sent_at: float) -> None:
-        """Hold this grant, which answers a request that was sent at ``sent_at``."""
+        """Store a grant, and count its ttl from ``sent_at``, when its request was sent."""
         self.grant = grant
         self.confirm(sent_at, grant.ttl_s, grant.waited_s)
 
@@ -170,5 +177,5 @@ class LeaseRecord:
         return LeaseState.SUSPECT if self.phase is Phase.SUSPECT else LeaseState.HELD
 
     def step(self, event: LeaseEvent) -> None:
-        """Make the transition of the table; raise KeyError for one that it does not have."""
+        """Change the lease's phase as ``TRANSITIONS`` says; KeyError if it has no such row."""
         self.phase = TRANSITIONS[self.phase, event]

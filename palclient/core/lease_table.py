@@ -1,4 +1,4 @@
-"""The leases of one client: what is held, what is due, what is to be returned."""
+"""The table of a session's leases: when each is renewed, ends, is claimed again or is returned."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from palclient.values import replace
 
 # A server refuses a returned id for at least this long.
 DEAD_ID_S = 60.0
-# As many dead ids as a server keeps.
+# A server remembers as many returned ids.
 MAX_PENDING_RETURNS = 10_000
 # The longest pause between two claims of a seat that was lost.
 CLAIM_PAUSE_S = 5.0
@@ -43,7 +43,7 @@ CLAIM_AHEAD_S = 10.0
 # How often a lease asks for a seat while it runs on the trial.
 TRIAL_PAUSE_S = 60.0
 
-# What most grants of a client have in common.
+# The members that are equal in most grants of a client; see `LeaseTable._intern`.
 COMMON_MEMBERS = (
     "version",
     "borrow_limit_s",
@@ -56,7 +56,8 @@ COMMON_MEMBERS = (
 )
 
 UNCONFIRMED = "no master confirmed it in time"
-# Only these problems (-41) end a lease; any other one proves nothing.
+# Only these results of a renewal (error -41) end a lease. After any other, it runs until its ttl
+# ends.
 ENDED = frozenset({"lease-unknown", "id-returned", REMOVED})
 
 
@@ -113,17 +114,19 @@ class LeaseTable:
         self.returns: dict[str, float] = {}
         # The ids in ``returns`` that are returned because their user was idle for too long.
         self.idle_ids = frozenset[str]()
-        # Leases that were garbage-collected, when no lock may be taken.
+        # The ids of leases that were garbage-collected. A finalizer appends them without the lock.
         self.dropped: deque[str] = deque()
         # The shortest ttl in the table; the last known one when it is empty.
         self.ttl_s: float | None = None
-        # When the flows next check the table unless they are woken.
+        # When the flows of ``renewal.py`` next renew leases, and next update their states, unless
+        # woken.
         self.renews_at = self.changes_at = inf
         # Confirmed renewals so far, counted by lease.
         self.renewals = 0
         # The measured round-trip time, which is added before a renewal counts as overdue.
         self.round_trip_s = 0.0
-        # Drawn once per batch, so that leases that were renewed together stay together.
+        # The random part of the time between renewals. It is drawn once per renewal request, so
+        # that leases that were renewed together are due together again.
         self.spread = 0.0
 
     @property
@@ -154,7 +157,7 @@ class LeaseTable:
 
     @property
     def has_any_at_servers(self) -> bool:
-        """Whether `is_at_servers` holds for any lease."""
+        """Whether any lease has seats that the servers renew, or has lost such seats."""
         return bool(self._records)
 
     # --- for holders of leases ---
@@ -195,9 +198,10 @@ class LeaseTable:
         return record if record is not None and record.grant.id == checkout_id else None
 
     def move_to_loan(self, lease: ServerlessUse, grant: Grant, until: float) -> list[Event] | None:
-        """Let a lease go on with a borrowed seat; None if its holder has returned it.
+        """Let a lease go on with a borrowed seat, which ends at ``until``.
 
-        The caller emits the events that are returned, when it holds no lock.
+        Returns the events that the caller must emit when it holds no lock; None if the application
+        has returned the lease meanwhile.
         """
         record = lease.record
         with self.lock:
@@ -266,12 +270,12 @@ class LeaseTable:
         self.wake()
 
     def cancel_claim(self, record: LeaseRecord) -> None:
-        """Claim no seat for a lease with a loan or local license, until it ends or moves."""
+        """Cancel the planned claim of a lease that has a loan or local license."""
         with self.lock:
             record.claim_at = inf
 
     def add_use(self, lease_id: str, lease: ServerlessUse) -> None:
-        """Watch a lease that uses a borrowed seat or a local license."""
+        """Add a lease that uses a loan or a local license, so that its end is noticed."""
         with self.lock:
             self._plan_claim(lease.record, lease.record.confirmed_at)
             self._uses[lease_id] = lease
@@ -293,7 +297,7 @@ class LeaseTable:
         self.wake()
 
     def abandon_all(self, reason: str, *, now: float) -> None:
-        """Return all leases, since nobody needs them any more."""
+        """Queue the return of all leases at the servers, and report each as lost for ``reason``."""
         for lease_id in tuple(self._records):
             record = self.remove(lease_id)
             if record is not None:
@@ -304,7 +308,7 @@ class LeaseTable:
                 self.emit(Returned(lease_id=lease_id, confirmed=False))
 
     def drop(self, lease_id: str) -> None:
-        """Return a lease whose holder was garbage-collected.
+        """Have a lease ended whose ``Lease`` object was garbage-collected without ``checkin()``.
 
         Takes no lock: the collector may run while any thread holds one.
         """
@@ -316,7 +320,7 @@ class LeaseTable:
             use.forget()
 
     def make_all_due(self, now: float) -> None:
-        """Renew everything at once, after the machine slept."""
+        """Make the renewal of every lease due now, as is needed after the computer has slept."""
         with self.lock:
             for record in self._records.values():
                 record.due_at = now
@@ -339,23 +343,26 @@ class LeaseTable:
     def take_out(
         self, record: LeaseRecord, now: float, *, keeps_id: bool = False
     ) -> ServerlessUse | None:
-        """Take a lease from its source, and return its seats unless it ``keeps_id``.
+        """Remove a lease from this table, as the first step of giving it another source or table.
 
-        Returns the use of a loan or local license, which the caller ends when it holds no lock.
+        Its seats at the servers are queued for return, unless ``keeps_id`` says that it goes on
+        under the same id. If it used a loan or local license, that use is returned, and the caller
+        ends it when it holds no lock.
         """
         was_served = self._pop(record.id) is not None
         if (was_served or record.is_asked) and not keeps_id:
             self.give_up(record.grant.id, now=now)
         record.is_asked = False
         if not keeps_id:
-            # A change that gets no answer from the former servers must not block the next one.
+            # A request about a loan that the former servers never answer must not block later ones.
             record.change = None
         return self._uses.pop(record.id, None)
 
     def hold_granted(self, record: LeaseRecord, grant: Grant, sent_at: float) -> None:
-        """Renew the seats that a master has granted to a lease that was taken out."""
+        """After `take_out`, make a lease valid with seats that a master granted, and renew them."""
         if (record.grant.is_local or record.grant.borrowed_until) and record.touched_at < inf:
-            # Otherwise a user who has paused would lose the seat in the moment that it takes over.
+            # Without a server no idle time applied. If it counted now, the lease of a user who has
+            # paused would give its new seat back at once.
             record.touched_at = max(record.touched_at, sent_at)
         record.take(self._intern(grant), sent_at=sent_at)
         record.error = None
@@ -365,7 +372,10 @@ class LeaseTable:
     def hold_local(
         self, use: ServerlessUse, grant: Grant, until: float, now: float, error: PalError | None
     ) -> None:
-        """Let a lease that was taken out use a local license; see `LeaseRecord` for ``error``."""
+        """After `take_out`, make a lease valid with a local license or trial, until ``until``.
+
+        ``error`` is why the servers gave no seat, if the lease uses the trial for that reason.
+        """
         record = use.record
         record.error = error
         record.grant, record.valid_until = grant, until
@@ -374,7 +384,7 @@ class LeaseTable:
         self.add_use(record.id, use)
 
     def transfer(self, record: LeaseRecord, other: LeaseTable, now: float) -> bool:
-        """Move a lease with its source to another table; False if it is not in this one."""
+        """Move a lease to another table with its seats, loan or license; False if it is absent."""
         if not self.has(record.id):
             return False
         use = self.take_out(record, now, keeps_id=not record.grant.is_local)
@@ -387,13 +397,17 @@ class LeaseTable:
         return True
 
     def _revive(self, record: LeaseRecord, event: LeaseEvent) -> None:
-        """Make a lease valid with a new grant, and forget the claims that it needed until now."""
+        """Mark a lease as held again, and clear what it has noted about its loss and its claims."""
         record.lost_reason = record.returned_id = record.denial = ""
         record.is_asked = record.queues = False
         record.step(event)
 
     def _plan_claim(self, record: LeaseRecord, now: float) -> None:
-        """Say when a lease with a local license or a loan next looks for a seat."""
+        """Set when a lease with a local license or a loan next asks the servers for a seat.
+
+        For a license that ends at 12:00:00, the first claim is at 11:59:50, and the next ones
+        follow about every 5 s. A trial that stands in for the servers also claims once a minute.
+        """
         if not record.grant.is_local:
             # A shorter loan would be returned in the moment that the lease begins to use it.
             is_long = record.grant.ttl_s > CLAIM_AHEAD_S
@@ -425,7 +439,7 @@ class LeaseTable:
             return self.renews_at
 
     def due(self, now: float) -> tuple[str, ...]:
-        """Return the batch to renew: what is due, and what may be renewed early with it."""
+        """Return the ids for the next renewal: of the leases that are due, or almost due."""
         with self.lock:
             batch = [
                 (record.due_at, record.grant.id)
@@ -441,7 +455,7 @@ class LeaseTable:
         return min(ends, default=-inf)
 
     def features(self, ids: tuple[str, ...]) -> dict[str, str]:
-        """Return the features of these leases."""
+        """Return the feature of each of these checkout ids that a lease in the table has."""
         with self.lock:
             return {key: record.grant.feature for key in ids if (record := self._find(key))}
 
@@ -457,7 +471,10 @@ class LeaseTable:
                 self._mark_unknown(lease_id, sent_at)
 
     def postpone(self, ids: tuple[str, ...], now: float, pause_s: float) -> None:
-        """Delay the leases that a renewal left due, which would else be sent again at once."""
+        """Put off by ``pause_s`` the leases that are still due after a request to renew them.
+
+        Without the pause, a renewal that fails at once would be repeated in a busy loop.
+        """
         with self.lock:
             for lease_id in ids:
                 record = self._get_renewable(lease_id)
@@ -492,7 +509,10 @@ class LeaseTable:
         self.wake()
 
     def _get_renewable(self, lease_id: str, sent_at: float = inf) -> LeaseRecord | None:
-        """Return the lease that an answer may update; None if a later request has confirmed it."""
+        """Return the lease with this id, if an answer to a request of ``sent_at`` may update it.
+
+        The result is None if the lease is no longer renewed, or a later request has confirmed it.
+        """
         record = self._find(lease_id)
         if record is None or record.phase not in RENEWABLE:
             return None
@@ -504,7 +524,7 @@ class LeaseTable:
                 yield lease_id, record
 
     def _intern(self, grant: Grant) -> Grant:
-        """Return a copy of the grant that shares equal members with another, to save memory."""
+        """Return an equal grant that reuses the values of the newest grant, to save memory."""
         latest = next(reversed(self._records.values()), None)
         if latest is None:
             return grant
@@ -570,7 +590,7 @@ class LeaseTable:
         self._report(events)
 
     def move_expired(self, now: float) -> None:
-        """Let the leases that have just run out try their other sources."""
+        """Let each lease whose time has just run out try its license file, a loan or the trial."""
         with self.lock:
             held = [*(record for _, record in self._iter_renewable()), *self._list_serverless()]
             expired = [record for record in held if now >= record.valid_until]
@@ -594,7 +614,7 @@ class LeaseTable:
         return [record for record in records if record.phase is Phase.HELD]
 
     def replace_cluster(self, cluster: str | None, now: float) -> None:
-        """End the leases of other clusters: ``cluster`` answers at the triad's addresses now."""
+        """Mark the leases of other clusters as lost, since ``cluster`` answers in their place."""
         reason = "the cluster was replaced by another"
         with self.lock:
             events: list[Event] = [
@@ -620,7 +640,7 @@ class LeaseTable:
     # --- claiming ---
 
     def next_claim(self) -> tuple[float, LeaseRecord | None]:
-        """Return when the next claim is due, and its lease. An idle user's lease is left out."""
+        """Return when the next claim is due, and for which lease. Idle leases claim nothing."""
         with self.lock:
             claims = [
                 record
@@ -637,7 +657,7 @@ class LeaseTable:
             return (inf, None) if first is None else (self._get_claim_time(first), first)
 
     def claim_now(self) -> None:
-        """End the pause between two claims, since the servers may answer differently now."""
+        """Make the claims of lost leases due at once, as after a change of the route."""
         with self.lock:
             for record in self._records.values():
                 if record.phase is Phase.LOST and record.claim_at < inf and not record.returned_id:
@@ -645,7 +665,7 @@ class LeaseTable:
         self.wake()
 
     def list_without_seat(self) -> list[LeaseRecord]:
-        """Return the leases for which `lacks_seat` holds, sorted by the end of their validity."""
+        """Return the leases with an overdue renewal or a failed claim, the first to end first."""
         with self.lock:
             found = [record for record in self._records.values() if self.lacks_seat(record)]
         return sorted(found, key=lambda record: record.valid_until)
@@ -663,7 +683,7 @@ class LeaseTable:
             return is_wanted and record.claim_at < inf and not record.returned_id
 
     def is_claimed(self, record: LeaseRecord) -> bool:
-        """Return whether seats are claimed again and again for a lease that is not valid."""
+        """Return whether the renewal thread keeps asking for seats for this lost lease."""
         with self.lock:
             is_wanted = record.reacquire and record.claim_at < inf
             return is_wanted and self.has_id(record, record.grant.id)
@@ -673,10 +693,10 @@ class LeaseTable:
         return -inf if is_back else record.claim_at
 
     def begin_claim(self, record: LeaseRecord) -> bool:
-        """Note that seats are about to be asked for under ``grant.id``; return if they were before.
+        """Note that a claim will be sent under ``grant.id``; return whether that was noted before.
 
-        This comes before the request, since the lease may be returned or moved while the request is
-        on its way, and that id must then be returned.
+        Call this before sending. The lease may be returned or moved while the claim is on its way,
+        and whatever the master grants under that id must then be returned.
         """
         with self.lock:
             was_asked, record.is_asked = record.is_asked, True
@@ -728,7 +748,10 @@ class LeaseTable:
         error: PalError | None = None,
         pause_s: float | None = None,
     ) -> None:
-        """Process a claim that was refused, queued or not answered; a final one is not repeated."""
+        """Note that a claim was refused, queued or not answered, and plan the next claim.
+
+        With ``is_final`` there is no next claim. Otherwise the lease first tries its other sources.
+        """
         if record.phase in RENEWABLE:
             # Its local license has not ended yet, or ``refresh()`` has found a source meanwhile.
             if record.grant.is_local:
@@ -749,7 +772,8 @@ class LeaseTable:
             lost = self._lose(record, LeaseEvent.REFUSED, reason, claim_at=claim_at)
             record.denial = denial
             if record.is_asked and now >= record.idle_at:
-                # The user has gone again, and the next free seat would go to this place.
+                # The user is idle again. Leave the queue, or the next free seat would go to this
+                # lease.
                 self._give_back(record, record.grant.id, now)
         if was_claiming:
             self.emit(lost)
@@ -782,7 +806,8 @@ class LeaseTable:
             for lease_id in ids:
                 self.returns.pop(lease_id, None)
         if self._keys:
-            # A claim may wait for one of them.
+            # A lease that has given its seats back claims new ones as soon as the return is
+            # confirmed.
             self.wake()
 
 

@@ -33,7 +33,7 @@ class Source(Enum):
 
 
 class Answer(Enum):
-    """Why the servers gave no seat."""
+    """Why the servers gave no seat. It decides whether a loan or the trial may be used instead."""
 
     UNSET = "unset"  # no server is set
     SILENT = "silent"  # no master answered
@@ -50,14 +50,14 @@ _NOTHING_BOUGHT = frozenset({"missing", "no-line"})
 
 
 class AllowedSources(Value):
-    """What a lease may use.
+    """The facts about a lease from which `choose_source` decides which sources it may use.
 
     Attributes:
         has_file: The program has passed ``license_file``.
         has_trial: The program has passed ``trial_file``.
         has_loans: The user has borrowed seats, of whatever feature.
         shares_loan: Another program uses a loan that DUP_GROUP lets this lease share.
-        offline: As the argument of ``checkout``.
+        offline: When a loan is used: ``auto`` after the servers, ``prefer`` before, or ``never``.
         may_wait: The caller waits in the queue of a full pool.
         held: The source of the lease, if the lease is valid.
     """
@@ -74,18 +74,22 @@ class AllowedSources(Value):
 def choose_source(
     allowed: AllowedSources, tried: Collection[Source], answer: Answer | None
 ) -> Source | None:
-    """Return the source to try next; None if none is left.
+    """Return the source that a lease tries next; None if none is left.
 
-    ``answer`` is the latest one of the servers, or None if they have not been asked.
+    ``answer`` says why the servers last gave no seat; it is None if they have not been asked. For
+    example, a caller who may wait and has a loan tries the license file and then the servers. If
+    the pool is full, it tries the loan and then the queue, but never the trial.
     """
-    # A valid seat is not given up for a loan, and nothing that was paid for is for a trial.
+    # A valid seat is not given up for a loan. A valid seat, loan or bought license is not given up
+    # for the trial.
     may_borrow = (
         allowed.has_loans and allowed.offline != "never" and allowed.held is not Source.SERVER
     )
     may_try = allowed.has_trial and allowed.held in {None, Source.TRIAL}
-    # Nobody waits in the queue while a seat of their own is unused, or behind their own seat.
+    # Ask without queueing first if a loan could serve instead, or if the lease has a seat already:
+    # it could wait in the queue for its own seat.
     queues_at_once = allowed.may_wait and not may_borrow and allowed.held is not Source.SERVER
-    # A group takes one seat of the pool, whether that is borrowed or not.
+    # A group under DUP_GROUP needs only one seat. If it uses a loan, this lease joins that loan.
     prefers_loan = allowed.offline == "prefer" or allowed.shares_loan
     ranking = (
         (Source.FILE, allowed.has_file),
@@ -102,7 +106,7 @@ def choose_source(
 
 
 def read_answer(error: PalError | None) -> Answer | None:
-    """Return what the error of a request for seats means for the choice; None for no error."""
+    """Classify the error with which a request for seats has failed; None if there is no error."""
     if isinstance(error, ConfigError):
         # An IniError without a line is about a file that is missing or has no SERVERNAME.
         is_unset = error.reason == "no-server" or (isinstance(error, IniError) and not error.line)
@@ -120,9 +124,10 @@ def read_answer(error: PalError | None) -> Answer | None:
 def choose_refusal(
     of_file: LocalLicenseRefused | None, of_trial: LocalLicenseRefused | None, answer: Answer | None
 ) -> LocalLicenseRefused | None:
-    """Return the refusal that the user is told of when no source gave seats.
+    """Return which local refusal to report when no source gave seats: the license's or the trial's.
 
-    The trial counts only if nothing was bought. A site whose servers are down may have bought.
+    The trial's refusal is reported only if the user has bought nothing. If the servers were silent,
+    the site may have bought seats, and "the trial has ended" would mislead.
     """
     may_have_bought = answer is Answer.SILENT or (of_file and of_file.cause not in _NOTHING_BOUGHT)
     return of_file if may_have_bought else of_trial or of_file

@@ -9,16 +9,16 @@ places, nor used by two programs that may not share it:
 2. A loan counts only for the user and computer that asked for it, and until an end that is counted
    from the sending of the request. So it ends here before it ends at the servers (`SeatFile`).
 3. One request turns a lease into a loan, or a loan into a lease, so the seat is never free in
-   between. Each such *change* gives the seat another id at the servers.
+   between. Each such *change*, and each extension, gives the seat another id at the servers.
 4. The answer to a change may never come. So the files say what will be asked before it is sent,
-   and nothing counts on a seat that a master may have freed (the table in `changes`).
+   and no lease relies on a seat that a master may have freed (the table in `changes`).
 5. A lease has one change at a time (`LeaseChange`), and the files of a loan have one writer
    (`StoredSeat.begin_change`).
 6. A program that is killed leaves its files unlocked. The next checkout of the feature finishes
    what they say (`changes.settle_flow`).
 
-The rules have the numbers B1 to B9 in docs/explanation/triad.md. tests/property/test_passages.py
-runs this code with lost answers and killed programs.
+docs/explanation/triad.md has these rules as B1 to B9. tests/property/test_passages.py runs this
+code with lost answers and killed programs.
 
 Where to change what:
 

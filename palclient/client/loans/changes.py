@@ -1,7 +1,7 @@
-"""Make, extend and return loans, so that a seat is never in two places (B1, B3, B7, B9).
+"""Make, extend and return loans, so that a seat is never both lent and given to somebody else.
 
 Each change gives the seats another id at the servers, and its answer may never come. So the files
-say what will be asked before it is sent, and nothing counts on seats that a master may have freed.
+say what will be asked before it is sent, and no lease relies on seats that a master may have freed.
 
     change          stored before the request        without an answer
     new loan        a file without an answer         the next checkout or loan returns it
@@ -70,10 +70,10 @@ def borrow_flow(
     for_s: float,
     record: LeaseRecord | None,
 ) -> Flow[BorrowedSeat]:
-    """Borrow seats, and keep them in a file.
+    """Borrow seats for ``for_s`` seconds, and store the loan in a file.
 
-    The seats of ``record``, or else of a lease that fits, become the borrowed ones if the master
-    agrees (B7). If the user has a loan for that lease already, it is extended.
+    The seats of the lease ``record``, or else of a lease that fits, become the borrowed ones if the
+    master agrees. If the user has a loan for that lease already, it is extended.
     """
     session, servers = call.session, _find_servers(call, policy)
     # A loan whose answer was lost may hold the very seat that is asked for now.
@@ -97,7 +97,7 @@ def _find_servers(call: FollowingCall, policy: RetryPolicy) -> LoanServers:
 
 
 def find_lease(leases: LeaseTable, asked: CheckoutRequest) -> LeaseRecord | None:
-    """Return a lease whose seats can become those of this loan."""
+    """Return a valid lease that matches ``asked``, so that its seats can become the loan."""
     now, wanted = monotonic(), (asked.feature, asked.count, asked.holder)
     # A lease that uses a loan comes last in this list: its loan would be extended.
     fitting = [
@@ -148,7 +148,7 @@ def _extend_own_loan(
 
 
 def _move(session: Session, record: LeaseRecord, stored: StoredSeat) -> bool:
-    """Let a lease go on with a seat that is locked for it; False if it has been returned."""
+    """Move a lease to the loan that the caller has locked; False if the lease was returned."""
     events = loans.move(session, record, stored)
     session.watch_moved(record.id, events or [])
     return events is not None
@@ -157,13 +157,14 @@ def _move(session: Session, record: LeaseRecord, stored: StoredSeat) -> bool:
 def _borrow(
     servers: LoanServers, request: BorrowRequest, record: LeaseRecord | None, change: LeaseChange
 ) -> Flow[BorrowedSeat]:
-    """Make a new loan, of the seats of ``record`` if it has any."""
+    """Ask for a new loan, and store it. If the lease ``record`` has seats, they become the loan."""
     session, asked = servers.session, request.checkout
     if record is not None and session.leases.is_at_servers(record.id):
         request = replace(request, replaces=record.grant.id)
     stored, is_passed_on = None, False
     try:
-        # Before the request: a seat that nobody knows of would be gone for days.
+        # Write the file before the request. If the answer is lost, a loan that no file records
+        # would keep its seat from the pool for days.
         sent_at = wall_clock.read_clock()
         seat = SeatFile(
             id=asked.id,
@@ -242,10 +243,10 @@ def return_flow(
     return_used: Callable[[LeaseRecord], Flow[None]],
     return_unused: Callable[[StoredSeat], Flow[None]],
 ) -> Flow[tuple[BorrowedSeat, ...]]:
-    """Return the loans of a feature, and describe them.
+    """Return the user's loans of a feature to the servers; the result describes these loans.
 
-    ``return_used`` returns a loan that a lease in one of the sessions ``users`` uses, and
-    ``return_unused`` any other loan.
+    ``return_used`` is called for a loan that a lease in one of the sessions ``users`` uses, and
+    ``return_unused`` for any other loan.
 
     Raises:
         ConfigError: There is none, or it is in use, or is of another computer, user or triad.
@@ -269,7 +270,7 @@ def return_flow(
 
 
 def return_lease_flow(call: FollowingCall, record: LeaseRecord, policy: RetryPolicy) -> Flow[None]:
-    """Return the loan of a lease, which goes on with its seats. Raises as `return_flow` does."""
+    """End the loan of a lease, which keeps the seats as ordinary ones. Raises PalError."""
     return _return_used(_find_servers(call, policy), record)
 
 
@@ -329,7 +330,10 @@ def _explain_unreturnable(path: Path, foreign: str = "") -> ConfigError:
 
 
 def return_unused(call: FollowingCall, stored: StoredSeat, policy: RetryPolicy) -> Flow[None]:
-    """Return a loan that no lease of this client uses. Raises as `return_flow` does."""
+    """Return to the servers a loan that no lease of this client uses, and remove its files.
+
+    Raises ConfigError if another program uses it, TriadUnavailable if no master answers.
+    """
     servers = _find_servers(call, policy)
     try:
         yield from servers.wait_for_turn(stored.begin_change, stored.seat.feature)
@@ -351,7 +355,10 @@ def return_unused(call: FollowingCall, stored: StoredSeat, policy: RetryPolicy) 
 
 
 def _return_locked(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
-    """Return a loan under each id that it may have, and remove its files."""
+    """Return a loan that the caller has locked, and remove its files.
+
+    After an unanswered extension the servers may know it by either of two ids; both are returned.
+    """
     seat, extension = stored.content, stored.read_extension()
     if isinstance(seat, str):
         return
@@ -371,7 +378,10 @@ def _return_locked(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
 
 
 def _return_used(servers: LoanServers, record: LeaseRecord, only_id: str = "") -> Flow[None]:
-    """Make a loan the seats of the lease that uses it; with ``only_id``, not if it was extended."""
+    """End the loan that a lease uses, and let the lease keep the seats as ordinary ones.
+
+    With ``only_id``, raises ConfigError if an extension has given the loan another id.
+    """
     session = servers.session
     with LeaseChange(servers, record) as change:
         yield from change.begin()
@@ -392,7 +402,6 @@ def _return_used(servers: LoanServers, record: LeaseRecord, only_id: str = "") -
 
 
 def _get_use(session: Session, record: LeaseRecord) -> BorrowedUse:
-    """Return how a lease uses its loan. Raises ConfigError if it has none."""
     use = session.leases.find_use(record.id)
     if not isinstance(use, BorrowedUse):
         feature = record.grant.feature
@@ -401,7 +410,10 @@ def _get_use(session: Session, record: LeaseRecord) -> BorrowedUse:
 
 
 def _leave_loan(servers: LoanServers, record: LeaseRecord, only_id: str) -> Flow[StoredSeat]:
-    """Make a borrowed lease one that the servers must confirm; return its loan, with both locks."""
+    """Prepare the return of a lease's loan: lock its files, and let the lease depend on renewals.
+
+    Returns the locked files. Raises PalError, and keeps the loan, unless its lender answers.
+    """
     session, feature = servers.session, record.grant.feature
     use = _get_use(session, record)
     try:
@@ -448,7 +460,10 @@ def _take_from_lease(
 
 
 def _resume_loan(session: Session, record: LeaseRecord, stored: StoredSeat, seat: SeatFile) -> bool:
-    """Let a lease go on with a loan whose return was never sent; False if the file stays marked."""
+    """Put a lease back on its loan, after a return that no master can have received.
+
+    Returns False if the mark ``is_returning`` cannot be removed from the loan's file.
+    """
     try:
         if stored.content != seat:
             stored.write(seat)
@@ -470,8 +485,8 @@ def _resume_loan(session: Session, record: LeaseRecord, stored: StoredSeat, seat
 def settle_flow(session: Session, feature: str, policy: RetryPolicy) -> Flow[bool]:
     """Bring the loans of a feature in line with the servers; return whether that freed seats.
 
-    Ends those that the administrator has removed (B8), and finishes the changes that got no answer.
-    What fails now is tried again at the next checkout.
+    Ends the loans that the administrator has removed, and finishes the borrowings, extensions and
+    returns that got no answer. What fails now is tried again at the next checkout.
     """
     servers, is_freed = LoanServers(session, policy), False
     try:
@@ -504,12 +519,12 @@ def _is_unfinished(stored: StoredSeat) -> bool:
 
 
 def _return_unfinished(servers: LoanServers, feature: str) -> Flow[bool]:
-    """Return the loans that nobody can use or is waiting for; return whether there were any."""
+    """Give back the loans whose borrowing or return got no answer; say whether there were any."""
     is_freed = False
     for stored in filter(_is_unfinished, _read_seats_of(feature)):
         try:
             if stored.begin_change() and stored.take() and _is_unfinished(stored):
-                # One that other servers have lent must not keep the next from being returned.
+                # A loan from other servers fails here, which must not stop the return of the rest.
                 with suppress(ConfigError):
                     yield from _return_locked(servers, stored)
                     is_freed = True
@@ -519,7 +534,10 @@ def _return_unfinished(servers: LoanServers, feature: str) -> Flow[bool]:
 
 
 def _end_removed(servers: LoanServers, feature: str) -> Flow[None]:
-    """End the loans that the administrator has removed. A program that uses one keeps it."""
+    """Ask which loans the administrator has removed, and mark these as ended in their files.
+
+    A program that is using such a loan is not interrupted.
+    """
     found: dict[str, StoredSeat] = {}
     for stored in _read_seats_of(feature):
         if not loans.find_problem(servers.session.verifier, stored.seat):
@@ -534,6 +552,6 @@ def _end_removed(servers: LoanServers, feature: str) -> Flow[None]:
 
 
 def _end_now(seat_id: str, seat: SeatFile) -> SeatFile:
-    """End a loan, unless it was extended meanwhile, which took other seats."""
+    """Return a loan's content with its end set to now, unless an extension changed its id."""
     until = min(seat.until, wall_clock.read_clock())
     return replace(seat, until=until) if seat.id == seat_id else seat

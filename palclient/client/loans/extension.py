@@ -1,7 +1,7 @@
-"""Extend a loan: ask for another that takes its place, and keep that in the same file (B7, B9).
+"""Extend a loan: ask for a new loan that replaces it, and store that in the same file.
 
-A master never shortens a loan in this way. So the file stays usable until its former end, whatever
-has become of the request; but a return must name both ids until the extension is settled.
+A master never shortens a loan in this way. So the file stays usable until its former end, even if
+the answer is lost. But until the outcome is known, a return must name the old and the new id.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ from palclient.licenses.versions import version_key
 from palclient.models import BorrowedSeat
 from palclient.values import replace
 
-# A repeated extension only asks whether the first was made. If not, it adds no time: its user has
-# got an error, and may want the seat no longer.
+# The seconds that a repeated extension asks for. It only finds out whether the first request was
+# granted. If not, no time is to be added: the user has got an error, and may want the seat no
+# longer.
 NO_MORE_S = 1.0
 
 
@@ -85,7 +86,7 @@ def _make_request(
 
 
 def _return_second_seat(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
-    """After a master has lent other seats instead, return those that the file does not have."""
+    """Warn that the master lent a second seat instead of extending; return the one ending first."""
     logs.write(
         "warning",
         "%s: the license server could not extend the loan, which those older than 0.4.0 often"
@@ -99,9 +100,10 @@ def _return_second_seat(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
 
 
 def settle_extension(servers: LoanServers, stored: StoredSeat) -> Flow[bool]:
-    """Learn what became of an extension, after `begin_change`; return whether seats were freed.
+    """Finish a loan's open extension: learn its outcome, and return the id that is left over.
 
-    Afterwards the id in the file is the only one of the loan. Raises PalError.
+    The caller holds the lock of `begin_change`. Afterwards the servers know the loan only by the id
+    in its file. The result says whether seats were freed. Raises PalError.
     """
     notes, seat = stored.read_notes(), stored.content
     if notes is None or (extension := notes.extension) is None or isinstance(seat, str):
@@ -118,7 +120,10 @@ def settle_extension(servers: LoanServers, stored: StoredSeat) -> Flow[bool]:
 def _repeat(
     servers: LoanServers, stored: StoredSeat, notes: LoanNotes, extension: Extension
 ) -> Flow[str]:
-    """Repeat the request, and store its answer. Returns the id to give back, or an empty one."""
+    """Send an unanswered extension again, and store the loan if the master has extended it.
+
+    Returns the id of an unwanted loan that the caller must give back, or "".
+    """
     seat, now = stored.seat, wall_clock.read_clock()
     request = _make_request(seat, notes, extension, NO_MORE_S)
     ended = yield from servers.ask(request)

@@ -47,12 +47,16 @@ GONE = "it was returned"
 
 
 def get_directory() -> Path:
-    """Return where the files are. Raises ConfigError."""
+    """Return the directory of the user's loan files. Raises ConfigError."""
     return find_borrowed_directory()
 
 
 def get_owner(seat: SeatFile | None = None) -> Owner:
-    """Return this computer and this user; for a borrowed seat, by the id that it was bound to."""
+    """Return the ids of this computer and user, to which loans are bound.
+
+    If ``seat`` was bound to this computer's network address by release 0.1.0, that address is
+    returned in place of the machine id.
+    """
     owner = Owner(machine=read_machine_id() or _read_address(), user=read_user_id())
     if seat is not None and seat.foreign(owner):
         # Version 0.1.0 found no machine id on macOS, nor with a 32-bit Python on Windows.
@@ -75,7 +79,7 @@ class _FileLock:
         self.file: BinaryIO | None = None
 
     def acquire(self, *, shared: bool = False) -> bool:
-        """Give up what is held, and try to get the lock. Waits only for a shared one."""
+        """Release the lock if it is held, and try to get it anew. Waits 0.5 s if ``shared``."""
         self.release()
         try:
             file = open(self.path, "a+b", buffering=0)  # noqa: SIM115 - open while it is held
@@ -108,7 +112,7 @@ if sys.platform != "win32":
 
 
 class StoredSeat:
-    """The files of a borrowed seat. ``content`` is why it cannot be read, if it cannot."""
+    """The files and locks of one loan. ``content`` is its `SeatFile`, or why that is unreadable."""
 
     def __init__(self, path: Path, content: SeatFile | str) -> None:
         self.path = path
@@ -121,7 +125,7 @@ class StoredSeat:
 
     @property
     def seat(self) -> SeatFile:
-        """The content, which must be readable. Raises ConfigError."""
+        """The content of the loan's file. Raises ConfigError if the file could not be read."""
         if isinstance(self.content, str):
             raise ConfigError(f"{self.path}: {self.content}.", path=str(self.path))
         return self.content
@@ -131,12 +135,12 @@ class StoredSeat:
         self.content = _read_content(self.path)
 
     def write(self, content: SeatFile) -> None:
-        """Write the file atomically, after `begin_change`. Raises ConfigError."""
+        """Replace the loan's file, under the lock of `begin_change`. Raises ConfigError."""
         _write(self.path, content.encode())
         self.content = content
 
     def read_notes(self) -> LoanNotes | None:
-        """Return the notes; None if there are none, as for a loan of an earlier release."""
+        """Return the loan's ``.notes`` file; None if it has none, as with an earlier release."""
         try:
             with open_when_free(str(self._notes_path)) as file:
                 return read_notes(file.read(MAX_BYTES))
@@ -144,16 +148,16 @@ class StoredSeat:
             return None
 
     def read_extension(self) -> Extension | None:
-        """Return the extension that is not settled, if there is one."""
+        """Return the extension of the loan that was asked for and is not finished; else None."""
         notes = self.read_notes()
         return None if notes is None else notes.extension
 
     def write_notes(self, notes: LoanNotes) -> None:
-        """Write the notes atomically, after `begin_change`. Raises ConfigError."""
+        """Write the ``.notes`` atomically, under the lock of `begin_change`. Raises ConfigError."""
         _write(self._notes_path, notes.encode())
 
     def remove(self) -> None:
-        """Remove the files, and release the seat."""
+        """Delete the files of the loan, and release its locks."""
         # Under the locks: whoever gets one next must find the file gone.
         discard(str(self.path))
         discard(str(self._notes_path))
@@ -163,15 +167,18 @@ class StoredSeat:
         self.content = GONE
 
     def begin_change(self) -> bool:
-        """Become the only one who writes the files, and read them again; False if another is."""
+        """Lock the loan's files for writing, and read them again; False if they are locked."""
         return self._acquire(self._change)
 
     def end_change(self) -> None:
-        """Let others write the files."""
+        """Release the lock for writing that `begin_change` took."""
         self._change.release()
 
     def update(self, change: Callable[[SeatFile], SeatFile]) -> None:
-        """Rewrite the file, unless it is gone or a change is open. Raises ConfigError."""
+        """Pass the loan's file through ``change``, and write it back. Raises ConfigError.
+
+        Does nothing if the file is gone or unreadable, or is locked for writing.
+        """
         other = StoredSeat(self.path, self.content)
         try:
             if other.begin_change() and isinstance(other.content, SeatFile):
@@ -180,7 +187,7 @@ class StoredSeat:
             other.release()
 
     def take(self) -> bool:
-        """Become the only user of the seat, and read the file again; False if it is in use."""
+        """Lock the loan for exclusive use, and read its file again; False if it is in use."""
         return self._acquire(self._use)
 
     def _acquire(self, lock: _FileLock, *, shared: bool = False) -> bool:
@@ -196,7 +203,10 @@ class StoredSeat:
         return True
 
     def share(self, group: str) -> bool:
-        """After `take`, admit the programs of this group. False if the seat was lost to another."""
+        """Turn the exclusive lock of `take` into one that the programs of a DUP_GROUP can share.
+
+        Returns False if a program outside ``group`` has got the lock in between.
+        """
         file = self._use.file
         if file is None or not group:
             return True
@@ -208,7 +218,7 @@ class StoredSeat:
         return self.join(group)
 
     def join(self, group: str) -> bool:
-        """Use the seat beside the programs that have admitted this group; False if none have."""
+        """Take a shared lock on a loan that is used by ``group``; False if that group has none."""
         if group and self._acquire(self._use, shared=True):
             self.group = group
             if (file := self._use.file) is None:
@@ -240,7 +250,7 @@ def _write(path: Path, content: bytes) -> None:
 
 
 def new_file(content: SeatFile, notes: LoanNotes) -> StoredSeat:
-    """Write the files of a new seat, and hold both of its locks. Raises ConfigError."""
+    """Write the files of a new loan, locked both for use and for writing. Raises ConfigError."""
     stored = StoredSeat(get_directory() / f"{content.id}.json", content)
     with suppress(OSError):  # `write` reports it
         make_private_directory(stored.path.parent)
@@ -257,7 +267,7 @@ def new_file(content: SeatFile, notes: LoanNotes) -> StoredSeat:
 
 
 def remove_leftovers() -> None:
-    """Remove the notes of loans that an earlier release has returned, which knows no notes."""
+    """Delete ``.notes`` files without a loan, which earlier releases leave when they return one."""
     with suppress(ConfigError):
         for notes in get_directory().glob("*.notes"):
             if not os.path.lexists(path := notes.with_suffix(".json")):

@@ -1,4 +1,4 @@
-"""The change of a lease into a loan, of its loan into a longer one, or of its loan into a lease."""
+"""Let only one borrowing, extension or return at a time work on a lease."""
 
 from __future__ import annotations
 
@@ -11,13 +11,14 @@ from palclient.core.lease_table import LeaseRecord
 
 
 class LeaseChange:
-    """Owns the seats of a lease while requests give them another id at the servers.
+    """Reserves a lease for one borrowing, extension or return, which gives its seats another id.
 
-    Only the owner knows where the seats are. So no second change begins meanwhile, ``refresh()``
-    waits, and a master that no longer knows the former id does not end the lease.
+    Until the master has answered, it is open which id holds the seats. So no second change begins
+    meanwhile, ``refresh()`` waits, and a master that no longer knows the former id does not end the
+    lease.
 
-    A change ends with its ``with`` block, or after `finish_in_background` with the last attempt.
-    With None for ``record`` it owns nothing, as for a loan that no lease uses.
+    The reservation ends with the ``with`` block, or after `finish_in_background` with the last
+    attempt. If ``record`` is None, as for a loan that no lease uses, nothing is reserved.
     """
 
     def __init__(self, servers: LoanServers, record: LeaseRecord | None) -> None:
@@ -33,7 +34,7 @@ class LeaseChange:
             self._end()
 
     def begin(self) -> Flow[None]:
-        """Wait until no other change owns the lease. Raises ConfigError at the deadline."""
+        """Reserve the lease, once no other change has it. Raises ConfigError at the deadline."""
         record, leases = self._record, self._servers.session.leases
         if record is not None:
             yield from self._servers.wait_for_turn(
@@ -43,7 +44,7 @@ class LeaseChange:
     def finish_in_background(
         self, attempt: Callable[[LoanServers], Flow[None]], clean_up: Callable[[], None]
     ) -> None:
-        """Keep the lease while the renewal thread repeats ``attempt``; then call ``clean_up``."""
+        """Keep the lease reserved while the renewal thread repeats ``attempt``; then clean up."""
 
         def end() -> None:
             clean_up()

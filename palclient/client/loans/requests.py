@@ -1,4 +1,4 @@
-"""The requests of one change of a loan, which share a deadline, and their repetition."""
+"""Send the requests that borrow, extend or return a loan, and repeat them in the background."""
 
 from __future__ import annotations
 
@@ -32,9 +32,10 @@ POLL_S = 0.02
 
 
 class LoanServers:
-    """Asks the master for ``timeout_s`` seconds in total; with 0, each node once a request.
+    """Sends the requests of one borrowing, extension or return to the master, under one deadline.
 
-    ``on_silence`` lets the ``FollowingCall`` that waits for the requests go to other servers.
+    All requests together may take ``timeout_s`` seconds; with 0, each request asks each node once.
+    ``on_silence`` is called while no master answers, and ends the request by returning True.
     """
 
     def __init__(
@@ -51,21 +52,24 @@ class LoanServers:
         self._deadline = monotonic() + (timeout_s or SETTLE_S)
 
     def ask(self, request: Request) -> Flow[Served | Unanswered]:
-        """Send a request."""
+        """Send a request to the master; return its answer, or else the attempts that failed."""
         context = self.session.context_for(self.policy, self._on_silence)
         return ask_master(
             request, context, now=monotonic(), deadline=self._deadline, once=self._once
         )
 
     def give_back(self, loan_id: str, feature: str) -> Flow[None]:
-        """Return one id. Raises PalError unless a master confirms it."""
+        """Give back the loan with this id. Raises PalError unless a master confirms it."""
         request = ReturnRequest(ids=(loan_id,), features={loan_id: feature})
         ended = yield from self.ask(request)
         if not (isinstance(ended, Served) and isinstance(ended.reply, ReturnReply)):
             raise explain_failure(request, ended)
 
     def look_up(self, ids: Sequence[str], feature: str) -> Flow[Renewed]:
-        """Ask about loans with a renewal, which changes nothing about them. Raises PalError."""
+        """Ask the master whether these loans still exist. Raises PalError.
+
+        The request is a renewal, which does not change a loan.
+        """
         request = RenewRequest(ids=tuple(ids), features=dict.fromkeys(ids, feature))
         ended = yield from self.ask(request)
         if isinstance(ended, Served) and isinstance(ended.reply, Renewed):
@@ -81,7 +85,7 @@ class LoanServers:
         return True
 
     def wait_for_turn(self, begin: Callable[[], bool], feature: str) -> Flow[None]:
-        """Wait until another change of the same seats has ended. Raises ConfigError."""
+        """Call ``begin`` until it gets the lock to change a loan; ConfigError at the deadline."""
         if not (yield from self.wait_for(begin)):
             raise ConfigError(
                 f"The seat of {feature} is just being borrowed, extended or returned.",

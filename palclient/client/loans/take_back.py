@@ -1,4 +1,4 @@
-"""End a loan, and let the running lease keep its seats (B9)."""
+"""End a loan, and let the running lease keep its seats."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ NOT_RETURNED = "its loan must be returned before it can ask for a seat, and no m
 
 
 class TakeBack:
-    """A lease whose seats the servers may hold under the id of a loan that is to end.
+    """Turns a loan back into ordinary seats of a running lease.
 
-    To return that id would free the seats while the lease is valid. So the lease asks for its seats
-    and ends the loan in one request. Until then the loan's file is unusable and locked, so that no
-    other program returns it either.
+    A plain return of the loan would free the seats while the lease is still valid. So one request
+    ends the loan and asks for its seats. Until the answer comes, the loan's file is unusable and
+    locked, so that no other program returns the loan either.
     """
 
     def __init__(self, session: Session, record: LeaseRecord, stored: StoredSeat) -> None:
@@ -39,7 +39,7 @@ class TakeBack:
 
     @property
     def _is_wanted(self) -> bool:
-        """Whether the lease still wants seats under the id that it had at the beginning."""
+        """Whether the lease still needs the seats: it is not returned, and has the same id."""
         return self._session.leases.is_at_servers(self._record.id) and self.move.has_lease_id
 
     def attempt(self, servers: LoanServers) -> Flow[None]:
@@ -57,7 +57,10 @@ class TakeBack:
         self._session.returns.requested.discard(self._seat.id)
 
     def _ask(self, servers: LoanServers) -> Flow[bool]:
-        """Ask for the seats. Returns whether that has ended the loan; else it can be returned."""
+        """Ask the master to turn the loan into seats of the lease; return whether the loan ended.
+
+        After False, the lease no longer relies on the loan, and the caller returns the loan.
+        """
         leases, record = self._session.leases, self._record
         ended = yield from self.move.send(servers.ask(self._request))
         reply = ended.reply if isinstance(ended, Served) else None
@@ -86,13 +89,13 @@ class TakeBack:
         return False
 
     def repeat_in_background(self, change: LeaseChange) -> None:
-        """Have the change repeat the attempt in the background, and call `end`."""
+        """Have the renewal thread repeat `attempt` until a master answers, and then call `end`."""
         # A client that closes returns these ids, after it has ended its leases.
         self._session.returns.requested.add(self._seat.id)
         change.finish_in_background(self.attempt, self.end)
 
     def end(self) -> None:
-        """Let the lease claim seats as any other does, and unlock the files."""
+        """Unlock the loan's files. If the lease has not got the seats, let it claim some now."""
         must_claim = self._is_suspended or not self._is_done
         if must_claim and not self._session.is_foreign and self._is_wanted:
             # Before the files are unlocked: another program may then return the loan.

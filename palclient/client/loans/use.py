@@ -1,4 +1,4 @@
-"""Use borrowed seats without a server (B2, B5, B8). ``changes.py`` makes and ends the loans."""
+"""Use borrowed seats without a server. ``changes.py`` makes and ends the loans."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def list_borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
 
 
 def has_ended(stored: StoredSeat) -> bool:
-    """Return whether a loan is over, even if the servers have made its unsettled extension."""
+    """Return whether a loan is over, counting an unanswered extension as if it was granted."""
     if not isinstance(stored.content, SeatFile) or wall_clock.read_clock() < stored.content.until:
         return False
     extension = stored.read_extension()
@@ -49,7 +49,7 @@ def has_ended(stored: StoredSeat) -> bool:
 
 
 def describe(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
-    """Return a seat as applications see it."""
+    """Return the public ``BorrowedSeat`` for a loan's file, with the reason if it is unusable."""
     seat = stored.content
     if isinstance(seat, str):
         ended = datetime.fromtimestamp(0, UTC)
@@ -73,7 +73,7 @@ def find_problem(verifier: Verifier | None, seat: SeatFile) -> str:
 
 
 class BorrowedUse:
-    """A lease that uses a borrowed seat. ``stored`` holds the lock on that use."""
+    """One lease's use of a loan. ``stored`` holds the file lock that keeps other programs out."""
 
     def __init__(self, stored: StoredSeat, record: LeaseRecord) -> None:
         self.stored = stored
@@ -103,7 +103,7 @@ class BorrowedUse:
         self.stored.release()
 
     def forget(self) -> None:
-        """Release the seat: in a forked child, whose parent keeps it, or without a holder."""
+        """Unlock the loan without writing its file: in a forked child, or for a dropped lease."""
         self.stored.release()
 
 
@@ -130,7 +130,7 @@ def use_seat(
 
 
 def move_to_unused_loan(session: Session, records: Iterable[LeaseRecord]) -> None:
-    """Move leases that are about to be lost to borrowed seats, as far as there are any (B8)."""
+    """Move leases that are about to be lost to borrowed seats, as far as there are any."""
     features = {each.content.feature for each in read_seats() if isinstance(each.content, SeatFile)}
     for record in records:
         if record.grant.feature not in features or follow_extension(session, record):
@@ -175,7 +175,10 @@ def follow_extension(session: Session, record: LeaseRecord) -> bool:
 
 
 def move(session: Session, record: LeaseRecord, stored: StoredSeat) -> list[Event] | None:
-    """Let a lease use a seat that is locked for it. See ``LeaseTable.move_to_loan``."""
+    """Move a lease to the loan that the caller has locked, and unlock its former loan.
+
+    Returns the events for the caller to report; None if the lease was returned meanwhile.
+    """
     grant, until = _read_grant(session, stored, replace(record.request(), id=record.id))
     former = session.leases.find_use(record.id)
     events = session.leases.move_to_loan(BorrowedUse(stored, record), grant, until)
@@ -203,7 +206,10 @@ def take_seat(
     *,
     besides: Collection[Path] = (),
 ) -> StoredSeat | None:
-    """Lock a borrowed seat that fits, ``besides`` these files. See `use_seat` for ``reasons``."""
+    """Find, lock and return a loan that fits the request; None if there is none.
+
+    The files in ``besides`` are skipped. Why a loan is unusable is appended to ``reasons``.
+    """
     for stored in (each for each in read_seats() if each.path not in besides):
         if isinstance(stored.content, SeatFile) and stored.content.feature != request.feature:
             continue
@@ -218,7 +224,7 @@ def take_seat(
             reasons.append(f"The borrowed seat in {stored.path} cannot be used: {why}.")
             continue
         try:
-            # Written again, so that a clock that is set back later is noticed (B5).
+            # Written again, so that a clock that is set back later is noticed.
             stored.update(
                 lambda seat: replace(seat, used_at=max(wall_clock.read_clock(), seat.used_at))
             )

@@ -19,12 +19,12 @@ _READ_BYTES = 4096
 
 
 class FirstAndLastUse:
-    """The uses of one license. Times are seconds since 1970, and None before the first use.
+    """When one local license or trial was first and last used, in seconds since 1970, or None.
 
-    Each name has a file. A trial has a name for each key of its publisher, as releases up to 0.3.0
-    expect. It also has the name ``trial``, without a key, so that a new key does not restart it.
-    A file counts as none if its first use is before ``since``, or if it is damaged: a user can
-    delete it anyway.
+    The times are stored in one file for each of ``names``. A trial has one name for each publisher
+    key, as releases up to 0.3.0 expect, and also the name ``trial``, so that a new key does not
+    restart it. A file is ignored if its first use is before ``since``, or if it is damaged: a user
+    could delete it anyway.
     """
 
     def __init__(self, *names: str, trial: str = "", since: float = 0.0) -> None:
@@ -36,10 +36,9 @@ class FirstAndLastUse:
         self.used_at: float | None = None
 
     def read(self) -> dict[Path, tuple[float, float] | None]:
-        """Read the files, and return the times of each.
+        """Set ``first_at`` and ``used_at`` from the files; return these two times for each file.
 
-        Raises:
-            ConfigError: A file must not be replaced.
+        Raises ConfigError if a file cannot be read, or was written by a newer palclient.
         """
         folder = find_state_directory("palclient") / "local"
         stored = {folder / name: _read_times(folder / name, self._since) for name in self._files}

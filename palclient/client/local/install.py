@@ -82,10 +82,10 @@ def install_for(
     feature: str = "",
     version: str = "0",
 ) -> tuple[LicenseFile, LicenseFile]:
-    """Do what `install_license` does; return what the file had before, and the new license.
+    """Add a license to the file ``target``; return the file's former content and the new license.
 
-    With a ``feature``, only a license for that feature is accepted. The caller shows the user
-    what `explain_damage` says of the new license.
+    This is `install_license` without the check of its arguments. With a ``feature``, only a license
+    for that feature is accepted. Damaged lines are only logged, so the caller must tell the user.
     """
     new = check_installable(
         source if isinstance(source, bytes) else str(source), feature, version, keys
@@ -134,9 +134,10 @@ def remove_lines(target: str, choose: Callable[[LicenseFile], Collection[Feature
 
 @contextmanager
 def _taking_turns() -> Iterator[None]:
-    """Wait for this user's other programs: two that read the file at once would lose a license.
+    """Hold the lock under which this user's programs change a license file, one at a time.
 
-    Without a state folder or after the limit, the license is installed anyway.
+    Of two programs that rewrite the file at once, one would lose its license. Without a state
+    folder, or after 10 s of waiting, the block runs without the lock.
     """
     with ExitStack() as stack:
         with suppress(OSError, ConfigError):
@@ -170,7 +171,7 @@ def _read_present(path: Path) -> LicenseFile:
 
 
 def _is_spent(new: LicenseFile, keys: tuple[bytes, ...], line: FeatureLine) -> bool:
-    """Return whether a line of the present file has surely ended."""
+    """Return whether an installed line has surely ended, so that installing ``new`` may drop it."""
     # A clock that is ahead must not delete a paid license, so the publisher's date has to agree.
     issued = max(filter(None, map(find_issue_day, new.features)), default=date.min)
     is_replaced = any(each.name == line.name for each in new.features)

@@ -44,7 +44,8 @@ _EARLIEST_TRIAL = date(2024, 1, 1)
 # Which lines of a file count; None stands for all.
 Kind = Literal["trial", "bought"] | None
 
-# FLEXnet's error number for each cause. Of several lines, the one that came furthest is reported.
+# FLEXnet's error number for each cause. If several lines fail, the cause that stands last here is
+# reported, since that line is the nearest to being usable.
 _CODES = {
     "missing": -1,
     "unreadable": -2,
@@ -68,9 +69,9 @@ _NAMED_LIMIT = 10  # damaged lines in one message
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalLicense:
-    """A line that may be used now, until ``ends_at`` in seconds since 1970.
+    """A line of a local license that may be used now, until ``ends_at`` in seconds since 1970.
 
-    ``extension_s`` is the time for which other trials of the file will then go on.
+    If it is a trial, ``extension_s`` is how long further trials in the file will last after it.
     """
 
     line: FeatureLine
@@ -95,19 +96,24 @@ class LocalLicense:
 
     @property
     def is_unused_trial(self) -> bool:
-        """Whether its days have not begun to count."""
+        """Whether it is a trial of some days from the first use, and has not been used yet."""
         return bool(find_trial_days(self.line)) and self.uses.first_at is None
 
     def note_use(self) -> None:
         """Record the time, so that a clock that is set back is noticed. Raises ConfigError."""
         if self.ends_at < inf:
-            # Enough to end it for good, and no more: the clock may be years ahead.
+            # Record no time far beyond the license's end. That is enough to end it for good, and a
+            # clock that is years ahead by mistake leaves no such date behind.
             latest = self.ends_at + (0 if self.is_trial else CLOCK_SLACK_S)
             self.uses.note(min(wall_clock.read_clock(), latest))
 
 
 class _Objection(NamedTuple):
-    """Why a line cannot be used. ``ended`` is the license, if its end is to be recorded."""
+    """Why a license line cannot be used: a key of ``_CODES``, and a sentence for the error.
+
+    ``ended`` is set for a license that has run out. Its end is then recorded, so that setting the
+    clock back does not revive it.
+    """
 
     cause: str
     why: str
@@ -115,7 +121,7 @@ class _Objection(NamedTuple):
 
 
 class LocalUse:
-    """A lease that uses a local license; see ``ServerlessUse``."""
+    """One lease's use of a local license or trial, as the lease table keeps it."""
 
     seat_id = ""
 
@@ -156,7 +162,7 @@ class LocalUse:
             self.found.note_use()
 
     def forget(self) -> None:
-        """Do nothing: no other program waits for a local license."""
+        """Do nothing: unlike a loan, a local license has no lock to release."""
 
 
 def begin_use(
@@ -168,12 +174,16 @@ def begin_use(
     only: Kind = None,
     beside: str | None = None,
 ) -> LocalLicense:
-    """Do what `find_license` does, and record the use. That starts a trial."""
+    """Return the best usable line for a feature, and record its use, which starts a trial.
+
+    Takes the arguments of `find_license`. Raises LocalLicenseRefused.
+    """
     found = find_license(path, feature, version, keys, only=only, beside=beside)
     try:
         found.note_use()
     except ConfigError as error:
-        # A license with a fixed end loses only the guard of its clock.
+        # A trial of some days needs its start recorded. A license with a fixed end works without
+        # the record, which only detects a clock that is set back.
         if find_trial_days(found.line):
             why = f"the start of the trial cannot be recorded: {error.message.rstrip('.')}"
             raise _refusal(path, feature, "state", why) from error
@@ -245,7 +255,7 @@ def check_installable(
     *,
     among: Collection[str] | None = None,
 ) -> LicenseFile:
-    """Read a license that could serve this computer, now or later. Records nothing.
+    """Read a license from a path or bytes, and check that it can serve this computer, now or later.
 
     An empty ``feature`` stands for any. With ``among``, only lines with these signatures count.
 
@@ -263,7 +273,8 @@ def check_installable(
             return read
         objections[line] = verdict
     refusal = _explain(read.path or "", read, feature, objections)
-    # Beside lines that are whole, the damaged line is probably the line that the program needs.
+    # If the file has intact lines of this publisher, the line that the program needs is probably a
+    # damaged one. So name the damaged lines.
     signers = {(read_sign(sign) or [b""])[0] for sign in list_signed(read)}
     if refusal.cause in _DAMAGED | {"no-line"} and signers & {*keys} and not read.wrong_format:
         refusal._told = explain_damage(read)  # noqa: SLF001 - not for applications
@@ -299,7 +310,9 @@ def read_today() -> date:
 def _choose(usable: list[LocalLicense]) -> LocalLicense:
     """Return the bought line that ends last, or else a trial.
 
-    A trial that runs is used up first: an extension that began beside it would lose days.
+    A trial that has begun is used up before another begins, or their days would overlap. With 3
+    days left of one trial and an unused trial of 14 days, the first is returned, with 14 days as
+    its ``extension_s``.
     """
     best = max(usable, key=lambda each: (not each.is_trial, not each.is_unused_trial, each.ends_at))
     if not best.is_trial:
@@ -329,7 +342,10 @@ def _read(source: str | bytes, feature: str) -> LicenseFile:
 def _explain(
     path: str, read: LicenseFile, feature: str, objections: dict[FeatureLine, _Objection]
 ) -> LocalLicenseRefused:
-    """Return the error for a file without a usable line. What was bought goes before a trial."""
+    """Return the error for a file without a usable line.
+
+    If a bought line and a trial line both fail, the error says why the bought line failed.
+    """
     if not read.text.strip():
         return _refusal(path, feature, "unreadable", "it is empty")
     found = [(not is_trial(line), line.name, each) for line, each in objections.items()]
@@ -356,7 +372,10 @@ def _judge_lines(
     keys: tuple[bytes, ...],
     at: float | None = None,
 ) -> Iterator[tuple[FeatureLine, LocalLicense | _Objection]]:
-    """Yield each line with its verdict. A superseded line serves until its successor starts."""
+    """Yield each line with the license that it gives, or with the reason why it gives none.
+
+    A line that a SUPERSEDE line replaces stays usable until that newer line starts.
+    """
     now = wall_clock.read_clock() if at is None else at
     successors = find_successors(read.features)
     for line in lines:
@@ -407,7 +426,8 @@ def _judge_time(
     if max(now, (uses.used_at or 0.0) if found.is_trial else 0.0) >= found.ends_at:
         cause, what = ("trial-ended", "trial") if found.is_trial else ("ended", "license")
         why = f"the {what} has ended: its last day was {found.last_day} (UTC)"
-        # Only a trial that has begun: an ended file must not use up a later one.
+        # Record the end only of a trial that has begun. Trials of a feature share their record, so
+        # an expired, unused file would otherwise start the days of a later trial.
         return _Objection(cause, why, None if found.is_unused_trial else found)
     starts = find_start(line)
     if now < _start_of(starts):
