@@ -1,4 +1,4 @@
-"""The calls besides a checkout that ask servers, as flows for threads and event loops alike."""
+"""The flows of ``status()``, ``usage()``, ``borrow()`` and ``return_borrowed()``."""
 
 from __future__ import annotations
 
@@ -25,9 +25,10 @@ from palclient.values import replace
 
 
 def status_flow(session: Session, settings: Settings, timeout_s: float) -> Flow[TriadStatus]:
-    """Return the state of every node; without a master, of the nodes that the settings name now.
+    """Return the state of every server. If none is master, try the servers that are set now.
 
-    A status takes no seat and shows servers that do not serve, so it needs no cluster id first.
+    Unlike other calls, it goes to newly named servers without asking for their cluster id first: it
+    takes no seat, and must also show servers that have no master.
     """
     former, began = session.route, monotonic()
 
@@ -83,7 +84,11 @@ def borrow_flow(
     *,
     record: LeaseRecord | None = None,
 ) -> Flow[BorrowedSeat]:
-    """Borrow seats: the seats of the lease ``record``, or of a lease that fits, or further ones."""
+    """Borrow seats for ``for_s`` seconds, following changed settings if the servers fail.
+
+    The loan takes over the seats of the lease ``record``, or else of a lease that matches the
+    request. Without such a lease it takes free seats.
+    """
     from palclient.client.loans import changes
 
     sessions = (session, *session.family.sessions)
@@ -104,7 +109,10 @@ def borrow_flow(
 
 
 def _begin_call(record: LeaseRecord, limits: WaitLimits) -> FollowingCall:
-    """Return a call about a lease. A loan, or ``reacquire="never"``, ties it to its cluster."""
+    """Return the `FollowingCall` for a request about a lease.
+
+    If the lease has a loan, or ``reacquire="never"``, the call never goes to another cluster.
+    """
     origin, grant = record.origin, record.grant
     is_tied = grant.borrowed_until or not record.reacquire
     may_go = (lambda cluster: cluster == grant.cluster) if is_tied else None
@@ -112,7 +120,7 @@ def _begin_call(record: LeaseRecord, limits: WaitLimits) -> FollowingCall:
 
 
 def _move_now(record: LeaseRecord, target: Session, timeout_s: float) -> Flow[None]:
-    """Give a lease a seat of other servers. Raises what a checkout raises."""
+    """Move a lease to a seat of the session ``target``. Raises what a checkout raises."""
     former = record.origin.session
     move = Move(record, target, lambda: record.origin.session is former)
     try:
@@ -128,7 +136,11 @@ def _move_now(record: LeaseRecord, target: Session, timeout_s: float) -> Flow[No
 def return_borrowed_flow(
     call: FollowingCall, feature: str, policy: RetryPolicy, others: Sequence[Session]
 ) -> Flow[tuple[BorrowedSeat, ...]]:
-    """Return the loans of a feature. A lease of this client or of ``others`` keeps its seats."""
+    """Return the user's loans of a feature to the servers that have lent them.
+
+    A lease that uses such a loan keeps its seats, if it is this client's or in a session of
+    ``others``.
+    """
     from palclient.client.loans import changes
     from palclient.client.loans.files import StoredSeat
 
@@ -146,7 +158,7 @@ def return_borrowed_flow(
 
 
 def return_loan_flow(record: LeaseRecord, policy: RetryPolicy, timeout_s: float) -> Flow[None]:
-    """Return the loan of a lease, which goes on with its seats."""
+    """End the loan of a lease, which keeps the seats as ordinary ones."""
     from palclient.client.loans.changes import return_lease_flow
 
     call = _begin_call(record, WaitLimits(timeout_s=timeout_s))

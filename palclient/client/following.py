@@ -56,10 +56,10 @@ MOST_FOLLOWED = 3
 
 
 class Lead(NamedTuple):
-    """Where the settings lead: the session to ask, and the cluster id of its servers.
+    """The result of following the settings: the session to ask, and its servers' cluster id.
 
-    Any server of a publisher can name any cluster id. ``unlicensed`` has the features of leases for
-    which these servers have not proved a license, so that their renewals would not count.
+    A server can claim any cluster id, so an equal id alone does not prove that it has a lease's
+    seat. ``unlicensed`` lists the leases' features for which it has shown no signed license.
     """
 
     session: Session
@@ -74,9 +74,10 @@ class Lead(NamedTuple):
 
 
 def look(session: Session, settings: Settings, timeout_s: float, since: float) -> Flow[Lead]:
-    """Return where the settings lead that were read last; ``session`` if no other servers serve.
+    """Return the session to ask by the latest settings, which may name other servers.
 
-    An error of the newly named servers is kept in ``Route.answer``, and logged once.
+    That is ``session`` itself if the servers are the same, if the new ones would turn TLS off, or
+    if no master answers there. Such a failure is kept in ``Route.answer``, and logged once.
     """
     route = settings.route
     if route is None or not session.route.may_lead_to(route):
@@ -93,10 +94,11 @@ def look(session: Session, settings: Settings, timeout_s: float, since: float) -
 def choose_session(
     session: Session, settings: Settings, route: Route, timeout_s: float, since: float = inf
 ) -> Flow[Lead]:
-    """Return the session for a route; that is ``session`` if the route leads to the same servers.
+    """Return the session that is to use ``route``, after asking its master for the cluster id.
 
-    ``session`` then takes the route. Raises TriadUnavailable if no master answers there, or none
-    has answered an attempt that ended after ``since``.
+    If ``route`` leads to the servers of ``session``, that session switches to it. Otherwise the
+    route gets its own session. Raises TriadUnavailable if no master answers; a failure that was
+    noted after the instant ``since`` is raised again without a new request.
     """
     if route is session.route:
         return Lead(session)
@@ -137,7 +139,7 @@ def _find_cluster(route: Route, timeout_s: float, since: float) -> Flow[str]:
 
 
 def _is_serving(route: Route) -> bool:
-    """Return whether a master has told its cluster id over this route a moment ago."""
+    """Return whether a master has reported its cluster id over this route in the last 4 s."""
     answer = route.answer
     return answer is not None and answer.error is None and monotonic() < answer.at + LOOK_EVERY_S
 
@@ -172,12 +174,13 @@ def ask_for_seats(move: Move, timeout_s: float, *, queues: bool = False) -> Flow
 
 
 class FollowingCall:
-    """A call that asks servers, and tries changed settings before it fails.
+    """One call of the application to the servers, which tries changed settings before it fails.
 
     Attributes:
         session: The session to ask now.
         limits: What is left of the call's time.
-        record: The lease that the call is about, if any. It follows to the servers of its own seat.
+        record: The lease that the call is about, if any. If the call goes to another session whose
+            servers have the lease's seat, the lease goes along.
         may_go: Given the cluster id of other servers, returns whether the call may go there; None
             allows all.
         may_leave_tls: Follow also from TLS to plain HTTP, without taking any lease along.
@@ -201,11 +204,11 @@ class FollowingCall:
 
     @property
     def on_silence(self) -> Callable[[], bool] | None:
-        """For the ``RequestContext`` of the call's requests."""
+        """The callback for the time in which no master answers; None if no file can change."""
         return None if self._settings.is_fixed else self._note_silence
 
     def _note_silence(self) -> bool:
-        """Have the settings read; return whether they name servers to which the call can go."""
+        """Have the settings read again; return True to give up the request for other servers."""
         self.session.follower.start(self._settings)
         route = self._settings.route
         if route is None or route is self.session.route:
@@ -247,7 +250,7 @@ class FollowingCall:
             )
 
     def _follow(self, timeout_s: float, asked_at: float) -> Flow[bool]:
-        """Read the settings, and choose the session; return whether to repeat the call."""
+        """After a failure, read the settings and pick a session; return whether to try again."""
         session, settings, record, began = self.session, self._settings, self.record, monotonic()
         has_left, self._has_left = self._has_left, False
         yield from settings.read_flow(timeout_s or READ_S)
@@ -264,7 +267,11 @@ class FollowingCall:
         return has_left or self.session.route is not self._asked
 
     def _explain(self, error: PalError, asked_at: float) -> Flow[PalError]:
-        """Return the error to raise: as in a new process, that of the newly named servers."""
+        """Return the error that the failed call raises, with advice about the settings.
+
+        If the settings name other servers that have failed too, it is their error, as a new process
+        would get it.
+        """
         former, settings = self.session.route, self._settings
         route = settings.route
         answer = route.answer if route is not None and former.may_lead_to(route) else None
@@ -283,10 +290,11 @@ class FollowingCall:
 
 
 class Follower:
-    """Follows the settings on a session's renewal thread, while a lease or caller is not served.
+    """Reads the settings again while a session's servers fail, and moves leases to new servers.
 
-    ``settings`` are those of the session's latest user. Returns follow them, since their leases
-    have ended.
+    It runs on the renewal thread, as long as a lease gets no seat or a caller gets no answer.
+    ``settings`` are those of the session's latest call or lease. They are read for an unanswered
+    return, which has no lease and so no settings of its own.
     """
 
     def __init__(self, session: Session) -> None:
@@ -301,7 +309,10 @@ class Follower:
         self._moves: dict[str, Move] = {}
 
     def start(self, urgent: Settings | None = None) -> None:
-        """Start the flow, or wake it for a caller with ``urgent`` settings. Does not block."""
+        """Start to read the settings in the background, or wake that loop. Does not block.
+
+        ``urgent`` are the settings of a caller who is waiting for an answer; they are read soon.
+        """
         session = self._session
         with session.family.lock:
             self._urgent.update([urgent] if urgent else [])
@@ -315,9 +326,10 @@ class Follower:
                     self._wake = run.wake
 
     def note_unanswered(self) -> bool:
-        """Have the settings read for a request that nobody waits for. Returns False.
+        """Have the settings read again, since a request in the background has got no answer.
 
-        Servers that the client has left may never answer, and the settings have no more to say.
+        Nothing is read if the client has already left these servers for others. As an
+        ``on_silence`` callback it returns False, so that the request goes on.
         """
         settings = self.settings
         if settings is not None and not settings.is_fixed and self._wake is None:
@@ -331,7 +343,7 @@ class Follower:
             yield Step()
             while groups := self._list_waiting():
                 began, leases = monotonic(), self._session.leases
-                # A short lease must be looked after several times before it ends.
+                # With a short ttl, read the settings several times before a lease ends.
                 pause_s = min(LOOK_EVERY_S, max(LEAST_POLL_S, (leases.ttl_s or inf) / 6))
                 for settings, records in groups.items():
                     pause_s = min(pause_s, (yield from self._follow(settings, records, began)))
@@ -367,7 +379,10 @@ class Follower:
             move.close()
 
     def _follow(self, settings: Settings, records: list[LeaseRecord], since: float) -> Flow[float]:
-        """Read these settings, and move their leases if possible; return the longest next pause."""
+        """Read the settings, and move these leases if other servers are named and give seats.
+
+        Returns the longest time that may pass before the next attempt, in seconds.
+        """
         session = self._session
         yield from settings.read_flow(READ_S)
         route = settings.route
@@ -382,14 +397,18 @@ class Follower:
         return inf
 
     def _move_leases(self, lead: Lead, records: list[LeaseRecord]) -> Flow[float]:
-        """Ask other servers for a seat for each of these leases; return the longest next pause."""
+        """Ask the newly named servers for a seat for each of these leases.
+
+        Returns the longest pause, in seconds, after which a lease still has its place in a queue.
+        """
         leases, pause_s, denials = self._session.leases, inf, dict[object, PalError]()
         for record in filter(leases.lacks_seat, records):
             kind = (record.grant.feature, record.version, record.count, record.holder)
             if lead.has_seat_of(record):
                 record.origin.transfer(record, lead.session)
             elif kind in denials and not record.queues:
-                # One denial stands for all leases of its kind, or a full pool would get thousands.
+                # Leases with equal requests share one denial, or a full pool would get thousands of
+                # requests.
                 record.origin.redirect_error = denials[kind]
             elif record.reacquire and (error := (yield from self._ask(record, lead.session))):
                 denials[kind] = error
@@ -401,7 +420,7 @@ class Follower:
         return pause_s
 
     def _ask(self, record: LeaseRecord, target: Session) -> Flow[PalError | None]:
-        """Ask once for a seat for a lease, and move the lease to it; else return the error."""
+        """Ask ``target`` once for a seat, and move the lease there. Returns the error, or None."""
         origin, move = record.origin, self._moves.get(record.id)
         if move is None or move.target is not target:
             self._stop_moving(record, origin.redirect_error)
@@ -424,7 +443,7 @@ class Follower:
 
 
 def _is_silence(error: PalError) -> bool:
-    """Return whether no master answered; not if one answered without proof of the feature."""
+    """Return whether an error says that no master answered. An unsigned answer is no silence."""
     if not isinstance(error, TriadUnavailable):
         return False
     return all(each.outcome != Outcome.NOT_SIGNED.value for each in error.probes)

@@ -54,7 +54,7 @@ class SourceFinder(Origin):
     __slots__ = ()
 
     def move_without_request(self, record: LeaseRecord, *, has_loans: bool = True) -> None:
-        """Move a lease that has ended, or has a trial, to a source that needs no request."""
+        """Move an ended lease, or one on the trial, to a local license, loan or trial that fits."""
         has_loans = has_loans and self.session.has_servers and has_borrowed_files()
         if has_loans or self.sources.has_files:
             # If the process is out of file descriptors, behave as if there were no such source.
@@ -62,9 +62,10 @@ class SourceFinder(Origin):
                 _ChoiceWithoutRequest(record, has_loans=has_loans).try_without_request()
 
     def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
-        """Read the settings; return whether to claim seats at this session's servers, and the time.
+        """Read the settings before a claim; return whether to send it, and the clock's time.
 
-        A lease with a local license goes to the servers that are set now, since it has no seat.
+        A lease with a local license has no seat to keep, so it first moves to the session of the
+        servers that are set now, and claims there.
         """
         session, grant = self.session, record.grant
         if not grant.is_local:
@@ -88,7 +89,7 @@ class SourceFinder(Origin):
         return self.session is session and error is None, now
 
     def end_loan(self, record: LeaseRecord) -> None:
-        """Have the renewal thread look for the source that follows a loan."""
+        """Have the renewal thread find another source for a lease whose loan is about to end."""
         session = self.session
         with session.leases.lock:
             if session.leases.find_use(record.id) is None or record.grant.is_local:
@@ -98,7 +99,7 @@ class SourceFinder(Origin):
             session.renewal_thread.submit(_LoanEnd(record).flow())
 
     def _is_renewed(self, record: LeaseRecord) -> bool:
-        """Return whether ``license_file`` has a license for the instant at which this one ends."""
+        """Return whether ``license_file`` has a license that goes on when the lease's own ends."""
         from palclient.client.local.license import find_license
 
         sources, present = self.sources, get_local_license(record)
@@ -169,19 +170,20 @@ class _LeaseChoice(Choice):
 
 
 class _ChoiceWithoutRequest(_LeaseChoice):
-    """The choice for a lease whose source has ended, or whose claim has failed."""
+    """Moves a lease to a local license, loan or trial when its source ends or its claim fails."""
 
     def __init__(self, record: LeaseRecord, *, has_loans: bool) -> None:
         super().__init__(record)
         may_borrow = record.may_borrow or bool(record.grant.borrowed_until)
-        # A loan leaves no invalid moment, as a request would.
+        # Prefer a loan: it serves at once, whereas the lease would be invalid during a request.
         offline = "prefer" if may_borrow else "never"
         self.allow(offline, uses_files=record.reacquire, has_loans=has_loans)
         self.error = record.error or self.origin.config_error
-        # A lease that ran out without an overdue renewal has slept: the servers may be well.
+        # Only an overdue renewal shows that the servers are silent. A lease that ran out without
+        # one has slept, and must ask the servers before it uses the trial.
         if record.phase is Phase.SUSPECT:
             self.error = TriadUnavailable(f"{record.grant.feature}: no master renewed the seat.")
-        # A site whose new servers answer, if only with a full pool, has not lost its servers.
+        # The answer of newly named servers counts: if their pool is full, the trial is not used.
         self.error = self.origin.redirect_error or self.error
         # A lease that had given its seats back has asked only its former servers so far. The trial
         # must wait for the answer of those that the settings name now.
@@ -196,20 +198,21 @@ class _ChoiceWithoutRequest(_LeaseChoice):
         record, ended = self.record, get_local_license(self.record)
         if record.is_valid(monotonic()):
             return record.grant.is_trial and not found.is_trial
-        # The date may be a moment behind the lease's clock, and then the same license has that
-        # moment left. A date that stands still or was set back must not start the license again.
+        # Take the license that has just ended only if it has less time left than before, as when
+        # the date lags a moment behind the lease's clock. Otherwise a date that stands still or was
+        # set back would start that license again.
         return ended is None or found.ends_at > ended.ends_at or left_s < record.grant.ttl_s
 
 
 class _ChoiceWithRequest(_LeaseChoice):
-    """The choice for a running lease, by a flow that may ask servers."""
+    """Moves a running lease to the first source that serves, and may ask servers for that."""
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:  # noqa: ARG002
         """Return whether the lease may move: not while its loan is being made or returned."""
         return self.record.change is None
 
     def take_seat(self, call: FollowingCall) -> Flow[None]:
-        """Move the lease to seats of the call's servers. Raises what a checkout raises."""
+        """Get seats from ``call.session``, and move the lease to them. Raises PalError."""
         record, target, asked = self.record, call.session, self.record.grant
         is_home = target is self.origin.session
         if is_home and _find_held(record) is Source.SERVER:
@@ -248,10 +251,10 @@ class _ChoiceWithRequest(_LeaseChoice):
 
 
 class Refresh(_ChoiceWithRequest):
-    """The choice of ``lease.refresh()``.
+    """Implements ``lease.refresh()``: tries all sources again for a running lease.
 
-    The constructor reads the configuration, with the variables as they are now. With ``typed``,
-    servers that are not saved yet are the only source.
+    The constructor reads the configuration, with the environment variables as they are now. If
+    ``typed`` has servers that the user has entered in the dialog, only these are tried.
     """
 
     def __init__(self, record: LeaseRecord, limits: WaitLimits, typed: TypedServers | None) -> None:
@@ -270,7 +273,7 @@ class Refresh(_ChoiceWithRequest):
         """Move the lease to the first source that gives seats. Raises what a checkout raises."""
         record, limits = self.record, self._limits
         if record.change is not None or _find_held(record) is Source.LOAN:
-            # A loan needs no server now, but its change, extension and return need the new route.
+            # A loan needs no server now, but its extension and return will need the new route.
             with suppress(PalError):
                 yield from self._choose_session(min(limits.timeout_s, LOAN_REFRESH_S))
         yield from self._wait_for_change()
@@ -292,7 +295,10 @@ class Refresh(_ChoiceWithRequest):
             raise
 
     def _wait_for_change(self) -> Flow[None]:
-        """Wait while seats become a loan or the reverse: only that change knows where they are."""
+        """Wait until a running borrowing, extension or return of the lease's seats has ended.
+
+        Raises CheckoutTimeout if that takes longer than the timeout.
+        """
         until = self._began + self._limits.timeout_s
         while self.record.change is not None:
             if (now := monotonic()) >= until:
@@ -330,15 +336,16 @@ class Refresh(_ChoiceWithRequest):
         if isinstance(route, ConfigError):
             raise copy(route)
         if record.grant.is_local and route is not session.route:
-            # Without a seat there is none that the same servers could give twice.
+            # The lease has no seat, so it cannot take a second one: no cluster id is needed.
             target = open_session(session.family, route)
         else:
             lead = yield from choose_session(session, own, route, timeout_s)
             target = lead.session
             if target is not session and lead.has_seat_of(record):
                 self.origin.transfer(record, target)
-        # Otherwise the next read in the background would bring the former variables back. But the
-        # client's other leases must not follow new variables or typed names to other servers.
+        # Store the new variables in the client's settings, or the next read in the background would
+        # bring the former ones back. But not if new variables or typed names lead to other servers:
+        # the client's other leases must not follow them.
         if self.origin.session is target or (
             not self._is_typed and own.has_same_variables(self._settings)
         ):
@@ -348,7 +355,7 @@ class Refresh(_ChoiceWithRequest):
 
 
 class _LoanEnd(_ChoiceWithRequest):
-    """The choice for a lease whose loan is about to end. If no source is at hand, it runs out."""
+    """Moves a lease whose loan is about to end to a local license or a seat, if it can get one."""
 
     def flow(self) -> Flow[None]:
         """Move the lease, unless its loan was extended. Raises nothing."""
@@ -361,7 +368,10 @@ class _LoanEnd(_ChoiceWithRequest):
                 yield from self.take_any(WaitLimits(timeout_s=CLAIM_AHEAD_S / 2))
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """Move the lease to seats of the servers, or raise: no trial may replace a valid loan."""
+        """Move the lease to seats of the servers, or raise their error.
+
+        Returning the error would let the trial replace a loan that is still valid.
+        """
         origin = self.origin
         yield from FollowingCall(origin.session, origin.settings, limits, self.record).run(
             self._ask

@@ -110,7 +110,7 @@ class Route:
     def new_context(self, *, is_isolated: bool = False) -> RequestContext:
         """Return a ``RequestContext`` for sending requests over this route.
 
-        With ``is_isolated``, unproven answers do not change what the client knows; see `isolate`.
+        With ``is_isolated`` and publisher keys, the answers do not change what the client knows.
         """
         context = RequestContext(
             knowledge=self.knowledge, policy=self._policy, random=draw_random, via=self

@@ -167,7 +167,7 @@ class Session:
     ) -> RequestContext:
         """Return the ``RequestContext`` for a request that the application waits for.
 
-        With ``is_isolated``, unproven answers do not change what the client knows; see `isolate`.
+        With ``is_isolated`` and publisher keys, the answers do not change what the client knows.
         """
         ttl_s, route = self.leases.ttl_s, self.route
         context = RequestContext(

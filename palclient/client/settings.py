@@ -1,4 +1,4 @@
-"""Where a running client finds its settings, so that it can read their files again."""
+"""Read a client's settings, and read their files again while the program runs."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ from palclient.values import replace
 
 # The first and the longest pause of a flow that waits for the thread which reads the files.
 FIRST_POLL_S, POLL_S = 0.0005, 0.01
-# How long a file may be gone, as while it is replaced, before a file of lower rank counts.
+# How long an INI file may be missing, as while it is replaced, before the next file of the search
+# counts; see `Settings._check_not_replaced`.
 GONE_S = 10.0
 
 
@@ -73,10 +74,10 @@ class Settings:
         self._gone_at: float | None = None
 
     def read_first(self, found: Config | None = None, typed: TypedServers | None = None) -> Route:
-        """Return the route for the variables and files as they are now. Blocks; raises ConfigError.
+        """Read the settings with the present variables; return their route. Raises ConfigError.
 
-        ``found`` is the result of the search, if the caller has it. ``typed`` replaces the servers
-        of the files, until a file changes.
+        Blocks for reading files. ``found`` is the result of ``find_servername``, if the caller has
+        it. ``typed`` are servers from the dialog, which replace the files' until a file changes.
         """
         search = self.search if typed is None else {**self.search, "servers": typed}
         try:
@@ -93,7 +94,7 @@ class Settings:
         return route
 
     def copy(self) -> Settings:
-        """Return settings with the same arguments, whose `read_first` leaves these alone."""
+        """Return new settings with the same arguments, to be read without affecting these."""
         other = Settings(self.search, self.connector, self.family)
         other.route = self.route
         return other
@@ -104,14 +105,14 @@ class Settings:
         return all(own.get(name) == others.get(name) for name in VARIABLES)
 
     def adopt(self, other: Settings) -> None:
-        """Take over the variables and the result of a `copy` that has been read."""
+        """Take over the environment variables and the route that ``other``, a copy, has read."""
         assert other.config is not None and other.route is not None  # noqa: PT018
         self.search, self._environment = other.search, other._environment
         self._overruled = other._overruled
         self._keep(other.config, other.route)
 
     def note_served(self, former: Route, route: Route) -> None:
-        """Begin new calls on ``route`` instead of ``former``, since it has served in its place."""
+        """Note that servers on ``route`` have served; new calls use it in place of ``former``."""
         if self.current is former:
             self.current = route
 
@@ -125,7 +126,10 @@ class Settings:
         self._found_at = monotonic()
 
     def _freeze(self, config: Config, live: Environment) -> None:
-        """Keep the present variables and folders, and make the paths among them absolute."""
+        """Store the present environment variables and folders for all later reads of the files.
+
+        Paths become absolute, so that a change of the working directory selects no other file.
+        """
         variables = dict(live.environ)
         for name in PATH_VARIABLES:
             if variables.get(name, "").strip():
@@ -190,10 +194,13 @@ class Settings:
         self.error = copy(error)
 
     def _check_not_replaced(self, found: Config) -> None:
-        """Raise ConfigError if a file that was in force has been gone for less than `GONE_S`.
+        """Raise ConfigError if the INI file in force has been missing for less than 10 s.
 
-        While that file is being replaced, a file of lower rank may name servers of long ago. The
-        time counts from the change of the file, which may be long before this first look at it.
+        A tool may delete the file before it writes the new one, and meanwhile the search may find
+        another file with servers of long ago. The 10 s count from the deletion, as the folder's
+        time shows it, but at the earliest from the last good read. For a file deleted at 12:00:00,
+        a read at 12:00:04 keeps the former servers, and a read at 12:00:11 takes the other file,
+        even if it is the first to notice. A file that has lost its SERVERNAME counts as missing.
         """
         if (path := _find_gone_file(self.config, found)) is None:
             return
@@ -205,13 +212,16 @@ class Settings:
 
 
 def _is_unchanged(config: Config, former: Config) -> bool:
-    """Return whether two searches have read the same versions of their files."""
+    """Return whether two configurations come from files with the same servers, time and size."""
     names = ("servername", "mtime_ns", "size_bytes", "site_file")
     return all(getattr(config, name) == getattr(former, name) for name in names)
 
 
 def _find_gone_file(former: Config | None, found: Config) -> str | None:
-    """Return the path of a file that gave settings to ``former``, and gives ``found`` none."""
+    """Return the path of an INI file that ``former`` was read from, and ``found`` no longer is.
+
+    That is the file with SERVERNAME, or the site's file that added other settings; None if neither.
+    """
     if former is None:
         return None
     if any(step.place == former.source for step in found.trail[:-1]):
@@ -221,7 +231,7 @@ def _find_gone_file(former: Config | None, found: Config) -> str | None:
 
 
 def _measure_age_s(path: str) -> float:
-    """Return the seconds since a file was changed; if it is deleted, since its folder was."""
+    """Return how many seconds ago a file was changed; for a deleted file, its folder."""
     for each in (Path(path), *Path(path).parents):
         with suppress(OSError):
             return wall_clock.read_clock() - each.stat().st_mtime
@@ -229,7 +239,7 @@ def _measure_age_s(path: str) -> float:
 
 
 def make_absolute(path: Any) -> Any:
-    """Return a path that no change of the working directory affects; anything else as it is."""
+    """Return a path as an absolute one; any other value, such as None, is returned unchanged."""
     if not (isinstance(path, (str, os.PathLike)) and (text := os.fspath(path))):
         return path
     try:
