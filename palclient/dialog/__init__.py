@@ -1,1 +1,33 @@
-"""The license dialog: its states and texts without a toolkit, and the views that draw them."""
+"""The license dialog: its states and texts without a toolkit, and the views that draw them.
+
+``acquire`` and ``show_license`` each create an ``Acquisition``, which holds the dialog's state. A
+loop asks it for the current ``Page`` many times a second, lets a view draw that page, and passes on
+the buttons that the user has pressed. All that may block runs on other threads, and never touches a
+window. License keys and their renewal are in ``palclient.keys``.
+
+What the dialog does:
+
+    loop.py          the loop between an ``Acquisition`` and a view, and what a view must offer
+    states.py        ``Acquisition``: which state follows from a button or a result
+    reminder.py      the reminder that appears after ``acquire`` has returned
+    work.py          the calls that block: checkout, activation, reading the user's files
+    server_field.py  read the server that a user has typed, and ask that server about itself
+    local_terms.py   what the license file says beyond the running lease; the time of a reminder
+    standing.py      a snapshot of a running lease, and the days until which it can be borrowed
+    running.py       the private parts of a lease that the dialog needs
+    desktop.py       open a link, and save the details for support
+
+What it says, as pure functions from a ``Situation`` to a ``Page``:
+
+    page.py          ``Page``, with its parts and buttons
+    situation.py     ``Situation``, and the buttons and sentences that several pages share
+    compose.py       choose the page for a state; the pages for help, purchase and entry
+    start_pages.py   the pages before the program has a license
+    lease_pages.py   the pages about the license of a running program
+
+How it looks:
+
+    tk_view.py, tk_style.py   the window in Tk
+    qt_view.py, qt_style.py   the window in Qt
+    colors.py, icons.py       the colors and pictures of both
+"""

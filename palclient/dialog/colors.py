@@ -9,7 +9,7 @@ _MIDDLE_LUMINANCE = 0.179
 
 
 class Colors(Value):
-    """Each is a text such as ``#0b5fc4``.
+    """The colors of the dialog's parts, each as a text such as ``#0b5fc4``.
 
     Attributes:
         surface: Behind the page.
@@ -36,7 +36,7 @@ class Colors(Value):
 
     @property
     def halo(self) -> str:
-        """The ring around the button that has the keyboard."""
+        """The color of the ring around the button that has the keyboard focus."""
         return mix(self.band, self.accent, 0.55)
 
 
@@ -72,18 +72,18 @@ def choose_colors(background: str) -> Colors:
 
 
 def read_color(color: str) -> bytes:
-    """Return the red, green and blue of a color."""
+    """Return the red, green and blue of a color such as ``#0b5fc4``, as three bytes."""
     return bytes.fromhex(color.removeprefix("#"))
 
 
 def mix(base: str, other: str, share: float) -> str:
-    """Return ``base`` with a share, from 0 to 1, of another color."""
+    """Blend two colors: a ``share`` of 0 gives ``base``, and 1 gives ``other``."""
     pairs = zip(read_color(base), read_color(other), strict=True)
     return f"#{bytes(round(old + (new - old) * share) for old, new in pairs).hex()}"
 
 
 def find_luminance(color: str) -> float:
-    """Return the relative luminance, as the guidelines for accessible web content define it."""
+    """Return how bright a color is, from 0 (black) to 1 (white), by the formula of WCAG."""
     shares = (value / 255 for value in read_color(color))
     red, green, blue = (x / 12.92 if x <= 0.04045 else ((x + 0.055) / 1.055) ** 2.4 for x in shares)
     return float(0.2126 * red + 0.7152 * green + 0.0722 * blue)

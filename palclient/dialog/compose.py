@@ -1,4 +1,4 @@
-"""Choose the page for a situation. Here are also the pages that are one step from the others."""
+"""Choose the page for the dialog's state, and build the pages for entry, purchase and help."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _TO_SERVER_FORM = (Action.USE_SERVER, Action.CHANGE_SERVER)
 
 
 def compose(now: Situation) -> Page:
-    """Return the page for a situation. Has no effect."""
+    """Return the page that the dialog shows in this situation. Pure."""
     page = _COMPOSERS[now.state](now)
     if not now.product.offers_servers:
         page = _drop_server_links(page)

@@ -1,4 +1,4 @@
-"""What the license dialog asks of the user's desktop, in the same way for every toolkit."""
+"""Open a link and save the details for support, in the same way for Tk and Qt."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ def open_link(link: str) -> bool:
 
 
 def save_details(text: str) -> str:
-    """Keep the details for support in a file; return its path, or nothing if that fails.
+    """Write the details for support to a file; return its path, or an empty text on failure.
 
-    On X11 the clipboard ends with its program, which mostly ends right after the dialog.
+    They are also on the clipboard. But on X11 the clipboard is emptied when the program exits,
+    which it usually does right after a failed dialog.
     """
     try:
         path = find_state_directory("palclient") / "license-details.txt"

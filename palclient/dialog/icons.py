@@ -50,7 +50,7 @@ _KEY_HOLE: Stroke = (0.635, 0.365, 0.635, 0.365, 0.048)
 
 @lru_cache(maxsize=16)
 def draw_icon(name: str, size: int, background: str) -> bytes:
-    """Return a round icon. Its rim has the color ``background``, to set it off from a logo."""
+    """Return the PNG of a round icon. A rim in the color ``background`` sets it off from a logo."""
     disk, sign, strokes = _ICONS[name]
     layers = [(disk, (0.5, 0.5, 0.5, 0.5, 0.44)), *((sign, each) for each in strokes)]
     if name == "information":
@@ -59,7 +59,7 @@ def draw_icon(name: str, size: int, background: str) -> bytes:
 
 
 def draw_arrow(size: int, color: str, background: str) -> bytes:
-    """Return the arrow of a list that drops down."""
+    """Return the PNG of the arrow on a drop-down list."""
     strokes = ((0.3, 0.42, 0.5, 0.62, 0.045), (0.5, 0.62, 0.7, 0.42, 0.045))
     return _draw(size, background, [(color, each) for each in strokes], (0.5, 0.5, 0.5, 0.5, 1))
 
@@ -75,7 +75,7 @@ def _draw(size: int, color: str, layers: Sequence[tuple[str, Stroke]], outline: 
 
 
 def draw_box(radius: int, background: str, layers: Sequence[tuple[str, int]]) -> bytes:
-    """Return a box with round corners, whose middle Tk repeats to fill a widget.
+    """Return the PNG of a box with round corners, whose middle Tk repeats to fill a widget.
 
     Each layer is a color and its distance from the edge in pixels.
     """
@@ -94,7 +94,10 @@ def draw_box(radius: int, background: str, layers: Sequence[tuple[str, int]]) ->
 
 
 def _paint(color: str, distances: Iterable[tuple[str, float]]) -> bytes:
-    """Return the color of a pixel that lies so many pixels outside the shape of each ink."""
+    """Return the color of one pixel, after shapes are painted over the background ``color``.
+
+    ``distances`` has for each shape its color, and how many pixels this pixel lies outside it.
+    """
     for ink, distance in distances:
         if share := _cover(distance):
             color = ink if share == 1 else mix(color, ink, share)
@@ -102,12 +105,12 @@ def _paint(color: str, distances: Iterable[tuple[str, float]]) -> bytes:
 
 
 def _cover(distance: float) -> float:
-    """Return the share of a pixel that a shape covers; shares between 0 and 1 smooth its edge."""
+    """Return how much of a pixel a shape covers, from 0 to 1, by its distance from the edge."""
     return min(1, max(0, 0.5 - distance))
 
 
 def _measure(x: float, y: float, stroke: Stroke) -> float:
-    """Return how far a point lies outside a stroke."""
+    """Return the distance from a point to the edge of a stroke; it is negative inside."""
     left, top, right, bottom, radius = stroke
     across, down = right - left, bottom - top
     along = ((x - left) * across + (y - top) * down) / ((across**2 + down**2) or 1)
@@ -116,7 +119,7 @@ def _measure(x: float, y: float, stroke: Stroke) -> float:
 
 
 def _encode(rows: Sequence[bytes]) -> bytes:
-    """Return the PNG of rows that have four bytes for each pixel."""
+    """Return a PNG file for rows of pixels that have four bytes each: red, green, blue, alpha."""
     header = struct.pack(">IIBBBBB", len(rows[0]) // 4, len(rows), 8, 6, 0, 0, 0)
     pixels = zlib.compress(b"".join(b"\0" + row for row in rows))
     return PNG_START + b"".join(
@@ -126,9 +129,11 @@ def _encode(rows: Sequence[bytes]) -> bytes:
 
 
 def shrink(pixels: bytes, width: int, size: int) -> bytes:
-    """Return the PNG of a picture, reduced to fit a square. ``pixels`` has three bytes for each.
+    """Reduce a picture to fit a square of ``size`` pixels, and return it as a PNG.
 
-    Tk can only leave out pixels, which makes a logo jagged. This takes their average.
+    ``pixels`` has the rows of the picture, with three bytes for each pixel. Each new pixel is the
+    average of the old pixels that it covers. Tk can only leave out pixels, which makes a logo
+    jagged.
     """
     height = len(pixels) // 3 // width
     factor = max(1, max(width, height) / size)

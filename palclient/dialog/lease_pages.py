@@ -26,7 +26,7 @@ USUAL_LOAN_DAYS = 7
 
 
 def compose_lease(now: Situation) -> Page:
-    """Return the page that shows the lease."""
+    """Return the page about the running lease: its trial, license, seat or loan, or its loss."""
     assert now.standing is not None
     match now.standing.kind:
         case Kind.TRIAL:
@@ -53,7 +53,7 @@ def compose_lease(now: Situation) -> Page:
 
 
 def compose_thanks(now: Situation) -> Page:
-    """Return the page after a license has been entered."""
+    """Return the page that thanks the user for entering a key or a license."""
     assert now.standing is not None
     is_bought = now.standing.kind is Kind.LOCAL
     text = translate("The license is installed.")
@@ -80,7 +80,7 @@ def _name_last_day(label: str, day: date | None) -> Row:
 
 
 def _is_followed(now: Situation, standing: Standing) -> bool:
-    """Return whether an installed license goes on after the last day of the present one."""
+    """Return whether the license file has a further license that continues the lease's own."""
     return now.seen.terms is not None and now.seen.terms.outlasts(standing.last_day)
 
 
@@ -110,14 +110,21 @@ def _list_terms(now: Situation, standing: Standing) -> tuple[Row, ...]:
 
 
 def _is_from_key(now: Situation, standing: Standing) -> bool:
-    """Return whether the lease has a license with an end, and no later end than the kept key's."""
+    """Return whether the lease runs on a license with an end that the kept key has brought.
+
+    That is assumed unless the lease lasts longer than the key's lines, as with a license by mail.
+    """
     if standing.kind is not Kind.LOCAL or standing.last_day is None:
         return False
     return now.key_ends_at > datetime.combine(standing.last_day, time(), UTC).timestamp()
 
 
 def _renews_itself(now: Situation, standing: Standing) -> bool:
-    """Return whether renewal works. A shop that is away matters only in the license's last days."""
+    """Return whether a page may say that the license renews by itself.
+
+    The shop must not have refused the key, and the license must not be in its last ``remind_days``.
+    Before those days, a shop that could not be reached is no cause for alarm.
+    """
     works = now.renewal in (Outcome.ACCEPTED, Outcome.UNREACHABLE)
     return works and _is_from_key(now, standing) and not _is_ending(now, standing)
 
@@ -130,7 +137,11 @@ def _promise_renewals(now: Situation, standing: Standing) -> str:
 
 
 def _choose_main(page: Page, now: Situation, purchase: Action | None, *, retries: bool) -> Page:
-    """Rank the ways for a user whose license ends or has ended."""
+    """Add the buttons for a user on a trial, and return the page.
+
+    The main button is "Try again" if ``retries``, and otherwise ``purchase`` or the button that
+    closes the dialog.
+    """
     main = Action.RETRY if retries else purchase or now.cancel
     retry = Action.RETRY if now.servers and not now.may_buy else now.offer_renewal()
     return rank(page, main, purchase, retry, now.offer_entry(), now.offer_server())
@@ -223,7 +234,7 @@ def _compose_local(now: Situation, standing: Standing) -> Page:
 
 
 def _tell_stalled_renewal(page: Page, now: Situation, standing: Standing) -> Page:
-    """Let a page say why the license does not grow, until when it lasts, and what to do."""
+    """Return the page of a subscription that is not renewed: why, its last day, what to do."""
     page = replace(
         page,
         icon="warning",
@@ -311,7 +322,7 @@ def _compose_lost(now: Situation, standing: Standing) -> Page:
 
 
 def tell_deactivation(name: str) -> str:
-    """Return the news that the product ``name`` has been deactivated."""
+    """Return the sentence that tells the user that the product ``name`` is deactivated."""
     return translate(
         "{feature} is deactivated here. You can now use your key on another computer.", feature=name
     )

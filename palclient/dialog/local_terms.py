@@ -1,4 +1,4 @@
-"""What ``license_file`` promises beyond the running lease, and when to remind of its end."""
+"""Read what ``license_file`` grants beyond the running lease, and keep the time of reminders."""
 
 from __future__ import annotations
 
@@ -26,20 +26,29 @@ from palclient.values import Value
 
 
 class LocalTerms(Value):
-    """To whom the program is licensed, and the last day with all renewals; None for no end."""
+    """What the license file says about a feature.
+
+    ``licensee`` is the owner's name. ``last_day`` is the last day that the file covers without a
+    gap, counting licenses that start later; None if there is no end.
+    """
 
     licensee: str
     last_day: date | None
 
     def outlasts(self, day: date | None) -> bool:
-        """Return whether a renewal follows a license with this last day."""
+        """Return whether the license file goes on after ``day``. False if ``day`` is None."""
         return day is not None and (self.last_day is None or self.last_day > day)
 
 
 def read_terms(
     path: str, feature: str, version: str, keys: tuple[bytes, ...], last_day: date | None
 ) -> LocalTerms:
-    """Follow the renewals that leave no gap after ``last_day``. Blocks for reading the file."""
+    """Return the licensee, and until when the file covers a feature. Blocks for reading it.
+
+    ``last_day`` is the end of the running license. If that is 31 March, and the file has another
+    line from 1 April to 30 June, the result has 30 June. A line from 2 April would leave a gap, and
+    does not count.
+    """
     licensee = ""
     with suppress(PalError):
         licensee = find_license(path, feature, version, keys, only="bought").licensee
@@ -70,7 +79,7 @@ def find_refusal(
 
 
 class Gain(Value):
-    """What an installed license has brought.
+    """What a newly installed license has added to the license file.
 
     Attributes:
         first_day: From when it gives more than the file did; None if it never does.
@@ -82,14 +91,15 @@ class Gain(Value):
 
 
 def judge_gain(old: LicenseFile, new: LicenseFile, feature: str) -> Gain:
-    """Compare a license with what ``license_file`` had before it was installed."""
+    """Return what the license ``new`` adds to ``old``, the content of the file before it."""
     return Gain(first_day=_find_first_gain(old, new, feature), damage=explain_damage(new))
 
 
 def _find_first_gain(old: LicenseFile, new: LicenseFile, feature: str) -> date | None:
     """Return the first day, from today, on which ``new`` gives this computer more than ``old``.
 
-    None if it never does. Trials of ``feature`` do not count: only the lease knows what they add.
+    Returns None if it never does. A trial of ``feature`` in ``new`` does not count, since the file
+    does not show whether the user has used that trial up.
     """
     today = read_today()
 
@@ -126,9 +136,9 @@ def read_last_reminder(name: str) -> float:
 
 
 def claim_reminder(name: str) -> bool:
-    """Return whether this user may be reminded of the product ``name`` now, and note it.
+    """Record a reminder for the product ``name`` and return True, unless one came within 24 h.
 
-    A reminder that cannot be noted is left out: it would come at every start.
+    If the record cannot be written, the result is False: the reminder would come at every start.
     """
     now, last = wall_clock.read_clock(), read_last_reminder(name)
     if abs(now - last) < DAY_S:

@@ -17,37 +17,40 @@ _running: list[Acquisition] = []
 
 
 class View(Protocol):
-    """A window that appears at the first `draw`. Its handlers only append to ``pressed``."""
+    """The dialog's window in one toolkit. It appears at the first `draw`.
+
+    When the user presses a button, the view only appends that button to ``pressed``.
+    """
 
     pressed: deque[Action]
 
     def run_events(self, duration_ms: int) -> bool:
-        """Run the event loop; return False if the parent or the application has ended."""
+        """Run the toolkit's events for this long; return False if the parent window is gone."""
 
     def is_open(self) -> bool:
-        """Return False if the parent or the application has ended. Call it before each `draw`."""
+        """Return False if the parent window is gone. Unlike `run_events`, it runs no events."""
 
     def draw(self, title: str, page: Page) -> None:
         """Show this page."""
 
     def read_field(self) -> str:
-        """Return the text or the choice in the field."""
+        """Return what the user has typed into the page's input field, or chosen in it."""
 
     def ask_for_file(self, title: str) -> str:
-        """Let the user choose a file; return its path, or nothing."""
+        """Let the user choose a file; return its path, or an empty text if they cancel."""
 
     def copy(self, text: str) -> None:
         """Put a text on the clipboard."""
 
     def paste(self) -> str:
-        """Return the text on the clipboard, or nothing."""
+        """Return the text on the clipboard, or an empty text."""
 
     def close(self) -> None:
-        """Destroy the window, on this thread."""
+        """Destroy the window now. Left to the garbage collector, another thread might do it."""
 
 
 def run_dialog(new_view: Callable[[], View], acquisition: Acquisition) -> Lease | None:
-    """Run the dialog to its end, with the view if that takes time or needs the user.
+    """Run the dialog until it ends; return the lease, or None if the user has given up.
 
     The loop is ours and not the toolkit's, which would swallow exceptions such as that of Ctrl-C.
     """
@@ -74,7 +77,10 @@ def is_dialog_open() -> bool:
 
 
 def update_view(view: View, acquisition: Acquisition, shown: Page | None) -> Page | None:
-    """Pass on the pressed buttons, and draw the page if it is not ``shown``; return that page."""
+    """Pass the pressed buttons to the dialog, and draw its page if that has changed.
+
+    ``shown`` is the page that the view shows now. Returns the page that it shows afterwards.
+    """
     while view.pressed and not acquisition.is_done:
         _press(view, acquisition, view.pressed.popleft())
     if (page := acquisition.advance()) is None or page == shown:

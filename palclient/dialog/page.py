@@ -10,13 +10,13 @@ from palclient.values import Value
 
 
 class State(Enum):
-    """What the dialog shows."""
+    """Which page the license dialog is on."""
 
     CONNECTING = auto()
     SERVER = auto()  #: the form for the name of the server
     OWN_LICENSE = auto()  #: the ways to enter a local license
     NO_LICENSE = auto()  #: ``license_file`` is not usable, and no server is set
-    NO_ANSWER = auto()  #: the attempts go on
+    NO_ANSWER = auto()  #: no server answers, and the dialog keeps trying
     QUEUED = auto()
     TAKEN = auto()  #: all seats are taken, and ``wait`` is over
     REFUSED = auto()
@@ -25,7 +25,7 @@ class State(Enum):
     PURCHASE = auto()  #: the shop has been opened
     THANKS = auto()  #: a license has been entered
     DEACTIVATION = auto()  #: the question before a license is taken off this computer
-    HELP = auto()  #: lies over another page, whose attempts go on
+    HELP = auto()  #: covers another page, while the dialog keeps asking for a seat
 
 
 class Action(Enum):
@@ -68,7 +68,7 @@ class Action(Enum):
 
 
 class Row(Value):
-    """A fact with its label, and perhaps a link beside it."""
+    """One line of a page, such as "Computer ID: 0200...", with an optional link beside it."""
 
     label: str
     value: str
@@ -76,9 +76,9 @@ class Row(Value):
 
 
 class Field(Value):
-    """The one input of a page: a line of text, or one of ``choices``.
+    """The input field of a page: a line of text, or a drop-down list if there are ``choices``.
 
-    ``text`` is its first content. ``action`` is a button beside it.
+    ``text`` is its initial content. ``action`` is a button beside it.
     """
 
     label: str
@@ -109,7 +109,7 @@ class Page(Value):
         default: The main button, which Enter presses.
         cancel: The button that ends the dialog. Closing the window presses it.
         goes_back: Whether "Back" stands in the place of ``cancel``.
-        turn: Changes when the field and the focus are to be set anew.
+        turn: Any value. When it changes, a view resets the field's text and the focus.
     """
 
     state: State
@@ -135,7 +135,7 @@ class Page(Value):
 
     @property
     def server(self) -> str | None:
-        """The first text of the field for the server; None on other pages."""
+        """The initial text in the field for the server's name; None on other pages."""
         return self.field.text if self.field and self.state is State.SERVER else None
 
     @property
@@ -159,21 +159,22 @@ class Page(Value):
 
     @property
     def starts_in_field(self) -> bool:
-        """Whether the user is expected to type."""
+        """Whether the page has a text field, which then gets the keyboard focus first."""
         return self.field is not None and not self.field.choices
 
     def has_buttons_of(self, old: Page) -> bool:
-        """Return whether a view can keep the buttons that it has made for ``old``."""
+        """Return whether the page ``old`` has the same buttons, so a view need not rebuild them."""
         return all(
             getattr(self, part) == getattr(old, part)
             for part in ("turn", "buttons", "default", "offers", "contacts")
         )
 
     def keeps_focus(self, old: Page | None, focused: Action) -> bool:
-        """Return whether the focus stays on a button to which the user has moved it on ``old``.
+        """Return whether the button ``focused`` keeps the focus when this page replaces ``old``.
 
-        A button can come late, as with the answer of a slow server. If the focus then jumped, the
-        user's next key would press another button.
+        It does if the user has moved the focus there. A page can get another button late, as with
+        the answer of a slow server. If the focus then jumped, the user's next key would press
+        another button.
         """
         has_moved = old is not None and old.turn == self.turn and focused is not old.default
         return has_moved and focused in self.buttons

@@ -6,7 +6,7 @@ from palclient.dialog.colors import Colors, mix
 
 
 def write_style_sheet(colors: Colors, line: int) -> str:
-    """Return the style sheet for a font whose lines are so many pixels high."""
+    """Return the dialog's Qt style sheet. ``line`` is the height of a line of text in pixels."""
     sheet = f"""
         #body {{ background: {colors.surface}; }}
         #footer {{ background: {colors.band}; border-top: 1px solid {colors.line}; }}

@@ -31,7 +31,7 @@ _OWN_APPLICATION = (
 
 
 def _find_binding() -> tuple[Any, Any]:
-    """Return QtCore and QtWidgets, with a QApplication."""
+    """Return the modules QtCore and QtWidgets, after creating a QApplication if there is none."""
     names = [name for name in ("PySide6", "PyQt6") if f"{name}.QtWidgets" in sys.modules]
     if not names:
         raise ConfigError(
@@ -50,7 +50,7 @@ def _find_binding() -> tuple[Any, Any]:
 
 
 def repeat_in_qt(step: Callable[[], int | None]) -> None:
-    """Let Qt's event loop call ``step``, after the pauses in ms that it returns, until None."""
+    """Call ``step`` from Qt's event loop until it returns None; a number is the pause in ms."""
     if (pause_ms := step()) is not None:
         _find_binding()[0].QTimer.singleShot(pause_ms, lambda: repeat_in_qt(step))
 
@@ -76,7 +76,7 @@ class QtView:
         self._window: _Window | None = None
 
     def run_events(self, duration_ms: int) -> bool:
-        """See ``View``."""
+        """Run the toolkit's events for this long; return False if the parent window is gone."""
         loop, timer = self._core.QEventLoop(), self._core.QTimer()
         timer.timeout.connect(loop.quit)
         timer.start(duration_ms)
@@ -86,7 +86,7 @@ class QtView:
         return is_running and self.is_open()
 
     def is_open(self) -> bool:
-        """See ``View``."""
+        """Return False if the parent window or the application is gone."""
         try:
             is_visible = self._parent is not None and self._parent.window().isVisible()
         except RuntimeError:  # Qt has deleted the parent
@@ -94,7 +94,7 @@ class QtView:
         return bool(is_visible or not self._was_visible)
 
     def draw(self, title: str, page: Page) -> None:
-        """See ``View``."""
+        """Show this page. The first call creates the window."""
         if self._window is None:
             self._window = _Window(self._core, self._widgets, self._parent, self.pressed)
             self._window.dialog.setWindowTitle(title)
@@ -104,11 +104,11 @@ class QtView:
         self._window.draw(page)
 
     def read_field(self) -> str:
-        """See ``View``."""
+        """Return what the user has typed into the page's input field, or chosen in it."""
         return self._window.read_field() if self._window else ""
 
     def ask_for_file(self, title: str) -> str:
-        """See ``View``."""
+        """Let the user choose a file; return its path, or an empty text if they cancel."""
         assert self._window is not None
         path, _ = self._widgets.QFileDialog.getOpenFileName(self._window.dialog, title)
         with suppress(RuntimeError):  # it was deleted with its parent
@@ -116,15 +116,15 @@ class QtView:
         return str(path)
 
     def copy(self, text: str) -> None:
-        """See ``View``."""
+        """Put a text on the clipboard."""
         self._widgets.QApplication.clipboard().setText(text)
 
     def paste(self) -> str:
-        """See ``View``."""
+        """Return the text on the clipboard, or an empty text."""
         return str(self._widgets.QApplication.clipboard().text())
 
     def close(self) -> None:
-        """See ``View``."""
+        """Destroy the window, if there is one."""
         if self._window is None:
             return
         dialog = self._window.dialog
@@ -139,7 +139,7 @@ class QtView:
 
 
 class _Window:
-    """The widgets of all pages; `draw` hides those that a page does not need."""
+    """The Qt window of the dialog. It has the widgets of all pages, and hides the unused ones."""
 
     def __init__(self, core: Any, widgets: Any, parent: Any, pressed: deque[Action]) -> None:
         self._qt, self._widgets, self._pressed = core.Qt, widgets, pressed
@@ -247,7 +247,7 @@ class _Window:
         grid.addWidget(self._choice, 1, 0)
 
     def _make_box(self, kind: str, name: str = "part", *margins: int) -> Any:
-        """Return a frame with a layout of this kind, and with a name for the style sheet."""
+        """Return a QFrame with a layout of the class ``kind``; ``name`` is for the style sheet."""
         box = self._widgets.QFrame()
         box.setObjectName(name)
         layout = getattr(self._widgets, kind)(box)
@@ -273,7 +273,7 @@ class _Window:
             self.dialog.setWindowIcon(self._gui.QIcon(self._logo))
 
     def _draw(self, draw: Callable[..., bytes], size: int) -> Any:
-        """Return a picture of ``icons``, with as many pixels as the screen has for this size."""
+        """Return a QPixmap from a function of ``icons.py``, scaled for the screen's pixel ratio."""
         picture, ratio = self._gui.QPixmap(), self.dialog.devicePixelRatioF()
         picture.loadFromData(draw(size=round(size * ratio), background=self._colors.surface))
         picture.setDevicePixelRatio(ratio)
@@ -439,7 +439,7 @@ class _Window:
         return button
 
     def _set_focus(self, page: Page) -> None:
-        """Start on the field or the default button. Never on Cancel: the user may be typing."""
+        """Focus the field or the main button. Not Cancel, which a typing user might press."""
         if page.starts_in_field:
             self._entry.setFocus()
         else:

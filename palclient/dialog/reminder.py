@@ -1,4 +1,4 @@
-"""Remind the user that a license ends, after ``acquire`` has returned: in a window that waits.
+"""Remind the user that a license ends, in a window that opens after ``acquire`` has returned.
 
 That is needed when the shop answers too late for the start, and in a program that stays open for
 days. The program's own event loop drives it, with a timer that calls `Reminder.step`.
@@ -41,7 +41,7 @@ class Reminder:
         self._closing = ExitStack()
 
     def step(self) -> int | None:
-        """Do what is due, without blocking. Return the milliseconds until the next step.
+        """Open, redraw or close the reminder, without blocking. Return the ms until the next call.
 
         Returns None when no reminder can come any more, as after the lease was returned.
         """

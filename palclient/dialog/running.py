@@ -1,4 +1,4 @@
-"""What the license window needs of a running lease beyond its public members."""
+"""Access to the private parts of a running lease that the license window needs."""
 
 # ruff: noqa: SLF001 - the same package
 from __future__ import annotations
@@ -34,7 +34,11 @@ def recall_arguments(lease: Lease) -> dict[str, Any]:
 def refresh(
     lease: Lease, typed: TypedServers | None, wait_s: float, on_place: Callable[[Waiting], None]
 ) -> None:
-    """Do what ``lease.refresh`` does; with ``typed``, ask only those servers."""
+    """Let a lease choose its license again, as ``lease.refresh`` does. Blocks.
+
+    With ``typed``, only the servers that the user has typed are asked. While the lease waits in a
+    queue, ``on_place`` gets its position.
+    """
     session, flow = lease._begin_refresh(None, None if wait_s == inf else wait_s, typed)
 
     def hear(event: Event) -> None:
@@ -49,7 +53,7 @@ def refresh(
 
 
 def name_servers(lease: Lease) -> str:
-    """Return the SERVERNAME of the servers that gave the seat; empty if none is set any more."""
+    """Return the SERVERNAME of the servers that gave the seat; empty if it is no longer set."""
     session = lease._session
     return str(session.config.servername) if session.has_servers else ""
 

@@ -1,4 +1,4 @@
-"""The field for the server: read what an administrator sent, and ask that server about itself."""
+"""Read the server that a user has typed into the dialog, and ask that server about itself."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from palclient.values import Value, replace
 
 
 class TlsNotOffered(PalError):
-    """TLS is required, and all typed servers answer without it."""
+    """The settings require TLS, but all servers that the user has typed speak only plain HTTP."""
 
     _for_user = NO_TLS
 
 
 class Finding(Value):
-    """What a typed server has told of itself.
+    """What `examine` has learned from the servers that a user has typed.
 
-    ``typed`` now says whether TLS has to be turned on. ``triad`` has all three servers if only one
-    of them was typed.
+    ``typed`` is the user's input, with TLS turned on if the servers need it. ``triad`` has the
+    names of all three servers if the user typed only one server of a triad.
     """
 
     typed: TypedServers
@@ -37,7 +37,7 @@ class Finding(Value):
 
 
 def read_typed(text: str) -> TypedServers:
-    """Read a SERVERNAME, an ``https:`` address, or several lines of an INI file.
+    """Parse what a user typed as the server: a SERVERNAME, an ``https:`` address or INI lines.
 
     Raises:
         ServerNameError: The text is none of these; it may have a suggestion.

@@ -1,4 +1,4 @@
-"""All that a page of the license dialog depends on, and what follows from it for every page."""
+"""The facts from which a page of the license dialog is built, and parts that pages share."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MAX_SHOP_WORDS = 600
 _NOT_BOUGHT = ("feature-unknown", "version-not-covered")
 # The causes for which a license file is refused if its user has bought nothing.
 NOTHING_BOUGHT = ("missing", "no-line")
-# In place of the messages that send the user to the supplier, if the site may have the feature.
+# The usual messages send the user to the supplier. These are for a user whose site may have seats.
 WITHOUT_SALE = {
     "trial-ended": mark("The trial of {feature} has ended."),
     "ended": mark("The license of this computer for {feature} has ended."),
@@ -29,23 +29,23 @@ WITHOUT_SALE = {
 
 
 class Situation(Value):
-    """The dialog at one moment.
+    """All facts from which the dialog's current page is built.
 
     Attributes:
-        product: Without one from the publisher, it has only the name of the feature.
+        product: The publisher's product, or a product with only the name of the feature.
         has_file: Whether there is a ``license_file``.
-        servers: Those that are typed, or else those in force.
-        draft: A text for the field that is not in force, such as a correction.
-        standing: The lease, once the dialog shows one.
-        site_has_feature: What the servers have said; None if they have not.
+        servers: The SERVERNAME that the user has typed, or else the configured SERVERNAME.
+        draft: A text to put into the field for the server, such as a corrected name.
+        standing: A snapshot of the lease; None until the dialog shows a lease.
+        site_has_feature: Whether the servers have the feature; None if they have not answered.
         kept_key: Of the license keys that the user has typed, the key that matters most here.
         key_ends_at: When that key's license ends, in seconds since 1970; 0 if it has none.
         is_key_for_feature: That key has once brought a license for the feature.
         is_asking_shop: The attempt is waiting for the shop's answer to that key.
         is_deactivated: The user has just taken the license off this computer.
         cancel: The button that ends the dialog.
-        task: What is being done for the user.
-        notice: What has been done for the user.
+        task: The status text while a request of the user runs, such as "Asking your supplier".
+        notice: The status text after such a request, such as "The ID is copied."
         damage: Which lines of the license that the user has entered are damaged.
         address: What the browser or the mail program was told to open from this page.
     """
@@ -77,7 +77,10 @@ class Situation(Value):
 
     @property
     def may_buy(self) -> bool:
-        """Whether it is known that no server of the user's site has the feature."""
+        """Whether to offer a purchase: no server is set, or the server lacks the feature.
+
+        A user whose server has the feature, or has not answered, must not be led to buy it again.
+        """
         if isinstance(self.error, CheckoutDenied):
             return self.error.reason in _NOT_BOUGHT
         if isinstance(self.error, ConfigError) and self.error.reason == "no-server":
@@ -86,26 +89,30 @@ class Situation(Value):
 
     @property
     def refusal(self) -> LocalLicenseRefused | None:
-        """Why no local license is in use."""
+        """The error that says why the license file gives no license; None if there is none."""
         return self.seen.refusal if self.error is None else self.error.local_license
 
     @property
     def cause(self) -> str:
-        """That of the `refusal`; empty if there is none."""
+        """Why the license file gives no license, such as ``ended``; empty if nothing is wrong."""
         return "" if self.refusal is None else self.refusal.cause
 
     @property
     def renewal(self) -> Outcome | None:
-        """How the last renewal has ended; None if the license does not renew itself."""
+        """The outcome of the last call of the shop; None without a key or ``renews=True``."""
         return self.kept_key.outcome if self.kept_key and self.product.renews else None
 
     @property
     def is_renewal_stuck(self) -> bool:
-        """Whether the last renewal has failed for a cause that a purchase would not remove."""
+        """Whether the shop was unreachable or gave an unusable license. Paying would not help."""
         return self.renewal in (Outcome.UNREACHABLE, Outcome.UNUSABLE)
 
     def offer_purchase(self, usual: Action = Action.BUY) -> Action | None:
-        """Return the button that opens the shop; None if this user is not to buy."""
+        """Return the button that opens the shop; None if this user should not be asked to pay.
+
+        It is Upgrade if the user's license is for an older version, Renew if that license has ended
+        or is unpaid, and otherwise ``usual``.
+        """
         if not self.may_buy:
             return None
         if self.cause == "version":
@@ -122,15 +129,15 @@ class Situation(Value):
         return Action.RENEW if self.product.renew_url or self.product.buy_url else None
 
     def offer_entry(self) -> Action | None:
-        """Return the link to the page that takes a local license."""
+        """Return the link "Enter a license"; None if the program has no ``license_file``."""
         return Action.ENTER_LICENSE if self.has_file else None
 
     def offer_server(self) -> Action:
-        """Return the link to the form for the server."""
+        """Return the link "Change server", or "Use a server" if no server is set."""
         return Action.CHANGE_SERVER if self.servers else Action.USE_SERVER
 
     def offer_renewal(self) -> Action | None:
-        """Return the button that sends the kept key to the shop again."""
+        """Return the button "Try again" if a kept key can be sent to the shop, and else None."""
         return None if self.renewal is None else Action.RETRY
 
     def explain_renewal(self) -> str:
@@ -144,7 +151,7 @@ class Situation(Value):
         return printable(self.kept_key.words, limit=MAX_SHOP_WORDS, keep="\n")
 
     def explain_own_license(self) -> str:
-        """Return why the user's own license is not in use; empty for a user who has none."""
+        """Return, for the user, why their local license is not in use; empty if they have none."""
         renewal, name = self.explain_renewal(), self.product.name
         if self.refusal is None or self.cause in NOTHING_BOUGHT:
             return renewal
@@ -163,18 +170,22 @@ class Situation(Value):
 
 
 def join(*notes: str) -> str:
-    """Return the notes as lines, each only once."""
+    """Join texts with line breaks, leaving out empty texts and repetitions."""
     return "\n".join(filter(None, dict.fromkeys(notes)))
 
 
 def rank(page: Page, main: Action | None, *others: Action | None) -> Page:
-    """Give a page its main button, and the other ways as links. None stands for no such way."""
+    """Return the page with ``main`` as its main button, and ``others`` as links. Skips None."""
     offers = tuple(each for each in dict.fromkeys(others) if each and each is not main)
     return replace(page, default=main, offers=offers)
 
 
 def take_license(page: Page, now: Situation, *others: Action | None) -> Page:
-    """Let a page take a license: as a key if the publisher has a shop, as a file, or pasted."""
+    """Return the page with the controls for entering a license, and ``others`` as further links.
+
+    The controls are a field for a key if the publisher has a shop, and buttons to choose a file or
+    to paste a text.
+    """
     ways = (Action.CHOOSE_FILE, Action.PASTE, *others)
     # The supplier needs the ID to issue a file.
     if now.product.activate is None or now.cause == "other-machine":
@@ -185,7 +196,11 @@ def take_license(page: Page, now: Situation, *others: Action | None) -> Page:
 
 
 def offer_site_server(page: Page, now: Situation) -> Page:
-    """Offer the site's server in place of one that the user has once saved, and that fails."""
+    """Return the page with the main button "Use this server", if the site has another server.
+
+    The user once saved a server, which now fails, while the administrator's INI file names a
+    different server. In any other case the page is unchanged.
+    """
     if not now.seen.site_servers or now.servers != now.seen.servers:
         return page
     note = translate(
@@ -200,5 +215,5 @@ def offer_site_server(page: Page, now: Situation) -> Page:
 
 
 def spell_servers(servers: str) -> str:
-    """Return a SERVERNAME with blanks, at which a line can break."""
+    """Return a SERVERNAME with a blank after each comma, so that a long list can wrap."""
     return servers.replace(",", ", ")

@@ -1,4 +1,4 @@
-"""What the license window tells of a running lease, and the days until which it can be borrowed."""
+"""Take a snapshot of a running lease for the license window, with the possible ends of a loan."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from palclient.user_messages import UNUSABLE
 from palclient.values import Value
 
 DAY_S = 86_400
-# What is offered if an older server does not tell its limit, and the most that a list shows.
+# The longest loan that is offered if an older server does not tell its limit, and in any case.
 ASSUMED_LIMIT_S, LISTED_LIMIT_S = 30 * DAY_S, 366 * DAY_S
 _WEEKDAYS = (
     mark("Monday"),
@@ -31,7 +31,7 @@ _WEEKDAYS = (
 
 
 class Kind(Enum):
-    """What the user has."""
+    """What a lease runs on now, or that it has ended."""
 
     TRIAL = auto()
     LOCAL = auto()
@@ -42,14 +42,14 @@ class Kind(Enum):
 
 
 class Standing(Value):
-    """A lease at one moment.
+    """A snapshot of a lease, with what the license window shows of it.
 
     Attributes:
-        days_left: Of a trial or a local license that ends; a day that has begun counts.
-        last_day: Of the license; None if it is permanent.
-        answer: For a trial, what the servers made of the last request for a seat.
-        denial: The same for the user; empty if no server is set.
-        is_unanswered: No server was reached then.
+        days_left: The days until a trial or a local license ends, rounded up.
+        last_day: The last day of the license; None if it is permanent.
+        answer: For a lease on a trial, how the servers answered its last request for a seat.
+        denial: That answer in words for the user; empty if no server is set.
+        is_unanswered: No server was reached by that request.
         is_suspect: A renewal of the seat is late.
         loan_ends: The ends that a loan may be given, the earliest first.
         loss: Why the seat is lost, for the user.
@@ -74,7 +74,7 @@ class Standing(Value):
 
 
 def read_standing(lease: Lease, name: str) -> Standing:
-    """Look at a lease of the product ``name``. Sends no request."""
+    """Return a snapshot of a lease; its texts call the product ``name``. Sends no request."""
     state, last_day = lease.state, lease.license_expires
     if state in (LeaseState.RETURNED, LeaseState.FOREIGN):
         return Standing(kind=Kind.RETURNED)
@@ -123,9 +123,12 @@ def _tell_loss(error: LeaseLost, name: str) -> str:
 def list_loan_ends(
     now: datetime, limit_s: float | None, last_day: date | None, until: datetime | None
 ) -> tuple[datetime, ...]:
-    """Return the end of each day of the user's that a loan can reach, and then its latest end.
+    """Return the times until which the user may choose to borrow a seat, the earliest first.
 
-    ``until`` is the end of the present loan: an extension has to add to it.
+    They are the ends of the days in local time, up to the server's limit ``limit_s`` and the
+    license's ``last_day``. On Monday at 10:00 with a limit of 48 hours, they are Monday 23:59,
+    Tuesday 23:59 and Wednesday 10:00. If the seat is borrowed already, only times after its end
+    ``until`` are listed.
     """
     latest = now + timedelta(
         0, min(ASSUMED_LIMIT_S if limit_s is None else limit_s, LISTED_LIMIT_S)
@@ -143,7 +146,7 @@ def list_loan_ends(
 
 
 def format_end(moment: datetime) -> str:
-    """Return the end of a loan as the user's clock shows it; the end of a day as that day."""
+    """Format the end of a loan in local time. For the end of a day, only the date is given."""
     # A server counts from the arrival of the request, which may be just after midnight.
     shown = moment.astimezone()
     is_whole_day = (shown + timedelta(minutes=1)).time() < time(0, 2)
@@ -153,7 +156,7 @@ def format_end(moment: datetime) -> str:
 
 
 def tell(error: PalError, name: str) -> str:
-    """Return the ``user_message`` of an error, with ``name`` in place of the feature."""
+    """Return the ``user_message`` of an error, with the product's ``name`` for the feature's."""
     return _rename(error, name).user_message
 
 

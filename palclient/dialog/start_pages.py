@@ -1,4 +1,4 @@
-"""The texts and buttons of the license dialog on the way to a license."""
+"""The pages of the license dialog while the program has no license yet."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from palclient.translation import mark, translate
 from palclient.values import replace
 
 MAX_HOLDERS, MAX_NAME = 200, 60
-# By the cause for which the license file is refused.
+# The heading of the page, by the cause for which the license file is refused.
 _HEADINGS = {
     "trial-ended": mark("Your trial has ended"),
     "ended": mark("Your license has ended"),
@@ -35,7 +35,10 @@ _PASSING = ("clock", "state", "not-started")
 def _add_other_ways(
     page: Page, now: Situation, main: Action | None, *others: Action | None
 ) -> Page:
-    """On a page about servers, say why the license file is not used, and offer another."""
+    """Complete a page about servers with its buttons, and with what concerns a local license.
+
+    That is a note on why the license file is not used, and the link "Enter a license".
+    """
     note = now.explain_own_license()
     denial = now.error.reason if isinstance(now.error, CheckoutDenied) else ""
     # A user who waits for a seat of the site needs no word of a trial that has ended. And if the
@@ -48,7 +51,7 @@ def _add_other_ways(
 
 
 def compose_connecting(now: Situation) -> Page:
-    """Return the page of an attempt that takes time."""
+    """Return the page that is shown while a checkout waits for a server or for the shop."""
     page = Page(state=now.state, heading=translate("Getting a license"), is_busy=True)
     if now.is_asking_shop:
         return rank(
@@ -139,7 +142,7 @@ def compose_taken(now: Situation) -> Page:
 
 
 def compose_refused(now: Situation) -> Page:
-    """Return the page for an error that needs the user or the administrator."""
+    """Return the page for an error that will not pass by itself, such as a denied checkout."""
     assert now.error is not None
     page = Page(
         state=now.state,
@@ -236,7 +239,7 @@ def _describe_time(holder: SeatHolder) -> str:
 
 
 def _format_time(text: str) -> str:
-    """Return a time of the usage report as the user's clock shows it."""
+    """Format an ISO time from the server in local time, such as "today, 14:05"."""
     try:
         moment = datetime.fromisoformat(text).astimezone()
     except (ValueError, OverflowError, OSError):

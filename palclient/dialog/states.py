@@ -51,7 +51,7 @@ from palclient.text.excerpt import printable
 from palclient.translation import translate
 from palclient.values import replace
 
-# A seat that comes sooner needs no window.
+# If the seat comes within this time, no window appears.
 QUIET_S = 0.5
 RETRY_S = 3.0
 # The usage report can be large, and everybody in the queue asks for it.
@@ -64,7 +64,7 @@ SECRET_CHARACTERS = 5
 NEVER = float("inf")
 
 Result = TypeVar("Result")
-# What the user can do while a task runs.
+# The buttons that also work while a request of the user, such as an activation, is running.
 _ALWAYS = (
     Action.CANCEL,
     Action.CLOSE,
@@ -85,13 +85,13 @@ _SIDE_PAGES = {
 
 
 class Acquisition:
-    """One showing of the dialog.
+    """The state of one license dialog, from its opening to its end.
 
-    For ``acquire`` it lasts from the first attempt to the lease or the user's giving up. With
-    ``lease``, for ``show_license``, each attempt refreshes that lease instead of checking out.
+    For ``acquire``, it tries to check out until there is a lease or the user gives up. For
+    ``show_license`` it is given a ``lease``, and each attempt refreshes that lease instead.
 
-    The end of its ``with`` block stops all attempts, and returns a seat that it has checked out and
-    that `take_lease` has not handed over. An activation or a loan that is under way goes on.
+    The end of its ``with`` block stops all attempts. A seat that it has checked out is then
+    returned, unless `take_lease` was called. An activation or a loan that is under way goes on.
     """
 
     def __init__(
@@ -116,7 +116,7 @@ class Acquisition:
         self._standing: Standing | None = None
         self._may_remind = self._product.remind_days > 0
         self._can_go_back = self._is_deactivated = False
-        # The help lies over the page, which then gets back the text that its field had at a turn.
+        # The help covers a page. `_left_field` keeps that page's turn and typed text for "Back".
         self._shows_help = False
         self._left_field = (-1, "")
         # What an entered license has brought, until the user is thanked for it.
@@ -130,7 +130,7 @@ class Acquisition:
         self._typed: TypedServers | None = None
         self._is_examined = False
         self._draft: str | None = None
-        # What was last put back into the field, with the settings that its text does not show.
+        # The server that was last put into the field, with its TLS setting and access key.
         self._offered: TypedServers | None = None
         # The single servers of which the user has heard that they are part of a triad.
         self._triads_told: set[ServerName] = set()
@@ -139,7 +139,7 @@ class Acquisition:
         self._seen = Surroundings()
         self._site_has_feature: bool | None = None
         self._attempt: BackgroundCall[Lease] | None = None
-        # The other calls that run, by their purpose, each with what takes its result.
+        # The other running calls by their purpose, each with the function that gets its result.
         self._calls: dict[str, tuple[BackgroundCall[Any], Callable[[Any], None]]] = {}
         self._look_at = self._show_at - QUIET_S / 2
         self._retry_at = self._list_at = self._watch_at = self._give_up_at = NEVER
@@ -150,7 +150,7 @@ class Acquisition:
 
     @property
     def work(self) -> Work:
-        """The arguments of the checkout, and the calls that are made with them."""
+        """The object that makes the dialog's blocking calls, such as the checkout."""
         return self._work
 
     @property
@@ -165,7 +165,7 @@ class Acquisition:
 
     @classmethod
     def of_lease(cls, lease: Lease, title: str | None, product: Product | None) -> Self:
-        """Return the dialog of ``show_license``. Raises ConfigError."""
+        """Return the dialog that ``show_license`` opens for a running lease. Raises ConfigError."""
         if not isinstance(given := lease, Lease):
             raise ConfigError(f"lease must be a Lease, not {type(given).__name__}.")
         return cls(lease.feature, title, running.recall_arguments(lease), product, lease)
@@ -184,12 +184,15 @@ class Acquisition:
             self._lease.checkin(wait=False)
 
     def take_lease(self) -> Lease | None:
-        """Hand over the lease; None if the user has given up."""
+        """Return the lease, which the caller then owns; None if the user has given up."""
         lease, self._lease = self._lease, None
         return lease
 
     def advance(self) -> Page | None:
-        """Take in what has happened, and return the page; None while no window is needed."""
+        """Process the results of other threads, start what is due, and return the page to show.
+
+        Returns None while no window is needed. Never blocks.
+        """
         now = monotonic()
         if self._attempt is not None and self._attempt.is_done:
             self._end_attempt(self._attempt)
@@ -261,7 +264,7 @@ class Acquisition:
         self._start_again()
 
     def _step_aside(self, state: State) -> None:
-        """Stop the attempts for a page that takes an input."""
+        """Stop asking for a seat, and go to a page on which the user enters something."""
         self._stop()
         self._enter(state)
         self._can_go_back, self._offered = True, self._typed
@@ -321,7 +324,10 @@ class Acquisition:
     def _start_task(
         self, words: str, call: Callable[[], Result], take: Callable[[Result], None]
     ) -> None:
-        """Start what the user has asked for; the page stays, and says ``words`` meanwhile."""
+        """Run ``call`` on another thread for a button that the user has pressed.
+
+        Meanwhile the page stays, and shows ``words`` as its status. ``take`` then gets the result.
+        """
         self._task = words
         self._start("task", call, take)
 
@@ -360,7 +366,11 @@ class Acquisition:
         self._attempt, self._retry_at, self._list_at = None, NEVER, NEVER
 
     def _try(self, wait_s: float = 0.0) -> None:
-        """Start an attempt. The first never waits: only a denial tells why there is no seat."""
+        """Start an attempt to get a seat; a newly typed server is first asked about itself.
+
+        With the default ``wait_s`` it does not join the queue, since only a denial tells why there
+        is no seat.
+        """
         self._stop()
         if self._typed is not None and not self._is_examined:
             self._start("examination", partial(self._work.examine, self._typed), self._take_finding)
@@ -455,7 +465,7 @@ class Acquisition:
                 self._problem = translate("The server has not accepted this key.")
 
     def _keep_present(self, error: PalError) -> None:
-        """Tell why an attempt has failed, while the program still has a license."""
+        """Show why a refresh has failed, for a lease that keeps its present license."""
         typed, unsaved = self._typed, self._work.save_error
         self._show_lease()
         if typed is not None and isinstance(error, SeatsTaken) and self._seen.can_save:
@@ -490,7 +500,7 @@ class Acquisition:
         self._start_again()
 
     def _correct(self, error: ServerNameError) -> None:
-        """Offer a wrong SERVERNAME back to the user, corrected if that is possible."""
+        """Put a mistyped SERVERNAME back into the field, corrected if that is possible."""
         self._draft = error.suggestion or printable(self._work.hide_keys(tidy(error.value)))
         self._turn += 1
         if not error.suggestion:
@@ -507,7 +517,7 @@ class Acquisition:
     def _take_finding(self, finding: Finding) -> None:
         self._typed, self._is_examined = finding.typed, finding.has_answered
         name = finding.typed.servername
-        # Who enters the one server again means it: it may be a load balancer.
+        # A user who enters the single server a second time wants it: it may be a load balancer.
         if finding.triad is None or name in self._triads_told:
             self._ask_for_seat(0.0)
             return
@@ -574,7 +584,7 @@ class Acquisition:
             self._start("renewal", partial(self._work.renew_due, self._lease), self._take_renewal)
 
     def _take_renewal(self, last_day: date | None) -> None:
-        """Ask for the lease again if a renewal has brought a license, unless the user is typing."""
+        """Check out again if a renewal has brought a license, unless the user is typing."""
         is_typing = self._state in (State.SERVER, State.OWN_LICENSE) or bool(self._task)
         if self._lease is not None or is_typing:
             return
@@ -659,7 +669,7 @@ class Acquisition:
         self._turn += 1
 
     def _watch(self) -> None:
-        """Follow what the lease does by itself."""
+        """Update the page if the lease has changed by itself, as by a loss or a renewal."""
         assert self._lease is not None
         assert self._standing is not None
         old, new = self._standing, read_standing(self._lease, self._product.name)
@@ -677,7 +687,7 @@ class Acquisition:
     # -------------------------------------------------------------------- links, details and pages
 
     def _refer(self, action: Action, text: str) -> None:
-        """Lead the user to the help, to the publisher's support, or to the shop."""
+        """Handle the buttons that open the page of help, the publisher's support, or the shop."""
         if action is Action.HELP:
             if not self._shows_help:
                 self._shows_help, self._left_field = True, (self._turn, text)

@@ -1,4 +1,4 @@
-"""The look of the license dialog in Tk: styles of its own, which leave the program's alone."""
+"""The look of the license dialog in Tk. It adds ttk styles, and changes none of the program's."""
 
 from __future__ import annotations
 
@@ -42,11 +42,15 @@ class Look:
             self._add_scrollbar()
 
     def name(self, kind: str, widget_class: str) -> str:
-        """Return the name of a style, such as that of the ``Main`` ``TButton``."""
+        """Return the full name of a ttk style of the dialog, as in ``name("Main", "TButton")``."""
         return f"{self._prefix}{kind}.{widget_class}"
 
     def _add_box(self, kind: str, behind: str, states: dict[str, list[tuple[str, int]]]) -> str:
-        """Create an element. The first of ``states`` that applies counts; the last is the usual."""
+        """Create a ttk element that draws a rounded box, and return the element's name.
+
+        ``states`` maps a widget state, such as ``"focus"``, to the layers for `draw_box`. Tk uses
+        the first state that applies, and otherwise the last entry.
+        """
         radius, images = 7 * self.pixel, []
         for number, (state, layers) in enumerate(states.items()):
             data = draw_box(radius, behind, [(ink, at * self.pixel) for ink, at in layers])
@@ -175,7 +179,7 @@ class Emblem:
         self._tcl.call("image", "create", "photo", image, "-data", data)
 
     def draw(self, icon: str) -> None:
-        """Show the icon of a page."""
+        """Draw the icon with this name, such as ``warning``: alone, or in a corner of the logo."""
         call, size = self._tcl.call, self.size
         if not self._has_logo:
             self._replace(self.image, draw_icon(icon, size, self._surface))
@@ -189,5 +193,5 @@ class Emblem:
             call(self.image, "copy", self._spare, "-to", *[size - small * 3 // 4] * 2)
 
     def close(self) -> None:
-        """Free the images."""
+        """Delete the Tk images, which Tk does not free with the window."""
         self._tcl.call("image", "delete", self.image, self._logo, self._spare)

@@ -49,7 +49,7 @@ class TkView:
             self._owner.tk.call("trace", "add", *self._trace)
 
     def run_events(self, duration_ms: int) -> bool:
-        """See ``View``."""
+        """Run the toolkit's events for this long; return False if the parent window is gone."""
         tcl = self._owner.tk
         tcl.eval(f"after {duration_ms} {{set ::palclient_tick 1}}; vwait ::palclient_tick")
         if tcl.eval("info exists ::palclient_failed") == "1":
@@ -60,7 +60,7 @@ class TkView:
         return False
 
     def is_open(self) -> bool:
-        """See ``View``."""
+        """Return False if the parent window or the application is gone."""
         with suppress(tk.TclError):  # the application is destroyed
             return self._tick()
         return False
@@ -78,7 +78,7 @@ class TkView:
         tcl.willdispatch()
 
     def draw(self, title: str, page: Page) -> None:
-        """See ``View``."""
+        """Show this page. The first call creates the window."""
         if self._window is None:
             self._window = _Window(
                 self._owner, title, page.logo, self.pressed, is_modal=self._is_modal
@@ -86,18 +86,18 @@ class TkView:
         self._window.draw(page)
 
     def read_field(self) -> str:
-        """See ``View``."""
+        """Return what the user has typed into the page's input field, or chosen in it."""
         return self._window.field.get() if self._window else ""
 
     def ask_for_file(self, title: str) -> str:
-        """See ``View``."""
+        """Let the user choose a file; return its path, or an empty text if they cancel."""
         assert self._window is not None
         with suppress(tk.TclError):
             return str(filedialog.askopenfilename(parent=self._window.top, title=title) or "")
         return ""
 
     def copy(self, text: str) -> None:
-        """See ``View``."""
+        """Put a text on the clipboard."""
         self._owner.clipboard_clear()
         self._owner.clipboard_append(text)
         if sys.platform == "win32":
@@ -106,13 +106,13 @@ class TkView:
             keep_text()
 
     def paste(self) -> str:
-        """See ``View``."""
+        """Return the text on the clipboard, or an empty text."""
         with suppress(tk.TclError):  # it has no text
             return self._owner.clipboard_get()
         return ""
 
     def close(self) -> None:
-        """See ``View``."""
+        """Destroy the window, if there is one."""
         if self._is_modal:
             with suppress(tk.TclError):
                 self._owner.tk.call("trace", "remove", *self._trace)
@@ -125,7 +125,7 @@ class TkView:
 
 
 def repeat_in_tk(parent: tk.Misc | None, step: Callable[[], int | None]) -> None:
-    """Let Tk's event loop call ``step``, after the pauses in ms that it returns, until None."""
+    """Call ``step`` from Tk's event loop until it returns None; a number is the pause in ms."""
     widget = parent or getattr(tk, "_default_root", None)
     _repeat(widget.tk if widget else _interpreters[-1], step)
 
@@ -150,7 +150,7 @@ def _make_root() -> tk.Tk:
 
 
 class _Window:
-    """The widgets of all pages; `draw` hides those that a page does not need."""
+    """The Tk window of the dialog. It has the widgets of all pages, and hides the unused ones."""
 
     def __init__(
         self,
@@ -220,7 +220,7 @@ class _Window:
         )
 
     def _add_parts(self, column: tk.Frame) -> None:
-        """Create what lies between the picture and the buttons, in the order of the Tab key."""
+        """Create the widgets between the icon and the bottom row, in the order of the Tab key."""
         look, colors, line = self._look, self._look.colors, self._look.line
         self._heading, self._text = self._make_label(column), self._make_label(column)
         self._heading.configure(font=look.large)
@@ -413,7 +413,10 @@ class _Window:
             button.pack(side="right", padx=(gap, 3 * gap if button is answers[-1] else 0))
 
     def _find_focus(self) -> tk.Misc:
-        """Return the widget that a page starts on. Never Cancel: the user may be typing."""
+        """Return the widget that gets the focus on a new page: the field, or the main button.
+
+        It is never Cancel, since a user who is still typing elsewhere would press that by accident.
+        """
         assert self._page is not None
         if self._page.starts_in_field:
             return self.field
@@ -443,7 +446,10 @@ class _Window:
             self._find_focus().focus_force()
 
     def tick(self) -> bool:
-        """Move the bar, and take the input once on the screen; return whether the window exists."""
+        """Animate the progress bar, and settle the focus once the window is on the screen.
+
+        Returns whether the window still exists.
+        """
         if not self.top.winfo_exists():
             return False
         if self._page is not None and self._page.is_busy:
@@ -462,7 +468,7 @@ class _Window:
             self.top.grab_set()
 
     def _leave_input(self) -> None:
-        """Give the keyboard back if the system has moved it here, but let the user move it here."""
+        """Give the keyboard back to the program if the system has moved it to this new window."""
         if self._has_keyboard() and self._old_focus:
             with suppress(tk.TclError):  # that widget is gone
                 self.top.tk.call("focus", "-force", self._old_focus)

@@ -1,4 +1,4 @@
-"""What the license dialog does on other threads. All of it may block, except the constructor."""
+"""The blocking calls of the license dialog, which it makes on other threads."""
 
 from __future__ import annotations
 
@@ -75,17 +75,17 @@ Result = TypeVar("Result")
 
 
 class Surroundings(Value):
-    """What the dialog tells of this computer.
+    """The settings and the ID of this computer, as the dialog's pages need them.
 
     Attributes:
         servers: The SERVERNAME in force; empty if there is none.
         source: The place that sets it.
-        site_servers: Another SERVERNAME of the site, which the user's own file hides.
+        site_servers: The SERVERNAME in the site's INI file, if the user's own file overrides it.
         lease_servers: The servers that the seat of the running lease is from.
         has_no_server: Nothing sets a SERVERNAME, not even a wrong one.
         can_save: A server that the user types will also count at the next start.
         is_id_weak: ``computer_id`` may change.
-        terms: Those of the running lease, if that is local.
+        terms: What the license file says about the feature, if the running lease is local.
         refusal: Why the running lease has no bought local license.
     """
 
@@ -102,9 +102,10 @@ class Surroundings(Value):
 
 
 class Work:
-    """The arguments of one checkout, and the calls that are made with them.
+    """Holds the arguments of one ``acquire``, and makes the dialog's blocking calls with them.
 
-    Raises TypeError and ConfigError for mistakes of the programmer, which no user could repair.
+    The constructor does not block. It raises TypeError and ConfigError for wrong arguments, which
+    are mistakes of the programmer and so are not shown to the user.
     """
 
     def __init__(
@@ -146,12 +147,16 @@ class Work:
     # -------------------------------------------------------------------------------------- servers
 
     def examine(self, typed: TypedServers) -> Finding:
-        """Ask typed servers about themselves. Raises ConfigError."""
+        """Ask the servers that the user has typed about TLS and their triad. Raises ConfigError."""
         typed = replace(typed, is_alone=self._arguments["servers"] is not None)
         return examine(typed, self._find_config)
 
     def check_out(self, typed: TypedServers | None, wait_s: float) -> Lease:
-        """Check out, from ``typed`` if it is given; save that once it has proved to be right."""
+        """Check out, from the servers that the user has ``typed`` or else the configured servers.
+
+        Typed servers are saved in the user's settings once their answer shows that they know the
+        feature.
+        """
         own = {"wait": wait_s, "on_event": self._hear}
         self.save_error = None
         attempt = partial(checkout, **(self._choose_servers(typed) | own))
@@ -174,7 +179,7 @@ class Work:
         return lease
 
     def refresh(self, lease: Lease, typed: TypedServers | None, wait_s: float) -> Lease:
-        """Let a running lease choose its source again, or move it to ``typed`` and save that."""
+        """Let a running lease choose its license again, or move it to ``typed`` and save those."""
         self.save_error = None
         attempt = partial(running.refresh, lease, typed, wait_s, self.places.append)
         tries_key, self._is_repeated = self._is_repeated, False
@@ -200,7 +205,7 @@ class Work:
         return tuple(sorted(holders, key=lambda each: each.since))
 
     def ask_site(self) -> bool | None:
-        """Return whether the servers in force have the feature; None if they do not tell."""
+        """Return whether the configured servers have the feature; None if they do not answer."""
         try:
             pools = self._list_pools(None)
         except PalError:
@@ -242,7 +247,7 @@ class Work:
         try:
             save_typed(typed, self._app, self._names)
         except ConfigError as error:
-            # Of a source that outranks the file, the form has told the user.
+            # If another setting wins over the user's file, the form has said so already.
             self.save_error = None if error.reason == "outranked" else error
 
     def _hear(self, event: Event) -> None:
@@ -254,7 +259,7 @@ class Work:
     # --------------------------------------------------------------------- local licenses and loans
 
     def install_license(self, source: Path | str | bytes) -> Gain:
-        """Check a file or a text, and add it to ``license_file``. Raises PalError."""
+        """Check a license, given as a path or a text, and add it to the file. Raises PalError."""
         from palclient.client.local.install import install_for
 
         assert self.license_file is not None
@@ -265,7 +270,7 @@ class Work:
         return judge_gain(old, new, self.feature)
 
     def activate(self, product: Product, key: str) -> Gain:
-        """Get the license of a key from the publisher's shop, and pass it to `install_license`."""
+        """Get the license of a key from the publisher's shop, and install it. Raises PalError."""
         keyring = self._keyring or self._open_keyring(product)
         assert keyring is not None
         return judge_gain(*keyring.activate(key), self.feature)
@@ -275,7 +280,7 @@ class Work:
         return lease.borrow(for_s=max(1.0, (until - datetime.now(UTC)).total_seconds())).until
 
     def is_reminder_due(self, lease: Lease, product: Product) -> bool:
-        """Return whether to remind the user now that the lease ends, and note that."""
+        """Return whether to remind the user now that the license ends; if so, record that."""
         # The trial would otherwise hide from a buyer why the key has brought no license.
         if lease.is_trial and self._keyring is not None and self._keyring.has_lapsed():
             return claim_reminder(product.name)
@@ -312,7 +317,7 @@ class Work:
 
     @property
     def kept_key(self) -> KeptKey | None:
-        """The key as of the latest attempt, task or `look_around`, if one is kept. Never blocks."""
+        """The kept key that the pages tell of, as it was last read; None if there is none."""
         return next(iter(self._keyring.keys), None) if self._keyring else None
 
     @property
@@ -321,7 +326,7 @@ class Work:
         return self._keyring.ends_at if self._keyring else 0.0
 
     def is_check_due(self, checked_at: float) -> bool:
-        """Return whether to repeat the `renew_due` of the time ``checked_at``. Never blocks."""
+        """Return whether to call `renew_due` again; the last call was at ``checked_at``."""
         if self._keyring is None or not self._keyring.product.renews:
             return False
         return is_check_due(self._keyring, checked_at, wall_clock.read_clock())
@@ -343,11 +348,11 @@ class Work:
             self._keyring.note_purchase(pressed_at)
 
     def repeat_with_key(self) -> None:
-        """Let the next `check_out` or `refresh` try the kept key: "Try again". Does not block."""
+        """Note "Try again", so that the next `check_out` or `refresh` also asks the shop."""
         self._is_repeated = True
 
     def deactivate(self, lease: Lease | None) -> None:
-        """Give up the place of this computer, and move the lease to its next source, if any.
+        """Deactivate the product's keys, and move the lease to a seat or a trial if there is any.
 
         Raises ActivationRefused, ShopUnreachable or ConfigError if a key has to stay.
         """
@@ -366,7 +371,7 @@ class Work:
         return Keyring(product, self.license_file, self._keys, self.feature, version)
 
     def _start_with_key(self, attempt: Callable[[], Lease]) -> Lease:
-        """Check out. For a buyer whose license has lapsed, the kept key comes before the trial."""
+        """Check out with ``attempt``. If a bought license has ended, renew it before a trial."""
         if self._keyring is None or not self._keyring.has_lapsed():
             return self._try_with_key(attempt)
         try:
@@ -383,7 +388,7 @@ class Work:
         return lease
 
     def _try_with_key(self, attempt: Callable[[], Result]) -> Result:
-        """Make an attempt, and another if it has failed and the kept key then brings a license."""
+        """Call ``attempt``. If it fails and a kept key then brings a license, call it again."""
         try:
             return attempt()
         except ClientClosed:
@@ -394,7 +399,7 @@ class Work:
         return attempt()
 
     def _ask_shop(self) -> bool:
-        """Renew with the kept key; return whether ``license_file`` then has a bought license."""
+        """Renew the kept keys now; return whether ``license_file`` then has a bought license."""
         if (keyring := self._keyring) is None or not keyring.read() or not keyring.product.renews:
             return False
         self.is_asking_shop = True
@@ -444,7 +449,7 @@ class Work:
         seen: Surroundings,
         lease: Lease | None,
     ) -> str:
-        """Return the details for support, in English and without any key. Does not block."""
+        """Return the text for "Copy details", in English and without any key. Does not block."""
         holder = self._holder
         facts = {
             "Time": datetime.now().astimezone().isoformat(" ", "seconds"),
@@ -464,7 +469,7 @@ class Work:
         return printable(self.hide_keys("\n".join(lines)), keep="\n")
 
     def hide_keys(self, text: str) -> str:
-        """Remove keys: one that was pasted into SERVERNAME is quoted by the error."""
+        """Replace access keys and license keys in a text by ``***``; errors may quote them."""
         known = (self._arguments["access_key"], os.environ.get(ACCESS_KEY_VARIABLE), *self.secrets)
         for key in known:
             if isinstance(key, str) and key.strip():

@@ -73,7 +73,7 @@ class Keyring:
     # -------------------------------------------------------------------------------------- reading
 
     def read(self) -> dict[KeptKey, list[Line]]:
-        """Return the product's keys with their lines, and set `keys`. A bad file counts as none."""
+        """Read the product's keys into `keys`; return each with its lines in the license file."""
         stored: dict[str, KeptKey] = {}
         if self._keeps_keys:
             with suppress(ConfigError):
@@ -81,7 +81,7 @@ class Keyring:
         return self._select(stored)
 
     def _select(self, stored: dict[str, KeptKey]) -> dict[KeptKey, list[Line]]:
-        """Do what `read` does, with keys that have been read already."""
+        """Pick the product's keys from all ``stored`` keys, set `keys`, and return their lines."""
         name, now = self.product.name, wall_clock.read_clock()
         own = [e for e in stored.values() if e.product == name or e.has_brought(self._feature)]
         lines = self.lines.read(own)
@@ -111,12 +111,12 @@ class Keyring:
             return None
 
     def read_last_day(self) -> date | None:
-        """Return the last day of `find_license`: ``date.max`` if permanent, None if it has none."""
+        """Return the last day of the bought license: ``date.max`` if permanent, None if none."""
         found = self.find_license()
         return None if found is None else found.last_day or date.max
 
     def has_lapsed(self) -> bool:
-        """Return whether a key that renews has brought a license that has ended or is gone."""
+        """Return whether a subscriber's license for the feature has ended, or its file is gone."""
         if not (self.product.renews and any(e.has_brought(self._feature) for e in self.read())):
             return False
         try:
@@ -172,7 +172,8 @@ class Keyring:
     def renew_due(self, *, is_met: bool = True, is_on_trial: bool = False, limit_s: float) -> None:
         """Call the shop with each key that is due, and wait up to ``limit_s`` for each answer.
 
-        The flags say what the program runs on; see `Need`. A failure is stored with its key.
+        ``is_met`` says that the program has a bought license, a seat or a loan, and ``is_on_trial``
+        that it runs on its trial. A failure of the shop is stored with its key, and is not raised.
         """
         keys, need = self.read(), None
         if keys and self._feature:
@@ -196,7 +197,11 @@ class Keyring:
         return [key for key, at in due.items() if at <= now]
 
     def _claim(self, key: str, need: Need | None) -> KeptKey | None:
-        """Count a call of a key if it is still due, so that no other program makes that call."""
+        """If a key is still due, store that its call begins and return the key; else return None.
+
+        This happens under the lock of the file, so no other program of the user makes the same
+        call.
+        """
         # A call that cannot be counted is left out: it would be made at every start.
         with suppress(ConfigError):
             with changing_keys(self._file) as stored:
@@ -207,7 +212,7 @@ class Keyring:
         return None
 
     def renew_now(self) -> None:
-        """Try the keys, due or not, until one improves the license: for a user who is waiting."""
+        """Call the shop with each key, due or not, until the license improves: "Try again"."""
         keys = self.read()
         if not keys or (before := self.read_last_day()) == date.max:
             return
@@ -255,7 +260,10 @@ class Keyring:
         return stored[key]
 
     def _renew_within(self, kept: KeptKey, limit_s: float) -> None:
-        """Make a counted call on another thread, which goes on if it takes over ``limit_s``."""
+        """Renew a key on another thread, and wait up to ``limit_s`` for that.
+
+        After that time a failure is stored, but the thread goes on and installs a late answer.
+        """
         call = BackgroundCall(partial(self._renew, kept))
         if wait_until(lambda: call.is_done, limit_s):
             call.take()
@@ -341,11 +349,12 @@ class Keyring:
                 raise
         with changing_keys(self._file) as stored:
             brought = set(stored.pop(kept.key, kept).signatures)
+            # Two keys may have brought the same line, which then stays with the other key.
             self.lines.remove(brought - _list_signatures(stored.values()))
 
 
 def _list_signatures(keys: Collection[KeptKey]) -> set[str]:
-    """Return the signatures of these keys. Two keys of a user may have brought the same line."""
+    """Return the signatures of all lines that these keys have brought."""
     return {sign for kept in keys for sign in kept.signatures}
 
 

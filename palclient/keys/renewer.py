@@ -66,13 +66,13 @@ class Renewer:
         if is_checked and not is_overdue and not self._keyring.is_call_under_way():
             self._held_since = None
             return False
-        # An older time is of a reminder that an answer has made needless since.
+        # An old start of the wait belongs to an earlier reminder, which a renewal made needless.
         if self._held_since is None or abs(now - self._held_since) > 10 * CHECK_S:
             self._held_since = now
         return abs(now - self._held_since) < HOLD_S
 
     def _tick(self) -> bool:
-        """Start a check if its time has come; return whether the lease still lives."""
+        """Start a check of the keys if its time has come; return whether the lease still lives."""
         if self.find_lease() is None:
             return False
         now, by_date = monotonic(), wall_clock.read_clock()
@@ -103,7 +103,10 @@ class Renewer:
             self.checks += 1
 
     def _read_lease(self) -> dict[str, bool] | None:
-        """Return `describe_lease`, without keeping the lease alive during the call that follows."""
+        """Return what the program runs on, as `describe_lease` does; None if the lease has ended.
+
+        The caller then holds no reference during a slow call, so a dropped lease is still returned.
+        """
         lease = self.find_lease()
         return None if lease is None else describe_lease(lease)
 
@@ -134,14 +137,17 @@ def describe_lease(lease: Lease | None) -> dict[str, bool]:
 
 
 def _differs(lease: Lease, found: LocalLicense) -> bool:
-    """Return whether ``found`` has other terms than the lease. A needless move is an event, too."""
+    """Return whether the license ``found`` has other terms than the lease has now.
+
+    If not, the lease is not refreshed, since each refresh sends the program an event.
+    """
     line = found.line
     terms = (found.last_day, line.version, line.attribute("VENDOR_STRING") or "")
     return lease.is_trial or terms != (lease.license_expires, lease.version, lease.vendor_string)
 
 
 def leave_removed_license(lease: Lease) -> None:
-    """Move a lease whose license has been removed to its next source; without one it is lost."""
+    """Move a lease whose license was deactivated to a seat or a trial; else it is lost."""
     if not lease.is_local:
         return
     try:

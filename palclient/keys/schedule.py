@@ -79,7 +79,7 @@ def schedule_calls(
 
 
 def _may_bring(kept: KeptKey, lines: Collection[Line], need: Need, *, is_covered: bool) -> bool:
-    """Return whether to ask this key for a feature and version that it gives no license for now.
+    """Return whether to ask the shop with this key for a feature or version that it lacks.
 
     The user may have bought an upgrade or a module on any key. But if another key has a valid
     license (``is_covered``), only the keys that have once brought the feature are asked.
@@ -121,7 +121,7 @@ def _find_due_time(
 
 
 def _add(since: float, pause_s: float, now: float) -> float:
-    """Return the end of a pause, or ``now`` if its start is more than that pause in the future.
+    """Return ``since + pause_s``, or ``now`` if ``since`` is over one pause in the future.
 
     A call that was made while the clock was a year ahead must not stop renewals for that year.
     """
@@ -146,7 +146,7 @@ def _is_ending(lines: Collection[Line], now: float, last_days_s: float) -> bool:
 
 
 def list_dated(lines: Collection[Line], later: Collection[Line]) -> tuple[Line, ...]:
-    """Return those of ``lines`` that have an end, and that no line of ``later`` continues."""
+    """Return the ``lines`` that have an end, leaving out any that a line of ``later`` continues."""
     return tuple(
         line
         for line in dict.fromkeys(lines)

@@ -86,7 +86,7 @@ def classify(error: PalError) -> Outcome:
 
 
 def drop_comments(given: LicenseFile, is_unwanted: Callable[[str], bool], answer: bytes) -> bytes:
-    """Return the shop's ``answer`` without the unwanted comments; ``given`` is it, once parsed."""
+    """Return the shop's ``answer`` without unwanted comments. ``given`` is the parsed answer."""
     lines = split_lines(given.text)
     kept = [line for line in lines if not (line.lstrip().startswith("#") and is_unwanted(line))]
     return answer if kept == lines else "\n".join(kept).encode() + b"\n"
