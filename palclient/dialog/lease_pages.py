@@ -15,7 +15,7 @@ from palclient.dialog.situation import (
     rank,
     spell_servers,
 )
-from palclient.dialog.standing import Kind, Standing, format_end
+from palclient.dialog.standing import Kind, Standing, format_end, tell_deactivation
 from palclient.keys.model import Outcome
 from palclient.text.excerpt import printable
 from palclient.translation import translate
@@ -319,10 +319,3 @@ def _compose_lost(now: Situation, standing: Standing) -> Page:
     main = purchase if purchase and now.renewal in (None, Outcome.REFUSED) else Action.RETRY
     page = rank(page, main, Action.RETRY, purchase, now.offer_entry(), now.offer_server())
     return page if standing.is_idle else offer_site_server(page, now)
-
-
-def tell_deactivation(name: str) -> str:
-    """Return the sentence that tells the user that the product ``name`` is deactivated."""
-    return translate(
-        "{feature} is deactivated here. You can now use your key on another computer.", feature=name
-    )

@@ -160,6 +160,18 @@ def tell(error: PalError, name: str) -> str:
     return _rename(error, name).user_message
 
 
+def tell_deactivation(name: str) -> str:
+    """Return the sentence that tells the user that the product ``name`` is deactivated."""
+    return translate(
+        "{feature} is deactivated here. You can now use your key on another computer.", feature=name
+    )
+
+
+def wants_access_key(error: PalError) -> bool:
+    """Return whether the server has refused because of a missing or wrong access key."""
+    return isinstance(error, CheckoutDenied) and error.reason == "unauthorized"
+
+
 def _rename(error: PalError, name: str) -> PalError:
     renamed = copy(error)
     if isinstance(renamed, CheckoutDenied | LeaseLost):

@@ -13,8 +13,8 @@ from palclient.dialog.situation import (
     spell_servers,
     take_license,
 )
-from palclient.dialog.standing import Kind, tell
-from palclient.errors import CheckoutDenied, PalError, SeatsTaken
+from palclient.dialog.standing import Kind, tell, wants_access_key
+from palclient.errors import CheckoutDenied, SeatsTaken
 from palclient.keys.model import Outcome
 from palclient.models import SeatHolder
 from palclient.text.excerpt import printable
@@ -174,11 +174,6 @@ def compose_not_saved(now: Situation) -> Page:
         text=tell(now.error, now.product.name),
         default=now.cancel,
     )
-
-
-def wants_access_key(error: PalError) -> bool:
-    """Return whether the server has refused because of a missing or wrong access key."""
-    return isinstance(error, CheckoutDenied) and error.reason == "unauthorized"
 
 
 def compose_no_license(now: Situation) -> Page:

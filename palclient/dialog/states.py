@@ -19,16 +19,20 @@ from palclient.client.lease import Lease
 from palclient.client.local.license import read_today
 from palclient.config import TypedServers
 from palclient.dialog import desktop, running
-from palclient.dialog.compose import compose
-from palclient.dialog.lease_pages import tell_deactivation
 from palclient.dialog.local_terms import Gain
 from palclient.dialog.page import Action as Action
 from palclient.dialog.page import Page as Page
 from palclient.dialog.page import State as State
 from palclient.dialog.server_field import Finding, read_key, read_typed
-from palclient.dialog.situation import Situation
-from palclient.dialog.standing import Kind, Standing, format_end, read_standing, tell
-from palclient.dialog.start_pages import wants_access_key
+from palclient.dialog.standing import (
+    Kind,
+    Standing,
+    format_end,
+    read_standing,
+    tell,
+    tell_deactivation,
+    wants_access_key,
+)
 from palclient.dialog.work import Surroundings, Work
 from palclient.errors import (
     CheckoutDenied,
@@ -111,7 +115,7 @@ class Acquisition:
         self.is_done = False
         self._show_at = monotonic() + QUIET_S
         self._state, self._turn = State.CONNECTING, 0
-        self._composed: tuple[Situation, Page] | None = None
+        self._composed: tuple[object, Page] | None = None
         self._lease, self._owns_lease = lease, lease is None
         self._standing: Standing | None = None
         self._may_remind = self._product.remind_days > 0
@@ -735,6 +739,10 @@ class Acquisition:
         return details
 
     def _compose(self) -> Page:
+        # Most starts show no page, and should not pay for these imports.
+        from palclient.dialog.compose import compose
+        from palclient.dialog.situation import Situation
+
         cancel = Action.CANCEL if self._lease is None else Action.CONTINUE
         # An activation keeps its key before it ends, and the page would change under its task.
         if not self._task:
