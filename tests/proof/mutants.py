@@ -134,7 +134,9 @@ def trace(areas):
         command, env=os.environ | variables, capture_output=True, text=True, check=False
     )
     if done.returncode:
-        sys.exit(f"The tests fail without a mutant:\n{done.stdout}{done.stderr}")
+        print(f"These fail without a mutant:\n{done.stdout}{done.stderr}", flush=True)  # noqa: T201
+    if done.returncode not in {0, 1}:  # with 1, the other tests have run
+        sys.exit(done.returncode)
     return json.loads(Path("reach.json").read_bytes())
 
 

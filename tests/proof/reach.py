@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 SOURCES = {str(Path(name).resolve()): name for name in json.loads(os.environ["REACH_SOURCES"])}
-_reached, _tests = set(), {}
+_reached, _tests, _failed = set(), {}, set()
 
 
 def _trace(frame, _event, _argument):
@@ -37,7 +37,14 @@ def pytest_runtest_protocol(item):
         _tests[item.nodeid] = time.monotonic() - began, list(_reached)
 
 
+def pytest_runtest_logreport(report):
+    """Note a test that fails. It would seem to notice every mutant."""
+    if report.failed:
+        _failed.add(report.nodeid)
+
+
 def pytest_sessionfinish():
-    """Write the lines of each test, the fastest test first."""
-    ordered = {test: _tests[test][1] for test in sorted(_tests, key=lambda test: _tests[test][0])}
+    """Write the lines of each test that has passed, the fastest test first."""
+    passed = sorted(_tests.keys() - _failed, key=lambda test: _tests[test][0])
+    ordered = {test: _tests[test][1] for test in passed}
     Path(os.environ["REACH_RESULT"]).write_text(json.dumps(ordered), encoding="utf-8")
