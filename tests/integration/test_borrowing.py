@@ -65,6 +65,7 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def in_use(triad: FakeTriad) -> int:
     """Return how many seats of X are taken."""
+    triad.wait_for_master(LIMIT_S)  # a busy machine may have caused an election
     return int(triad.usage()["features"][0]["in_use"])
 
 

@@ -425,3 +425,96 @@ def test_notes_without_their_loan_are_removed(desk):
     assert (len(client.borrowed()), ".notes" in desk.files()) == (1, True)
     path.unlink()
     assert (client.borrowed(), desk.files()) == ((), [])
+
+
+@pytest.mark.parametrize("is_extending", [False, True])
+def test_the_next_checkout_ends_a_loan_that_the_administrator_has_removed(open_desk, is_extending):
+    desk = open_desk(seats=2)
+    lease = desk.borrowed_lease()
+    if is_extending:
+        desk.kill_during("deaf", lease.borrow, for_s=2 * HOUR_S)
+    else:
+        lease.checkin()
+    desk.site.run(desk.site.admin.remove(feature="F", user="ann", host=None, force=True))
+    desk.checkout().checkin()
+    desk.trouble("away")
+    with pytest.raises(TriadUnavailable):
+        desk.checkout(timeout=1)
+
+
+def test_a_checkout_leaves_a_loan_that_the_servers_still_have(open_desk):
+    desk = open_desk(seats=2)
+    desk.start().borrow("F", for_s=HOUR_S)
+    desk.checkout().checkin()
+    assert (desk.hours_left(), desk.seats()) == ([1], (1, 1))
+
+
+def test_damaged_files_and_other_features_stand_in_nobody_s_way(desk):
+    path = Path(desk.start().borrow("F", for_s=HOUR_S).path)
+    path.with_stem("0").write_text("{")
+    assert [bool(seat.problem) for seat in desk.start().borrowed()] == [True, False]
+    with pytest.raises(CheckoutDenied) as caught:
+        desk.start().checkout("G")
+    assert path.name not in str(caught.value)
+    lease = desk.checkout()
+    lease.return_borrowed()
+    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [".json"])
+
+
+def test_a_lease_returns_its_loan_although_the_user_has_deleted_the_file(desk):
+    lease = desk.checkout()
+    Path(lease.borrow(for_s=HOUR_S).path).unlink()
+    lease.return_borrowed()
+    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+
+
+def test_of_several_loans_each_lease_keeps_the_seat_of_its_own(open_desk):
+    desk = open_desk(seats=4)
+    client = desk.start()
+    for _ in range(4):
+        client.borrow("F", for_s=HOUR_S)
+    leases = [desk.office.keep(client.checkout("F", offline="prefer")) for _ in range(3)]
+    leases.pop(0).checkin()
+    assert len(client.return_borrowed("F")) == 4
+    assert [(each.valid, each.is_borrowed) for each in leases] == [(True, False)] * 2
+    assert (desk.seats(), desk.files()) == ((2, 0), [])
+
+
+def test_a_lease_goes_from_a_loan_that_ends_to_the_next_and_lets_go_of_the_first(open_desk):
+    desk = open_desk(seats=2)
+    lease = desk.checkout()
+    lease.borrow(for_s=100)
+    desk.start().borrow("F", for_s=HOUR_S)
+    desk.trouble("away")
+    desk.office.wait(110)
+    assert (lease.valid, round(lease.expires_in() / HOUR_S)) == (True, 1)
+    with pytest.raises(TriadUnavailable, match="another program uses it"):
+        desk.checkout(timeout=1)
+
+
+@pytest.mark.parametrize("reacquire, seats", [("auto", 1), ("never", 0)])
+def test_a_lease_that_is_lost_before_its_loan_is_settled(desk, reacquire, seats):
+    lease = desk.checkout(reacquire=reacquire)
+    desk.fail("deaf", lease.borrow, for_s=HOUR_S)
+    desk.trouble("away", TTL_S + 5)
+    desk.office.wait(TTL_S + 2)
+    assert not lease.valid
+    desk.office.wait(25)
+    assert (lease.valid, lease.is_borrowed) == (bool(seats), False)
+    if seats:  # a client without a lease leaves the rest to the next checkout
+        assert (desk.seats(), desk.files()) == ((1, 0), [])
+
+
+@pytest.mark.parametrize("fault, left_s", [("away", HOUR_S), ("deaf", 2 * HOUR_S)])
+def test_an_extension_that_is_settled_late_gains_no_time(desk, fault, left_s):
+    desk.kill_during(fault, desk.borrowed_lease().borrow, for_s=2 * HOUR_S)
+    began = desk.office.now - 21.5
+    desk.office.sleep(600)
+    lease = desk.checkout()
+    assert desk.office.now + lease.expires_in() == pytest.approx(began + left_s, abs=10)
+
+
+def test_an_extension_that_never_arrived_does_not_revive_a_loan_that_has_ended(desk):
+    desk.kill_during("away", desk.borrowed_lease().borrow, for_s=2 * HOUR_S)
+    desk.office.sleep(HOUR_S)
+    assert (desk.checkout().is_borrowed, desk.seats()) == (False, (1, 0))

@@ -8,12 +8,13 @@ import pytest
 import palclient
 from palclient import Client, ConfigError, PalError, Reacquired, SeatsTaken, TriadUnavailable
 from palclient.client import wall_clock
+from palclient.config import TypedServers
 from palclient.core.lease_table import TRIAL_PAUSE_S
 from palclient.issuing import Feature, issue_on
 from tests.palserver.virtual_site import DAY_S
 from tests.property.moving_site import own_default_clients  # noqa: F401 - a fixture
 from tests.property.test_following import ONE, TWO, day  # noqa: F401 - a fixture
-from tests.property.virtual_office import TTL_S, Network
+from tests.property.virtual_office import SERVERNAME, TTL_S, Network
 
 pytestmark = pytest.mark.usefixtures("own_default_clients")
 TODAY, TOMORROW = date(2030, 3, 1), date(2030, 3, 2)
@@ -271,3 +272,21 @@ def test_the_wait_in_a_queue_does_not_begin_again_at_the_new_servers(desk):
     with pytest.raises(SeatsTaken):
         desk.day.checkout(wait=40, timeout=10)
     assert desk.office.now - began == pytest.approx(40, abs=1)
+
+
+def test_servers_that_the_user_has_typed_are_the_only_source_of_refresh(desk):
+    def refresh_as_the_dialog():
+        typed = TypedServers(servername=palclient.parse_servername(SERVERNAME))
+        session, flow = lease._begin_refresh(1, None, typed)
+        desk.office._call(flow, session.transport)
+
+    desk.buy({})
+    lease = desk.checkout()
+    for _ in range(2):
+        refresh_as_the_dialog()
+        assert (source_of(lease), desk.site.in_use()) == ("seat", 1)
+    lease.refresh()
+    desk.site.is_off = True
+    with pytest.raises(TriadUnavailable):
+        refresh_as_the_dialog()
+    assert source_of(lease) == "file"
