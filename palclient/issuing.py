@@ -25,7 +25,7 @@ from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import SigningKey, new_key, read_key, write_key
-from palclient.licenses.file.supersede import find_start, find_successors
+from palclient.licenses.file.supersede import find_start, find_superseding_lines
 from palclient.licenses.file.templates import sign_license
 from palclient.licenses.judgment import POOL_LIMIT, judge_files
 from palclient.licenses.local import TRIAL_DAYS_LIMIT, explain_not_local
@@ -307,15 +307,15 @@ def _check_kind(feature: Feature, *, has_servers: bool) -> None:
 
 
 def _find_doubts(license_file: LicenseFile, today: date) -> Iterator[str]:
-    unserved = dict(not_served(license_file))
-    successors = find_successors(license_file.features)
+    why_not_served = dict(not_served(license_file))
+    superseding = find_superseding_lines(license_file.features)
     lines_of = Counter(line.name for line in license_file.features)
     for line in license_file.features:
         name = line.name if lines_of[line.name] == 1 else f"one line of {line.name}"
         subject = line.name if lines_of[line.name] == 1 else f"One line of {line.name}"
-        why = explain_not_local(line) if line.count is None else unserved.get(line.line)
+        why = explain_not_local(line) if line.count is None else why_not_served.get(line.line)
         # A line that a renewal will supersede serves until then.
-        if line in successors and find_start(successors[line]) > today:
+        if line in superseding and find_start(superseding[line]) > today:
             why = ""
         if why:
             yield f"{subject} licenses nothing: {why}."

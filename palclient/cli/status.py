@@ -118,13 +118,13 @@ def _watch(client: Client, options: argparse.Namespace) -> int:
 
 def _show(report: Report, options: argparse.Namespace) -> int:
     """Print the report; return the exit code."""
-    from palclient.core.reports import joined
+    from palclient.core.reports import merge_pools
 
     triad = report.triad
     # A master sends a large pool in parts. In a file, each is the pool of another server.
     is_in_parts = not options.report
     if is_in_parts and (options.json or options.lmstat):
-        report = report._replace(usage=joined(report.usage))
+        report = report._replace(usage=merge_pools(report.usage))
     if options.json:
         print_json(_as_json(report))
     elif options.lmstat:

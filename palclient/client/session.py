@@ -41,7 +41,7 @@ MIN_TTL_S = 12.0
 # How long ``close_flow`` waits for the flows of callers to end, and how often it checks.
 STOP_S, STOP_POLL_S = 0.1, 0.001
 # How many sessions without leases keep their connection and thread for the next call.
-MOST_IDLE = 8
+MOST_UNUSED = 8
 NewLease = TypeVar("NewLease")
 
 
@@ -307,7 +307,7 @@ class Session:
     # --- the end ---
 
     @property
-    def is_idle(self) -> bool:
+    def is_unused(self) -> bool:
         """Whether the session has no lease, no running call and nothing to return."""
         return self.leases.is_empty and not (self.runs or self.returns.requested)
 
@@ -317,7 +317,7 @@ class Session:
             if self.is_retired:
                 return
             self.is_retired = True
-            if not self.is_idle:
+            if not self.is_unused:
                 self.is_retired = False
                 return
             self.family.sessions.remove(self)
@@ -436,8 +436,8 @@ def open_session(family: Family, route: Route) -> Session:
         for session in family.sessions:
             if session.route is route:
                 return session
-        idle = [each for each in family.sessions if each.is_idle]
+        unused = [each for each in family.sessions if each.is_unused]
         session = Session(family, route)
-    for each in idle[:-MOST_IDLE]:
+    for each in unused[:-MOST_UNUSED]:
         each.retire()
     return session

@@ -228,7 +228,7 @@ class SeatFile(Value):
         """Whether the master's answer says who may share the seats. Servers before 0.4.0 do not."""
         return "shared_by" in json.loads(self.answer)
 
-    def group(self, holder: Holder) -> str:
+    def sharing_key(self, holder: Holder) -> str:
         """Return a key that is equal for all holders who may share these seats with ``holder``.
 
         If the license shares seats by user and host, it is a hash of the holder's user and host. It
@@ -289,7 +289,7 @@ class SeatFile(Value):
             signature=self.signature,
         )
 
-    def objection(
+    def explain_unusable(
         self, owner: Owner, now: float, check: Callable[[Answered, str], str] | None = None
     ) -> str:
         """Return why this borrowed seat cannot be used at the time ``now``; empty if it can.
@@ -301,7 +301,7 @@ class SeatFile(Value):
             return "no license server has confirmed it"
         if self.is_returning:
             return "its return is not confirmed; return it again"
-        if foreign := self.foreign(owner):
+        if foreign := self.explain_other_owner(owner):
             return foreign
         if now < self.used_at - CLOCK_SLACK_S:
             return (
@@ -315,7 +315,7 @@ class SeatFile(Value):
         unsigned = "" if check is None else check(self.evidence(), self.id)
         return CHANGED if self.until > end else unsigned
 
-    def foreign(self, owner: Owner) -> str:
+    def explain_other_owner(self, owner: Owner) -> str:
         """Return why the seat does not belong to this owner; empty if it does."""
         if not self.answer:
             return ""

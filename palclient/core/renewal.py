@@ -33,7 +33,7 @@ from palclient.values import replace
 RETURN_TRY_S = 2.0
 # How long the renewal thread stays without leases. A program that checks out again within this time
 # needs no new thread.
-IDLE_S = 5.0
+EMPTY_S = 5.0
 
 
 def make_renewal_context(context: RequestContext, leases: LeaseTable) -> RequestContext:
@@ -202,16 +202,16 @@ def keep_returning(leases: LeaseTable, context: RequestContext, *, now: float) -
             now = yield from sleep(now, began + RETURN_TRY_S)
 
 
-def wait_until_idle(leases: LeaseTable, *, now: float) -> Flow[None]:
-    """Wait until the client has had no leases for ``IDLE_S``; the renewal thread then ends."""
-    idle_since: float | None = None
-    while idle_since is None or now < idle_since + IDLE_S:
-        event = yield Step(wake_at=(now if idle_since is None else idle_since) + IDLE_S)
+def wait_until_empty(leases: LeaseTable, *, now: float) -> Flow[None]:
+    """Wait until the client has had no leases for ``EMPTY_S``; the renewal thread then ends."""
+    empty_since: float | None = None
+    while empty_since is None or now < empty_since + EMPTY_S:
+        event = yield Step(wake_at=(now if empty_since is None else empty_since) + EMPTY_S)
         now = event.now
         if not leases.is_empty:
-            idle_since = None
-        elif idle_since is None:
-            idle_since = now
+            empty_since = None
+        elif empty_since is None:
+            empty_since = now
 
 
 def _as_wake_time(at: float) -> float | None:

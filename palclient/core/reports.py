@@ -463,10 +463,10 @@ def fetch_usage(
         )
         parts += page.reply.features
         now, after = page.now, page.reply.next_after
-    return joined(parts)
+    return merge_pools(parts)
 
 
-def joined(parts: Iterable[FeatureUsage]) -> tuple[FeatureUsage, ...]:
+def merge_pools(parts: Iterable[FeatureUsage]) -> tuple[FeatureUsage, ...]:
     """Merge the parts of a usage report into one entry for each feature.
 
     The holders of a large pool are spread over several pages of the report.

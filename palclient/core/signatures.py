@@ -190,7 +190,7 @@ class Verifier:
             return answer
         return replace(answer, body=json.dumps(grant | terms).encode())
 
-    def objection(self, answer: Answered, seat_id: str) -> str:
+    def explain_untrusted(self, answer: Answered, seat_id: str) -> str:
         """Return why the answer stored in a borrowed seat's file is not trusted; empty if it is."""
         found = self._find_license(answer, seat_id)
         return found if isinstance(found, str) else _check_grant(found, answer, self._today())

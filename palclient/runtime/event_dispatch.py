@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from palclient import logs
-from palclient.core.renewal import IDLE_S
+from palclient.core.renewal import EMPTY_S
 from palclient.events import Event, Listener
 from palclient.platforms.locks import new_lock
 
@@ -97,7 +97,7 @@ class EventDispatcher:
                 if self._thread is not threading.current_thread():
                     return
                 if not self._queue and not self._is_stopped:
-                    self._has_changed.wait(IDLE_S)
+                    self._has_changed.wait(EMPTY_S)
                 # Check the queue even after a timeout: ``deliver`` may have got the lock first.
                 if not self._queue:
                     # The next event starts another thread.

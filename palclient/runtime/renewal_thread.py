@@ -106,7 +106,7 @@ class RenewalThread:
             lambda now: check_fit(leases, context, _warn_short_ttl, now=now),
         )
         self._tasks = tuple(loop.submit(self._supervise(flow), _log_end) for flow in flows)
-        loop.submit(renewal.wait_until_idle(leases, now=monotonic()), self._stop_if_idle)
+        loop.submit(renewal.wait_until_empty(leases, now=monotonic()), self._stop_if_empty)
 
     def _run(self, loop: Loop, has_ended: threading.Event) -> None:
         # Another thread may be started before this one has ended.
@@ -183,7 +183,7 @@ class RenewalThread:
         if loop is not None:
             loop.stop()
 
-    def _stop_if_idle(self, _: object, error: BaseException | None) -> None:
+    def _stop_if_empty(self, _: object, error: BaseException | None) -> None:
         """End the thread after a while without leases; ``start`` starts another."""
         with self._lock:
             loop = self._loop
@@ -195,7 +195,7 @@ class RenewalThread:
                 else:
                     # A lease was added just now.
                     loop.submit(
-                        renewal.wait_until_idle(self._leases, now=monotonic()), self._stop_if_idle
+                        renewal.wait_until_empty(self._leases, now=monotonic()), self._stop_if_empty
                     )
 
     def _on_resume(self, gap_s: float) -> None:

@@ -69,7 +69,7 @@ def test_other_settings_for_each_call_leave_few_threads_and_descriptors(triad):
     threads, descriptors = count()
     for number in range(FILES):
         palclient.checkout("F", servers=triad.servername, access_key=f"key-{number:028}").checkin()
-    most = session.MOST_IDLE + 1
+    most = session.MOST_UNUSED + 1
     # A connection has a descriptor at each end, and a renewal thread has two.
     wait_until(lambda: count()[1] <= descriptors + 4 * most + 8, "the sessions are retired")
     wait_until(lambda: count()[0] <= threads + 2 * most, "their threads have ended")

@@ -343,7 +343,7 @@ def test_refresh_follows_the_server_that_the_user_saves(
 def test_a_shared_seat_stays_one_seat_when_it_follows_a_saved_server(
     local_license, site, monkeypatch
 ):
-    monkeypatch.setattr(renewal, "IDLE_S", 0.05)
+    monkeypatch.setattr(renewal, "EMPTY_S", 0.05)
     monkeypatch.setattr(shared_seat, "LINGER_S", 0.05)
     local_license.write_trial("CAM", shipped=True)
     use = partial(palclient.seat, "CAM", timeout=LIMIT_S, **local_license.arguments)

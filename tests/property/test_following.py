@@ -869,13 +869,13 @@ def test_leases_that_share_a_session_each_follow_their_own_file(day, change):
 
 def test_idle_sessions_are_retired_and_one_with_a_lease_is_not(day):
     lease, first = day.checkout(), day.client._shared.open()
-    for _ in range(session.MOST_IDLE + 3):
+    for _ in range(session.MOST_UNUSED + 3):
         day.old.is_off = day.admin.site.is_off = True
         day.admin.move(ONE)
         day.checkout().checkin()
         day.old.is_off = False
     # Not idle at the last look: the session of the lease, the one that was asked, and the new one.
-    assert len(first.family.sessions) == session.MOST_IDLE + 3
+    assert len(first.family.sessions) == session.MOST_UNUSED + 3
     assert (first in first.family.sessions, day.stays_valid(lease)) == (True, True)
 
 

@@ -111,7 +111,9 @@ class Days:
                 leases.append(program.lease)
         office.running = Program(computer)
         files = [each.content for each in read_seats()]
-        loans = sum(not each.objection(get_owner(each), wall_clock.read_clock()) for each in files)
+        loans = sum(
+            not each.explain_unusable(get_owner(each), wall_clock.read_clock()) for each in files
+        )
         borrowed = sum(lease.is_borrowed for lease in leases)
         count = len(leases) - borrowed + max(borrowed, loans)
         if self.dup_group:

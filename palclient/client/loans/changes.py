@@ -178,7 +178,7 @@ def _borrow(
         borrowed = yield from _ask_for_loan(servers, request, stored)
         shown = loans.describe(session.verifier, stored)
         if record is not None and (borrowed.has_replaced or not request.replaces):
-            is_passed_on = stored.share(stored.seat.group(record.holder))
+            is_passed_on = stored.share(stored.seat.sharing_key(record.holder))
             stored.end_change()
             is_passed_on = is_passed_on and _move(session, record, stored)
         elif record is not None and borrowed.grant.borrow_limit_s is None:
@@ -341,7 +341,7 @@ def return_unused(call: FollowingCall, stored: StoredSeat, policy: RetryPolicy) 
             return  # another process was faster
         if loans.has_ended(stored):
             stored.remove()
-        elif foreign := seat.foreign(get_owner(seat)):
+        elif foreign := seat.explain_other_owner(get_owner(seat)):
             raise _explain_unreturnable(stored.path, foreign)
         elif not stored.take():
             raise _explain_unreturnable(stored.path)
@@ -471,7 +471,7 @@ def _resume_loan(session: Session, record: LeaseRecord, stored: StoredSeat, seat
         return False
     stored.end_change()
     # The program has not heard that the lease left the loan, so it hears nothing of this.
-    is_shared, was_held = stored.share(seat.group(record.holder)), record.phase is Phase.HELD
+    is_shared, was_held = stored.share(seat.sharing_key(record.holder)), record.phase is Phase.HELD
     events = loans.move(session, record, stored) if is_shared else None
     if events is None:
         stored.release()
@@ -506,7 +506,7 @@ def settle_flow(session: Session, feature: str, policy: RetryPolicy) -> Flow[boo
 
 
 def _is_own(stored: StoredSeat) -> bool:
-    return not stored.seat.foreign(get_owner(stored.seat))
+    return not stored.seat.explain_other_owner(get_owner(stored.seat))
 
 
 def _is_unfinished(stored: StoredSeat) -> bool:

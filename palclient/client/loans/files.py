@@ -58,10 +58,10 @@ def get_owner(seat: SeatFile | None = None) -> Owner:
     returned in place of the machine id.
     """
     owner = Owner(machine=read_machine_id() or _read_address(), user=read_user_id())
-    if seat is not None and seat.foreign(owner):
+    if seat is not None and seat.explain_other_owner(owner):
         # Version 0.1.0 found no machine id on macOS, nor with a 32-bit Python on Windows.
         former = Owner(machine=_read_address(), user=owner.user)
-        if not seat.foreign(former):
+        if not seat.explain_other_owner(former):
             return former
     return owner
 

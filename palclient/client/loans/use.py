@@ -68,8 +68,8 @@ def describe(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
 
 def find_problem(verifier: Verifier | None, seat: SeatFile) -> str:
     """Return why a seat cannot be used now; empty if it can."""
-    check = None if verifier is None else verifier.objection
-    return seat.objection(get_owner(seat), wall_clock.read_clock(), check)
+    check = None if verifier is None else verifier.explain_untrusted
+    return seat.explain_unusable(get_owner(seat), wall_clock.read_clock(), check)
 
 
 class BorrowedUse:
@@ -239,7 +239,7 @@ def take_seat(
 def _lock_for(stored: StoredSeat, request: CheckoutRequest) -> str:
     """Lock a seat, alone or with the programs of the same DUP_GROUP; else return why not."""
     seat = stored.seat
-    group = seat.group(request.holder)
+    group = seat.sharing_key(request.holder)
     # Twice, since another program may have had the lock only to see whether the seat is in use.
     for _ in range(2 if group else 1):
         if stored.share(group) if stored.take() else stored.join(group):
@@ -254,7 +254,7 @@ def is_used_by_group(session: Session, request: CheckoutRequest) -> bool:
         seat = stored.content
         if isinstance(seat, str) or seat.feature != request.feature or not seat.answer:
             continue
-        group = seat.group(request.holder)
+        group = seat.sharing_key(request.holder)
         try:
             is_used = group and not stored.take() and stored.join(group)
             if is_used and not _find_misfit(session, stored, request):

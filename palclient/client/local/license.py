@@ -25,7 +25,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.repair import find_limit
 from palclient.licenses.file.signing import Signature, check_signature, read_sign
-from palclient.licenses.file.supersede import find_start, find_successors
+from palclient.licenses.file.supersede import find_start, find_superseding_lines
 from palclient.licenses.local import explain_not_local, find_issue_day, find_trial_days, is_trial
 from palclient.licenses.local_merge import list_damaged, list_signed
 from palclient.licenses.versions import version_key
@@ -377,10 +377,10 @@ def _judge_lines(
     A line that a SUPERSEDE line replaces stays usable until that newer line starts.
     """
     now = wall_clock.read_clock() if at is None else at
-    successors = find_successors(read.features)
+    superseding = find_superseding_lines(read.features)
     for line in lines:
-        successor = successors.get(line)
-        replaced_at = _start_of(find_start(successor)) if successor else inf
+        newer = superseding.get(line)
+        replaced_at = _start_of(find_start(newer)) if newer else inf
         if replaced_at <= max(now, _start_of(find_start(line))):
             yield line, _judge(read, line, version, keys, now)
             continue

@@ -27,22 +27,22 @@ def mark_superseded(features: Iterable[FeatureLine]) -> Iterator[FeatureLine]:
         yield replace(line, superseded_by=number) if _date_of(line) < issued else line
 
 
-def find_successors(features: Iterable[FeatureLine]) -> dict[FeatureLine, FeatureLine]:
+def find_superseding_lines(features: Iterable[FeatureLine]) -> dict[FeatureLine, FeatureLine]:
     """Map each superseded line to the SUPERSEDE line that replaces it.
 
     If several do, that is the line with the earliest START. The old line serves until that day.
     """
-    successors: dict[FeatureLine, FeatureLine] = {}
+    superseding: dict[FeatureLine, FeatureLine] = {}
     earliest: dict[tuple[str, str], FeatureLine] = {}
     for _, group in groupby(sorted(features, key=_date_of, reverse=True), key=_date_of):
         same_date = list(group)
         for line in same_date:
-            if successor := earliest.get((line.vendor, line.name)):
-                successors[line] = successor
+            if newer := earliest.get((line.vendor, line.name)):
+                superseding[line] = newer
         for line in same_date:
             for key in list_superseded(line):
                 earliest[key] = min(earliest.get(key, line), line, key=find_start)
-    return successors
+    return superseding
 
 
 def find_start(line: FeatureLine) -> date:

@@ -68,7 +68,7 @@ def test_a_borrowed_seat_is_read_back_as_it_was_written() -> None:
     """B2."""
     seat = borrowed()
     assert read_seat_file(seat.encode()) == seat
-    assert seat.objection(OWNER, AT + 23 * HOUR_S) == ""
+    assert seat.explain_unusable(OWNER, AT + 23 * HOUR_S) == ""
     assert seat.until == AT + 24 * HOUR_S
     assert seat.grant(ASKED, 5.0).borrowed_until == "2027-01-16T08:00:00+00:00"
 
@@ -86,7 +86,7 @@ def test_an_edited_file_is_refused(member: str) -> None:
 def test_an_answer_for_another_feature_is_refused() -> None:
     """B2: also with a checksum that somebody has computed again."""
     edited = replace(borrowed(), feature="CAM")
-    assert edited.objection(OWNER, AT) == "it was changed after palclient had written it"
+    assert edited.explain_unusable(OWNER, AT) == "it was changed after palclient had written it"
 
 
 @pytest.mark.parametrize(
@@ -127,15 +127,15 @@ def test_a_copy_is_refused_on_another_computer_and_for_another_user() -> None:
     """B2: the master repeats, and signs, for whom the seat is."""
     seat = borrowed()
     other, eve = replace(OWNER, machine="pc"), replace(OWNER, user="1001")
-    assert seat.objection(other, AT) == "it was borrowed on another computer"
-    assert seat.objection(eve, AT) == "it was borrowed by another user"
+    assert seat.explain_unusable(other, AT) == "it was borrowed on another computer"
+    assert seat.explain_unusable(eve, AT) == "it was borrowed by another user"
 
 
 def test_a_clock_that_was_set_back_ends_the_use() -> None:
     """B5: by more than an hour; the words name both times."""
     seat = replace(borrowed(), used_at=AT + 5 * HOUR_S)
-    assert seat.objection(OWNER, AT + 4 * HOUR_S) == ""
-    assert seat.objection(OWNER, AT + 3 * HOUR_S) == (
+    assert seat.explain_unusable(OWNER, AT + 4 * HOUR_S) == ""
+    assert seat.explain_unusable(OWNER, AT + 3 * HOUR_S) == (
         "the clock of this computer was set back: it shows 2027-01-15 11:00 UTC, but the seat was"
         " used at 2027-01-15 13:00 UTC"
     )
@@ -145,8 +145,8 @@ def test_a_seat_ends_even_if_the_file_says_otherwise() -> None:
     """B1, K2: the end in the master's answer counts, which may be signed."""
     seat = replace(borrowed(), until=AT + 1000 * HOUR_S)
     # A program that starts now would keep the seat until then.
-    assert seat.objection(OWNER, AT) == "it was changed after palclient had written it"
-    assert seat.objection(OWNER, AT + 24 * HOUR_S).startswith("it ended at ")
+    assert seat.explain_unusable(OWNER, AT) == "it was changed after palclient had written it"
+    assert seat.explain_unusable(OWNER, AT + 24 * HOUR_S).startswith("it ended at ")
 
 
 def test_a_clock_behind_that_of_the_servers_gains_no_time() -> None:

@@ -1,4 +1,4 @@
-"""When the renewal thread may end (``wait_until_idle``), in virtual time."""
+"""When the renewal thread may end (``wait_until_empty``), in virtual time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from palclient.core.flow import Woke
 from palclient.core.lease_table import LeaseTable
-from palclient.core.renewal import IDLE_S, wait_until_idle
+from palclient.core.renewal import EMPTY_S, wait_until_empty
 
 
 def table() -> LeaseTable:
@@ -18,32 +18,32 @@ def table() -> LeaseTable:
 
 def test_an_idle_renewal_thread_ends_after_a_while() -> None:
     """A client that is dropped without close() must not leave its thread behind."""
-    flow = wait_until_idle(table(), now=100.0)
-    assert next(flow).wake_at == 100.0 + IDLE_S
-    step = flow.send(Woke(now=100.0 + IDLE_S))
-    assert step.wake_at == 100.0 + 2 * IDLE_S
+    flow = wait_until_empty(table(), now=100.0)
+    assert next(flow).wake_at == 100.0 + EMPTY_S
+    step = flow.send(Woke(now=100.0 + EMPTY_S))
+    assert step.wake_at == 100.0 + 2 * EMPTY_S
     with pytest.raises(StopIteration):
-        flow.send(Woke(now=100.0 + 2 * IDLE_S))
+        flow.send(Woke(now=100.0 + 2 * EMPTY_S))
 
 
 def test_a_renewal_thread_that_is_woken_early_continues() -> None:
     """A pause between two checkouts must not end it."""
-    flow = wait_until_idle(table(), now=100.0)
+    flow = wait_until_empty(table(), now=100.0)
     next(flow)
     for now in (101.0, 102.0, 103.0):
-        assert flow.send(Woke(now=now)).wake_at == 101.0 + IDLE_S
+        assert flow.send(Woke(now=now)).wake_at == 101.0 + EMPTY_S
 
 
 def test_a_renewal_thread_with_an_open_return_continues() -> None:
     """Protocol, Identity: an unconfirmed return is repeated."""
     leases = table()
     leases.give_up("an id", now=100.0)
-    flow = wait_until_idle(leases, now=100.0)
+    flow = wait_until_empty(leases, now=100.0)
     next(flow)
     for number in range(1, 20):
-        flow.send(Woke(now=100.0 + number * IDLE_S))
+        flow.send(Woke(now=100.0 + number * EMPTY_S))
     leases.confirm_returns(frozenset({"an id"}))
-    now = 100.0 + 20 * IDLE_S
-    assert flow.send(Woke(now=now)).wake_at == now + IDLE_S
+    now = 100.0 + 20 * EMPTY_S
+    assert flow.send(Woke(now=now)).wake_at == now + EMPTY_S
     with pytest.raises(StopIteration):
-        flow.send(Woke(now=now + IDLE_S))
+        flow.send(Woke(now=now + EMPTY_S))

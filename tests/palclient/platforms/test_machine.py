@@ -55,7 +55,7 @@ def test_a_seat_that_is_bound_to_the_address_stays_valid(bound_to, is_own):
     named = {"id": "seat", "feature": "X", "count": 1}
     answer = json.dumps(named | {"nonce": Owner(machine=bound_to, user="501").nonce("seat")})
     seat = SeatFile(**named, version=None, until=2.0, used_at=1.0, answer=answer)
-    assert (not seat.foreign(borrowed_files.get_owner(seat))) is is_own
+    assert (not seat.explain_other_owner(borrowed_files.get_owner(seat))) is is_own
 
 
 @needs_posix("ps")

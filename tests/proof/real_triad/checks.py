@@ -30,7 +30,7 @@ class TriadChecks(checks.Checks):
             loans = [
                 key
                 for key, each in client.borrowed.items()
-                if wall_s < each.until and not each.objection(client.owner, wall_s, None)
+                if wall_s < each.until and not each.explain_unusable(client.owner, wall_s, None)
             ]
             for key in (*leases, *loans):
                 if not server.table.holding(key):

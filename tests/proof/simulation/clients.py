@@ -243,9 +243,11 @@ class VirtualClient:
 
     def borrowed_seats(self) -> int:
         """Return how many borrowed seats this client could use now."""
-        now, check = self.wall_s, None if self.wire is None else self.wire.objection
+        now, check = self.wall_s, None if self.wire is None else self.wire.explain_untrusted
         seats = [seat for seat in (*self.borrowed.values(), *self.copied) if now < seat.until]
-        return sum([seat.count for seat in seats if not seat.objection(self.owner, now, check)])
+        return sum(
+            [seat.count for seat in seats if not seat.explain_unusable(self.owner, now, check)]
+        )
 
     def set_clock_back(self, by_s: float) -> None:
         """Set the date back, in order to use the borrowed seats for longer."""

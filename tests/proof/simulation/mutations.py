@@ -540,10 +540,10 @@ def _both(*offs: Patched) -> Patched:
     return all_off
 
 
-_OBJECTION = signatures.Verifier.objection
+_OBJECTION = signatures.Verifier.explain_untrusted
 _CHECKED = signatures.Verifier.checked
 _LICENSE_OF = signatures.Verifier._find_license
-_SEAT_OBJECTION = SeatFile.objection
+_SEAT_OBJECTION = SeatFile.explain_unusable
 _LEASE_ENDLESS: Patched = _attribute(
     Replica, "lease_until", property(lambda self: NEVER if self.replication else LONG_AGO)
 )
@@ -790,7 +790,7 @@ _ALL = (
         rule="K3 an answer that fails a check counts as none",
         off=_both(
             _attribute(signatures.Verifier, "checked", lambda _self, answer, *_: answer),
-            _attribute(signatures.Verifier, "objection", lambda *_: ""),
+            _attribute(signatures.Verifier, "explain_untrusted", lambda *_: ""),
         ),
         profiles=("strangers",),
     ),
@@ -798,7 +798,7 @@ _ALL = (
         rule="K4 a client with keys believes no unsigned answer",
         off=_both(
             _attribute(signatures.Verifier, "checked", _unsigned_counts),
-            _attribute(signatures.Verifier, "objection", _unsigned_accepted),
+            _attribute(signatures.Verifier, "explain_untrusted", _unsigned_accepted),
         ),
         profiles=("strangers",),
     ),
@@ -860,7 +860,7 @@ _ALL = (
     ),
     Mutation(
         rule="B2 the signature of a borrowed seat is checked at each use",
-        off=_attribute(SeatFile, "objection", _evidence_not_checked),
+        off=_attribute(SeatFile, "explain_unusable", _evidence_not_checked),
         profiles=("strangers",),
     ),
     Mutation(

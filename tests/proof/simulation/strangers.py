@@ -193,11 +193,11 @@ class Wire:
         signer = self.keys.strangers["a license for another feature"]
         return self._reply(signer, call, 200, {**about, "results": results})
 
-    def objection(self, evidence: Answered, nonce: str) -> str:
+    def explain_untrusted(self, evidence: Answered, nonce: str) -> str:
         """Return why the answer in the file of a borrowed seat does not count."""
         # Asked after each answer that any client gets.
         if evidence.body not in self._evidence:
-            self._evidence[evidence.body] = self.verifier.objection(evidence, nonce)
+            self._evidence[evidence.body] = self.verifier.explain_untrusted(evidence, nonce)
         return self._evidence[evidence.body]
 
 
