@@ -29,6 +29,7 @@ A restart of the program must never help. So each thing that a client remembers 
     a new route's cluster id or error   4 s for the id; the next try for the error (`Route.answer`)
     which node is master, and its port  a failure of that node, or an answer with a later term
     the cluster id and its term         another cluster id from two nodes, or from the only node
+                                        that answers (`Knowledge.is_superseded`)
     the round trip, the size of a batch the next answers (`Topology`)
     the licenses that servers sent      no end is needed: each answer names its license by digest
     the features that servers proved    nothing; they only say who may confirm a return

@@ -194,8 +194,7 @@ class Choice:
 class Checkout(Choice, Generic[NewLease]):
     """Gets the seats for a new lease, from the first source that has some.
 
-    ``kind`` creates the ``Lease`` or ``AsyncLease``. With ``may_leave_tls``, the checkout follows
-    changed settings even from TLS to plain HTTP, as ``palclient.checkout`` would in a new process.
+    ``kind`` creates the ``Lease`` or ``AsyncLease``.
     """
 
     def __init__(
@@ -203,11 +202,8 @@ class Checkout(Choice, Generic[NewLease]):
         origin: Origin,
         arguments: CheckoutArguments,
         kind: Callable[[Session, LeaseRecord], NewLease],
-        *,
-        may_leave_tls: bool,
     ) -> None:
         super().__init__(origin, arguments.request)
-        self._may_leave_tls = may_leave_tls
         self._lease_id = arguments.request.id
         self._arguments = arguments
         self._kind = kind
@@ -319,7 +315,6 @@ class Checkout(Choice, Generic[NewLease]):
         if not session.has_servers:
             return copy(self.origin.config_error)
         call = FollowingCall(session, self.origin.settings, limits)
-        call.may_leave_tls = self._may_leave_tls
         try:
             result = yield from call.run(self._ask)
         except PalError as error:

@@ -186,8 +186,7 @@ class BaseClient(Generic[Injected]):
         session, shared, defaults = self._open_locally(), self._shared, self._defaults
         checked = check_arguments(defaults, shared.holder, **arguments)
         origin = SourceFinder(self._sources, session, shared.settings, defaults.retry, checked)
-        choice = Checkout(origin, checked, kind, may_leave_tls=shared.found is not None)
-        return session, choice.flow(listener)
+        return session, Checkout(origin, checked, kind).flow(listener)
 
     def _open_for_call(self) -> Session:
         """Return the session for a call, and bind the listeners to the caller's event loop."""

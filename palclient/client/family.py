@@ -86,7 +86,7 @@ class Family:
         if config.key_warning and former is not None and former.address == address:
             config = replace(config, access_key=former.config.access_key)
         config = replace(config, ignored=(*config.ignored, *connector.list_unused(config)))
-        name = (address, config.access_key and config.access_key.header)
+        name = _name_route(address, config)
         if (route := self._routes.get(name)) is not None:
             route.config = config
             return route
@@ -99,6 +99,16 @@ class Family:
                 config.report_ignored()
         with self.lock:
             return self._routes.setdefault(name, route)
+
+    def renew_route(self, route: Route) -> Route:
+        """Return a route with the same settings that, like a new process, knows no cluster yet."""
+        name = _name_route(route.address, route.config)
+        with self.lock:
+            if (latest := self._routes.get(name, route)) is route:
+                latest = self._routes[name] = route.with_key(route.config)
+                latest.answer = None
+                latest.listen(self._note_new_master, self._note_new_cluster)
+        return latest
 
     def _note_new_master(self, knowledge: Knowledge, event: MasterChanged) -> None:
         self.tally.add(failovers=1)
@@ -142,3 +152,7 @@ class Family:
         self.changed = threading.Condition(self.changing)
         for route in self.list_routes():
             route.forget()
+
+
+def _name_route(address: Address, config: Config) -> object:
+    return address, config.access_key and config.access_key.header

@@ -104,7 +104,7 @@ def choose_session(
         return Lead(session)
     cluster, records = session.knowledge.topology.cluster or "", session.leases.list_all()
     unlicensed: set[str] = set()
-    if route.address != session.route.address:  # else only the access key has changed
+    if route.knowledge is not session.knowledge:  # else only the access key has changed
         cluster = yield from _find_cluster(route, timeout_s, since)
         features = {each.grant.feature for each in records if each.grant.cluster == cluster}
         if features and route.verifier is not None:
@@ -113,7 +113,11 @@ def choose_session(
             unlicensed = features - (yield from flow)[1]
     # Default clients share a session, and the leases of other INI files must not follow this one.
     is_alone = all(each.origin.settings is settings for each in records)
-    if unlicensed or not is_alone or not session.list_clusters() <= {cluster}:
+    # If its servers have never answered, those of the route may be the same. But the running
+    # checkouts of other default clients must not go there on that chance.
+    known = session.list_clusters()
+    is_same = known == {cluster} if known else not settings.is_default
+    if unlicensed or not is_alone or not is_same:
         return Lead(open_session(session.family, route), cluster, unlicensed)
     settings.note_served(session.route, route)
     session.take_route(route)
@@ -149,7 +153,7 @@ def take_new_key(record: LeaseRecord) -> Flow[bool]:
     session, settings = record.origin.session, record.origin.settings
     yield from settings.read_flow(KEY_READ_S, fresh_s=KEY_READ_S)
     former, route = session.route, settings.route
-    if route is not None and route.address == former.address:
+    if route is not None and route.knowledge is former.knowledge:
         lead = yield from choose_session(session, settings, route, 0.0)
         if lead.session is not session:
             record.origin.transfer(record, lead.session)
@@ -183,7 +187,6 @@ class FollowingCall:
             servers have the lease's seat, the lease goes along.
         may_go: Given the cluster id of other servers, returns whether the call may go there; None
             allows all.
-        may_leave_tls: Follow also from TLS to plain HTTP, without taking any lease along.
     """
 
     def __init__(
@@ -198,24 +201,22 @@ class FollowingCall:
         self.limits = limits
         self.record = record
         self.may_go = may_go
-        self.may_leave_tls = self._has_left = False
+        # ``checkout`` reads its settings as a new process does. It takes no lease along.
+        self._may_leave_tls = settings.is_default and record is None
+        self._has_left = False
         self._settings = settings
         self._asked = session.route
 
-    @property
-    def on_silence(self) -> Callable[[], bool] | None:
-        """The callback for the time in which no master answers; None if no file can change."""
-        return None if self._settings.is_fixed else self._note_silence
-
-    def _note_silence(self) -> bool:
-        """Have the settings read again; return True to give up the request for other servers."""
-        self.session.follower.start(self._settings)
+    def on_silence(self) -> bool:
+        """Have the settings read; return whether they name servers to which the call can go."""
+        if self._settings.may_leave(self.session.route):
+            self.session.follower.start(self._settings)
         route = self._settings.route
         if route is None or route is self.session.route:
             # An isolated request stays on its route, also if the session has taken another.
             return self.session.route is not self._asked
         if not self.session.route.may_lead_to(route):
-            self._has_left = self.may_leave_tls
+            self._has_left = self._may_leave_tls
         elif route.answer is not None and _is_serving(route):
             self._has_left = self.may_go is None or self.may_go(route.answer.cluster)
         return self._has_left
@@ -255,7 +256,7 @@ class FollowingCall:
         has_left, self._has_left = self._has_left, False
         yield from settings.read_flow(timeout_s or READ_S)
         route = settings.route
-        if self.may_leave_tls and route is not None and not session.route.may_lead_to(route):
+        if self._may_leave_tls and route is not None and not session.route.may_lead_to(route):
             self.session = open_session(session.family, route)
             return True
         left_s = timeout_s and max(LEAST_POLL_S, began + timeout_s - monotonic())
@@ -366,8 +367,9 @@ class Follower:
             groups: dict[Settings, list[LeaseRecord]] = {each: [] for each in self._urgent}
             self._urgent.clear()
         found = leases.list_without_seat()
+        route = self._session.route
         self._waiting = [
-            each for each in found if each.origin and not each.origin.settings.is_fixed
+            each for each in found if each.origin and each.origin.settings.may_leave(route)
         ]
         for record in self._waiting:
             groups.setdefault(record.origin.settings, []).append(record)

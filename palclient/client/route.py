@@ -84,9 +84,9 @@ class Route:
         on_master: Callable[[Knowledge, MasterChanged], None],
         on_cluster: Callable[[Knowledge], None],
     ) -> None:
-        """Set the callbacks for a change of master or of cluster id, before the first request."""
+        """Begin with no knowledge of the servers, and have a new master or cluster id reported."""
         self.knowledge = knowledge = Knowledge(
-            self.knowledge.topology,
+            new_topology(self.config.servername),
             new_lock(),
             lambda event: on_master(knowledge, event),
             lambda: on_cluster(knowledge),
@@ -156,6 +156,7 @@ def isolate(context: RequestContext) -> RequestContext:
     if context.via.verifier is None:
         return context
     knowledge = Knowledge(context.knowledge.topology, new_lock())
+    knowledge.heard = context.knowledge.heard
     return replace(context, knowledge=knowledge, get_route=None)
 
 

@@ -54,6 +54,7 @@ class Settings:
             has been served there, so a redirect to servers that do not run yet breaks nothing.
         error: Why the latest read failed; None if it succeeded.
         is_fixed: No file can change the route.
+        is_default: They belong to a client behind ``checkout``, whose sessions others use too.
     """
 
     def __init__(self, search: Mapping[str, Any], connector: Connector, family: Family) -> None:
@@ -64,7 +65,7 @@ class Settings:
         self.route: Route | None = None
         self.current: Route | None = None
         self.error: ConfigError | None = None
-        self.is_fixed = False
+        self.is_fixed = self.is_default = False
         self._environment = get_environment()
         # What the files said when the user typed other servers, which are not saved yet.
         self._overruled: Config | None = None
@@ -141,11 +142,17 @@ class Settings:
             folders = live.config_directories(check_search(self.search["app"], None)[0])
             self._environment = replace(self._environment, config_directories=lambda _: folders)
 
+    def may_leave(self, route: Route) -> bool:
+        """Return whether `start_reading` can lead to another route than this one."""
+        return not self.is_fixed or self.route is not route or route.knowledge.is_superseded
+
     def start_reading(self, since: float) -> None:
         """Have the files read again, unless a read began after ``since``. Does not block.
 
         A thread reads them, since a file on a share may hang. No second thread starts meanwhile.
         """
+        if self.route is not None and self.route.knowledge.is_superseded:
+            self.route = self.family.renew_route(self.route)
         if not (self.is_fixed or self._is_reading or self._read_at > since):
             self._is_reading = True
             self._read_at = monotonic()

@@ -79,6 +79,7 @@ class SharedSession:
             family = self.slot.family = self.slot.new_family()
         logs.show_if_asked()
         self.settings = Settings(self._search, self._connector, family)
+        self.settings.is_default = self.found is not None
         self.holder = describe_process()
 
     def _configure(self, *, needs_servers: bool) -> Session:

@@ -330,6 +330,9 @@ class Knowledge:
         on_master_changed: Called when the master or its term changes.
         on_cluster_replaced: Called when another cluster answers at the triad's addresses.
         on_nodes_changed: Called when an answer tells something new about its sender.
+
+    ``heard`` has, for each node that was asked, the cluster for which it last answered, and whether
+    as master. The cluster is None after a failure.
     """
 
     __slots__ = (
@@ -338,6 +341,7 @@ class Knowledge:
         "_on_master_changed",
         "_on_nodes_changed",
         "_served",
+        "heard",
         "topology",
     )
 
@@ -355,11 +359,31 @@ class Knowledge:
         self._on_cluster_replaced = on_cluster_replaced
         self._on_nodes_changed = on_nodes_changed
         self._served: tuple[int, int] | None = None
+        self.heard: dict[int, tuple[str | None, bool]] = {}
+
+    @property
+    def is_superseded(self) -> bool:
+        """Whether no node of the known cluster answers, while a master of another cluster does.
+
+        One node is not enough to replace the cluster id. But a new process would use that master,
+        as after a triad was replaced by a single server under one of its names.
+        """
+        heard, topology = list(self.heard.values()), self.topology
+        is_gone = all(cluster != topology.cluster for cluster, _ in heard)
+        has_master = any(serves for _, serves in heard)
+        return (
+            len(heard) == len(topology.nodes) and is_gone and has_master and bool(topology.cluster)
+        )
 
     def learn(self, observation: Observation) -> Topology:
         """Update the topology by a node's answer or failure, call the listeners, and return it."""
         with self._lock:
             before = self.topology
+            self.heard[observation.node] = (
+                (observation.sender.cluster, bool(observation.serves))
+                if isinstance(observation, NodeAnswered)
+                else (None, False)
+            )
             topology = self.topology = updated(before, observation)
             changed = self._detect_master_change(topology)
         if topology.generation != before.generation:

@@ -887,3 +887,58 @@ def test_a_checkout_that_began_on_a_session_that_is_retired_meanwhile_is_closed_
     day.office.keep(day.office._call(flow, own.transport))
     day.client.close()
     assert day.old.in_use() == 0
+
+
+@pytest.mark.parametrize("is_fixed", [True, False])
+@pytest.mark.parametrize("call", ["lease", "checkout", "usage"])
+def test_one_server_under_a_name_of_the_former_three_is_followed(day, call, is_fixed):
+    """No file changes, and one node is not enough to replace the cluster id."""
+    day.admin.rename()
+    names, text = day.admin.names, day.admin.ini.read_text()
+    keys = day.admin.arguments["publisher_keys"]
+    client = Client(text.split("=")[1].strip(), publisher_keys=keys) if is_fixed else day.client
+    lease = day.checkout(client)
+    lease.checkin() if call != "lease" else None
+    new, day.old.is_off = day.admin.move(TWO), True
+    day.office.hosts[names[1]] = new
+    day.admin.write(text)
+    if call == "lease":
+        assert day.stays_valid(lease)
+    else:
+        day.checkout(client, timeout=2) if call == "checkout" else client.usage(timeout=2)
+    assert new.in_use() == (call != "usage")
+
+
+def test_a_master_of_another_cluster_is_ignored_while_the_own_one_answers(day):
+    day.admin.rename()
+    names, text, lease = day.admin.names, day.admin.ini.read_text(), day.checkout()
+    new = day.admin.move(TWO)
+    day.admin.write(text)
+    day.office.hosts[names[1]] = new
+    del day.office.hosts[names[2]]
+    day.client.status()
+    day.old.take("theirs", for_s=3600)
+    with pytest.raises(SeatsTaken):
+        day.checkout()
+    assert (
+        day.stays_valid(lease),
+        new.in_use(),
+        lease._session.route is day.client._shared.settings.route,
+    ) == (True, 0, True)
+
+
+def test_a_checkout_does_not_follow_the_file_of_another_that_shares_its_session(day):
+    keys, other_ini = day.admin.arguments["publisher_keys"], day.folder / "other.ini"
+    other_ini.write_text(day.admin.ini.read_text())
+    day.old.is_off = True
+    own = palclient.client.client.default_client(**day.admin.arguments)
+    first, flow = own._begin_checkout(
+        palclient.Lease, None, feature="F", version="0", count=1, timeout=9
+    )
+    day.office.add_task(
+        day.office.running, flow, first.transport, lambda lease, _: day.office.keep(lease)
+    )
+    day.later(1, lambda: day.admin.move(TWO))
+    with pytest.raises(TriadUnavailable):
+        day.office.keep(palclient.checkout("F", ini=other_ini, publisher_keys=keys))
+    assert day.admin.site.in_use() == 1
