@@ -25,6 +25,7 @@ from palclient.client.local.license import read_today
 from palclient.dialog import loop
 from palclient.dialog.local_terms import claim_reminder
 from palclient.dialog.states import Acquisition, Action, State
+from palclient.dialog.work import Work
 from palclient.keys import functions
 from palclient.keys.kept_keys import read_keys
 from tests.dialogs import environ, set_site  # noqa: F401
@@ -103,6 +104,43 @@ def test_a_program_that_starts_before_the_network_renews_that_morning(user):
     user.move_clock(DAY)
     user.wait(2 * MINUTE)
     assert list_pauses(user)[-1] == MINUTE
+
+
+def test_a_call_that_is_due_between_two_checks_is_not_delayed(user):
+    user.fail(OSError())
+    user.move_clock(DAY)
+    user.renew()
+    user.move_clock(40)
+    user.start()
+    user.wait(20, step=10)
+    assert list_pauses(user) == [MINUTE]
+
+
+def test_a_hung_call_that_fails_does_not_undo_a_later_license(user):
+    paid = user.shop
+
+    def hang(_key):
+        user.shop = paid
+        user.move_clock(2 * MINUTE)
+        assert user.renew()
+        raise OSError
+
+    user.shop = hang
+    user.move_clock(DAY)
+    user.renew()
+    user.move_clock(HOUR)
+    user.renew()
+    assert len(user.calls) == 2
+
+
+def test_try_again_goes_on_to_the_next_key_only_until_one_brings_a_license(user):
+    paid = user.shop
+    for key in ("KEY-22222", "KEY-33333"):
+        user.activate(key)
+    user.shop = lambda key: paid(key) if key == "KEY-22222" else "<html>"
+    user.move_clock(40 * DAY)
+    assert user.start(settles=False).is_licensed
+    assert [key for _, key in user.calls[2:]] == ["KEY-33333", "KEY-22222"]
 
 
 @pytest.mark.parametrize("is_running", [False, True])
@@ -400,6 +438,15 @@ def test_the_page_of_an_unpaid_subscription_says_one_thing(user, days, is_refuse
     assert (page.icon, page.note, page.default) == ("warning", "", Action.RENEW)
     assert facts(page) == {"The program works until:": str(day(30 - days))}
     assert page.offers == (Action.RETRY, Action.ENTER_LICENSE, Action.DEACTIVATE)
+
+
+def test_a_subscriber_whose_site_has_seats_is_not_sent_to_pay(user, tmp_path, monkeypatch):
+    set_site(tmp_path, "1@127.0.0.1")
+    monkeypatch.setattr(Work, "ask_site", lambda _: True)
+    user.fail(UNPAID)
+    user.move_clock(DAY)
+    page = read_window(user)
+    assert (page.default, Action.CHANGE_SERVER in page.offers) == (Action.CLOSE, True)
 
 
 @pytest.mark.parametrize("error", [UNPAID, OSError()])
