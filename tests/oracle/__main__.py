@@ -5,6 +5,8 @@ import logging
 import sys
 import traceback
 from collections import Counter
+from contextlib import redirect_stderr
+from io import StringIO
 
 from tests.oracle.program import BrokenPromise
 from tests.oracle.running import check_seed
@@ -18,7 +20,7 @@ def main():
     parser.add_argument("--histories", type=int, default=1)
     parser.add_argument("--shrink", type=int, default=3, help="how many failures to shrink")
     parser.add_argument("--real", action="store_true", help="with processes and sockets")
-    parser.add_argument("--log", action="store_true", help="show the client's debug log")
+    parser.add_argument("--log", action="store_true", help="show the logs of client and servers")
     asked, kind, faults = parser.parse_args(), VirtualWorld, Counter()
     if asked.real:
         from tests.oracle.real_world import RealWorld as kind  # noqa: N813
@@ -28,7 +30,9 @@ def main():
     logging.getLogger().addHandler(logging.NullHandler())
     for seed in range(asked.seed, asked.seed + asked.histories):
         try:
-            check_seed(seed, kind, shrinks=faults.total() < asked.shrink)
+            # The servers write their logs there.
+            with redirect_stderr(sys.stdout if asked.log else StringIO()):
+                check_seed(seed, kind, shrinks=faults.total() < asked.shrink)
         except BrokenPromise as fault:
             faults[fault.what] += 1
             if fault.__cause__:

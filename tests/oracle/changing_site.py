@@ -20,8 +20,9 @@ from pathlib import Path
 import trustme
 
 from palclient import ConfigError, find_servername
-from palclient.issuing import Feature, PublisherKey, Server, issue_on
+from palclient.issuing import Feature, PublisherKey, Server, format_license
 from palclient.licenses.computer import computer_id
+from palclient.licenses.file.templates import sign_license
 
 SERVERS = (0, 1, 2)
 # From the highest to the lowest. "referring" is the user's file with LICENSE_SITE_SETTINGS.
@@ -58,6 +59,11 @@ def format_response(status, content_type, body, headers=()):
     lines = [f"HTTP/1.1 {status} -", f"Content-Length: {len(body)}", *headers]
     lines += [f"Content-Type: {content_type}"] * bool(content_type)
     return "\r\n".join([*lines, "", ""]).encode() + body
+
+
+def _issue(publisher, **order):
+    """Return a signed license. ``issue_license`` would refuse one that has ended."""
+    return sign_license(format_license(None, **order), publisher._pair)
 
 
 @cache
@@ -192,7 +198,7 @@ class ChangingSite:
 
     def _write_local(self, path, hostid, **terms):
         features = [Feature("F", **terms)]
-        text = issue_on(None, self.publisher, vendor="acme", features=features, hostid=hostid)
+        text = _issue(self.publisher, vendor="acme", features=features, hostid=hostid)
         self._write(path, text)
 
     def _find_place(self, rank):
@@ -253,7 +259,7 @@ class ChangingSite:
         ]
         publisher = PublisherKey.generate() if server == "foreign" else self.publisher
         (folder / "license.dat").write_text(
-            issue_on(None, publisher, vendor=machine.vendor, servers=servers, features=features)
+            _issue(publisher, vendor=machine.vendor, servers=servers, features=features)
         )
         (folder / "keys").write_text(f"{machine.access_key}\n")
         self.world.start(machine)
