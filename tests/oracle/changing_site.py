@@ -103,7 +103,6 @@ class ChangingSite:
         occupants: What listens at each address: a `Machine`, a stranger's name, or "proxy".
         key_hosts: Each pair of an access key and a host that settings have had together.
         tls_writes: How often a file was written that asks for TLS.
-        removals: How often a file was removed or emptied.
     """
 
     def __init__(self, world, folder, patch):
@@ -122,9 +121,9 @@ class ChangingSite:
         self.occupants, self.key_hosts = {}, set()
         self.proxy, self.authority = None, "a"
         self.trouble, self.trouble_until = "", 0.0
-        self.tls_writes = self.removals = 0
+        self.tls_writes = 0
         self.paths = {
-            "named": folder / "named.ini",
+            "named": folder / "named" / "client.ini",
             "app": folder / "app" / "palclient.ini",
             "user": folder / "user" / "palclient" / "palclient.ini",
             "site": folder / "site" / "palclient" / "palclient.ini",
@@ -179,7 +178,6 @@ class ChangingSite:
         """Remove a file, or its SERVERNAME, or make that invalid."""
         place = self._find_place(rank)
         self._files.pop(place, None)
-        self.removals += how != "invalid"
         texts = {"gone": None, "empty": "[License]\n", "invalid": "[License]\nSERVERNAME=a;b;c\n"}
         self._write(self.paths[place], texts[how])
         self._note_keys()
@@ -232,14 +230,16 @@ class ChangingSite:
                     self.key_hosts.add((config.access_key.header[1], host))
 
     def _write(self, path, text):
+        # No clock need move between two writes.
+        written_s = self.world.wall_s + next(self._numbers) / 1e5
+        path.parent.mkdir(parents=True, exist_ok=True)
         if text is None:
             path.unlink(missing_ok=True)
-            return
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.with_suffix(".new").write_text(text)
-        # The real clock may not move between two writes.
-        os.utime(path.with_suffix(".new"), (0, 1e9 + next(self._numbers)))
-        path.with_suffix(".new").replace(path)
+        else:
+            (new := path.with_suffix(".new")).write_text(text)
+            os.utime(new, (written_s, written_s))
+            new.replace(path)
+        os.utime(path.parent, (written_s, written_s))
 
     # --- servers ---
 

@@ -17,8 +17,6 @@ import palclient
 from palclient import AsyncClient, Client, ConfigError, Holder, PalError
 
 PROMISED_S = 30.0
-# A file that is gone changes nothing for ten seconds, which may count from the look that missed it.
-FIRST_LOOK_S = 15.0
 # A lease on its trial asks for a seat once a minute, with jitter.
 TRIAL_S = 75.0
 CLASSES = {"sync": Client, "async": AsyncClient}
@@ -78,7 +76,7 @@ def judge(lease):
         try:
             lease.ensure_held()
         except PalError as error:
-            return Result(Worth.NOTHING, repr(error))
+            return Result(Worth.NOTHING, f"{type(error).__name__}: {error}")
     cluster = "" if lease.is_local or lease.is_borrowed else lease.grant.cluster
     return Result(Worth.TRIAL if lease.is_trial else Worth.SUCCESS, repr(lease), cluster)
 
@@ -173,7 +171,7 @@ class Program:
         try:
             self.world.finish(call(timeout=timeout_s))
         except PalError as error:
-            return Result(Worth.NOTHING, repr(error))
+            return Result(Worth.NOTHING, f"{type(error).__name__}: {error}")
         return Result(Worth.SUCCESS)
 
     def _call(self, caller, name, timeout_s):
@@ -188,7 +186,7 @@ class Program:
                 status = finish(client.status(timeout=timeout_s))
                 return Result(Worth.SUCCESS if status.master else Worth.NOTHING, repr(status))
         except PalError as error:
-            return Result(Worth.NOTHING, repr(error))
+            return Result(Worth.NOTHING, f"{type(error).__name__}: {error}")
         calls = {
             "usage": client.usage,
             "borrow": partial(client.borrow, "B", for_s=3600),
@@ -206,10 +204,6 @@ class Program:
         world, rng = self.world, Random(seed)
         world.wait(max(0.0, self.site.trouble_until - world.now))
         self._quiet_since = world.now
-        if self.site.removals:
-            world.settle(self._quiet_since + FIRST_LOOK_S)
-            for caller in self.callers.values():
-                self._call(caller, "usage", world.step_timeout_s)
         self._expect(self._check_leases)
         if world.waits_for_trials and seed % 2 and any(each.lease.is_trial for each in self.held):
             self._expect(partial(self._check_leases, with_trials=True), PROMISED_S + TRIAL_S)

@@ -75,9 +75,10 @@ def test_only_the_module_that_the_new_server_lacks_is_lost(program, site):
 
 
 def test_a_lease_on_its_trial_does_not_keep_a_checkout_from_a_renamed_server(program, site):
+    assert program.hold("sync keys trial", "M").valid
     site.sell(0, "only module")
     assert program.hold("sync keys trial", "F").is_trial
-    assert program.hold("sync keys trial", "M").valid
+    program.checkin(0)
     site.rename(0)
     assert succeeds(program, "sync keys trial", "module")
 
@@ -87,6 +88,7 @@ def test_the_ca_file_is_overwritten_with_a_new_authority(program, site, use):
     site.certify(0, "a", tells=True)
     lease = program.hold("sync" if use in {"lease", "refresh"} else use, "F")
     site.certify(0, "b", tells=True)
+    site.wait(1)
     if use == "lease":
         site.wait(site.world.ttl_s + 1)
     elif use == "refresh":
@@ -119,10 +121,9 @@ def test_a_checkout_leaves_a_server_that_stays_on_with_an_ended_license(program,
 def test_the_server_of_the_site_is_used_once_the_user_has_removed_their_own(program, site, kind):
     site.redirect("user", 1)
     site.stop(1)
-    assert str(site.paths["user"]) in program.call(kind, "checkout").text
+    assert "remove SERVERNAME" in program.call(kind, "checkout").text
     site.spoil("user", "empty")
-    program.call(kind, "checkout")
-    site.wait(10)
+    site.wait(10.1)
     assert program.call(kind, "checkout").cluster == find_cluster(site, 0)
 
 
