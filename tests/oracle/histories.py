@@ -17,14 +17,15 @@ def draw_history(seed):
     """Return the steps of a seed: a site, a program that starts there, changes, a comparison."""
     draw = _Draw(Random(seed))
     rng = draw.rng
-    steps = [("redirect", rng.choice(["site", "site", "user", "app"]), 0)]
-    steps += draw.some(rng.choice([0, 0, 1, 2]), draw.change)
-    steps += [("call", client, "checkout") for client in draw.clients if rng.random() < 0.7]
-    steps += [draw.hold() for _ in range(rng.randrange(4))]
-    for _ in range(rng.randint(1, 5)):
-        steps += draw.change() + draw.some(rng.randrange(3), draw.use)
-    if rng.random() < 0.6:
-        steps.append(("mend", draw.server))
+    steps = [("certify", each, "a", True) for each in SERVERS] * (rng.random() < 0.4)
+    steps += [("sell", 0, rng.choice(list(LICENSES)))] * (rng.random() < 0.3)
+    steps += [("redirect", "site", 0), *draw.some(rng.choice([0, 0, 0, 1, 2]), draw.change)]
+    steps += [("call", client, "checkout") for client in draw.clients if rng.random() < 0.9]
+    steps += [draw.hold() for _ in range(rng.randrange(5))]
+    for _ in range(rng.choice([1, 1, 2, 2, 3, 5])):
+        steps += draw.some(rng.randrange(3), draw.use) + draw.change()
+    if rng.random() < 0.7:
+        steps += [*draw.some(rng.randrange(2), draw.use), ("mend", draw.server)]
     return [*steps, ("compare", rng.randrange(1000))]
 
 
@@ -33,7 +34,7 @@ class _Draw:
 
     def __init__(self, rng):
         self.rng, self.server = rng, 0
-        self.clients = [self._client() for _ in range(rng.randint(1, 3))]
+        self.clients = [self._client() for _ in range(rng.choice([1, 2, 2, 3]))]
 
     def some(self, count, draw):
         return [step for _ in range(count) for step in draw()]
@@ -45,7 +46,7 @@ class _Draw:
 
     def hold(self):
         pick = self.rng.choice
-        return "hold", pick(self.clients), pick("FFM"), pick(["auto"] * 7 + ["never"])
+        return "hold", pick(self.clients), pick("FM"), pick(["auto"] * 7 + ["never"])
 
     def use(self):
         pick, lease = self.rng.choice, self.rng.randrange(4)
@@ -64,7 +65,7 @@ class _Draw:
         server, stranger = pick([own, own, own, other]), pick(STRANGERS)
         tells = self.rng.random() < 0.8
         fate = pick([[("stop", own)], [("stop", own)], [("sell", own, "ended")], []])
-        bought = pick([[], [], [("sell", other, pick(list(LICENSES)))]])
+        bought = pick([[], [("sell", other, pick(["no module", *LICENSES]))]])
         redirect = [*bought, ("redirect", pick(["top", "top", *RANKS]), other), *fate]
         changes = [
             redirect,
@@ -72,13 +73,16 @@ class _Draw:
             redirect,
             [("start", other), ("point", own, other), *fate],
             [("point", server, pick([stranger, stranger, "foreign", "nowhere"])), *self.use()],
-            [("point", server, stranger), *self.use(), ("point", server, server)],
+            [("point", own, stranger), ("start", own), *self.use(), ("point", own, own)],
             [("occupy", server, stranger), *self.use(), ("start", server)],
             [("rename", server)],
+            [("rename", own)],
+            # The user names another server, and takes that back.
+            [("redirect", "user", other), *self.use(), ("stop", other), ("spoil", "user", "empty")],
             [("spoil", pick(["top", "top", "named", *RANKS]), pick(["gone", "empty", "invalid"]))],
             [(pick(["stop", "start", "lose_state"]), server)],
             [("sell", server, pick(list(LICENSES)))],
-            [("certify", server, pick(["a", "b"]), tells)],
+            [("certify", own, "b", tells)],
             [("certify", server, pick(["a", "b", None]), tells)],
             [("trust", pick(["a", "b", None]))],
             [("demand_key", server, pick([1, 2, None]), tells)],

@@ -83,18 +83,23 @@ def test_a_lease_on_its_trial_does_not_keep_a_checkout_from_a_renamed_server(pro
     assert succeeds(program, "sync keys trial", "module")
 
 
-@pytest.mark.parametrize("use", ["lease", "refresh", "sync", "async", "checkout"])
-def test_the_ca_file_is_overwritten_with_a_new_authority(program, site, use):
+@pytest.mark.parametrize("kind", ["sync", "async", "checkout"])
+def test_a_checkout_accepts_the_new_authority_in_its_ca_file(program, site, kind):
     site.certify(0, "a", tells=True)
-    lease = program.hold("sync" if use in {"lease", "refresh"} else use, "F")
+    assert succeeds(program, kind)
     site.certify(0, "b", tells=True)
-    site.wait(1)
-    if use == "lease":
-        site.wait(site.world.ttl_s + 1)
-    elif use == "refresh":
-        lease.refresh()
-    else:
-        assert succeeds(program, use)
+    assert succeeds(program, kind)
+
+
+@pytest.mark.parametrize("reacquire", ["auto", "never"])
+def test_a_lease_accepts_the_new_authority_in_its_ca_file(program, site, reacquire):
+    site.certify(0, "a", tells=True)
+    lease = program.hold("sync", "F", reacquire)
+    site.certify(0, "b", tells=False)
+    site.wait(site.world.ttl_s + 1)
+    assert not lease.valid
+    site.trust("b")
+    site.wait(5) if reacquire == "auto" else lease.refresh()
     assert lease.valid
 
 

@@ -14,7 +14,7 @@ pytestmark = [
 ]
 
 
-def test_a_stranger_a_new_authority_a_key_and_a_proxy_in_turn():
+def test_a_stranger_then_tls_with_a_key_and_a_proxy_and_then_a_new_authority():
     """Each of these is a connection or a handshake that the program could keep for too long."""
     steps = [
         ("redirect", "site", 0),
@@ -26,10 +26,10 @@ def test_a_stranger_a_new_authority_a_key_and_a_proxy_in_turn():
         ("point", 0, 0),
         ("compare", 0),
         ("certify", 0, "a", True),
-        ("compare", 1),
-        ("certify", 0, "b", True),
         ("demand_key", 0, 1, True),
         ("route", 0, True),
+        ("compare", 1),
+        ("certify", 0, "b", True),
         ("compare", 2),
     ]
     with open_program(RealWorld) as program:
