@@ -1,7 +1,7 @@
 """A site, and what its administrator and its network do to it. Each public method is a step.
 
 The files, licenses and certificates are real. A *world* runs the servers and carries the bytes:
-`VirtualWorld` or `RealWorld`. Server 1 has the address 127.0.0.12, and at first the name lic1-0.
+`VirtualWorld` or `RealWorld`. At first, server 1 has the address 127.0.0.12 and the name lic1-0.
 """
 
 import ipaddress
@@ -324,15 +324,20 @@ class ChangingSite:
         if target == "nowhere":
             self.names.pop(name, None)
         else:
-            self.names[name] = ADDRESSES[target]
+            self.names[name] = ADDRESSES[target] if target in STRANGERS else self.machines[target].address
 
-    def rename(self, server):
-        """Give a server a new name in DNS and in the files, and restart it."""
+    def relocate(self, server, renames):
+        """Move a server with its state to another address. Its name moves, or it gets a new one."""
         machine = self.machines[server]
-        self.names.pop(machine.name, None)
-        self._change(server, name=f"lic{server}-{next(self._numbers)}.{DOMAIN}")
+        self.stop(server)
+        number = next(self._numbers)
+        machine.address = f"127.0.{1 + number % 250}.{11 + server}"
+        self.start(server)
+        if renames:
+            self.names.pop(machine.name, None)
+            machine.name = f"lic{server}-{number}.{DOMAIN}"
+            self._publish_changed()
         self.point(server, server)
-        self._publish_changed()
 
     def occupy(self, server, stranger):
         """Stop a server, and put a stranger at its address."""

@@ -75,8 +75,8 @@ class _Draw:
             [("point", server, pick([stranger, stranger, "foreign", "nowhere"])), *self.use()],
             [("point", own, stranger), ("start", own), *self.use(), ("point", own, own)],
             [("occupy", server, stranger), *self.use(), ("start", server)],
-            [("rename", server)],
-            [("rename", own)],
+            [("relocate", server, tells)],
+            [("relocate", own, True)],
             # The user names another server, and takes that back.
             [("redirect", "user", other), *self.use(), ("stop", other), ("spoil", "user", "empty")],
             [("spoil", pick(["top", "top", "named", *RANKS]), pick(["gone", "empty", "invalid"]))],

@@ -79,7 +79,7 @@ def test_a_lease_on_its_trial_does_not_keep_a_checkout_from_a_renamed_server(pro
     site.sell(0, "only module")
     assert program.hold("sync keys trial", "F").is_trial
     program.checkin(0)
-    site.rename(0)
+    site.relocate(0, renames=True)
     assert succeeds(program, "sync keys trial", "module")
 
 
