@@ -141,7 +141,9 @@ class ChangingSite:
         places = (("user", "user"), ("site", "site"))
         app = str(self.folder / "app")
         patch("palclient.environment.find_application_directory", lambda: app)
-        folders = [(f"config directory of the {of}", str(self.paths[at].parent)) for of, at in places]
+        folders = [
+            (f"config directory of the {of}", str(self.paths[at].parent)) for of, at in places
+        ]
         patch("palclient.environment.list_config_directories", lambda _: tuple(folders))
         look_up = socket.getaddrinfo
 
@@ -184,7 +186,9 @@ class ChangingSite:
 
     def trust(self, authority):
         """Overwrite the CA file with the certificate of an authority; None removes the file."""
-        self._write(self.ca_file, authority and get_authority(authority)[0].cert_pem.bytes().decode())
+        self._write(
+            self.ca_file, authority and get_authority(authority)[0].cert_pem.bytes().decode()
+        )
 
     def install(self, state):
         """Give the computer a "valid" or an "ended" local license; None removes it."""
@@ -306,7 +310,9 @@ class ChangingSite:
 
     def _publish_changed(self):
         """Write the files whose text changes. The others keep their times, which hides more."""
-        before = {path: (path.read_text(), path.stat()) for path in map(self.paths.get, self._files)}
+        before = {
+            path: (path.read_text(), path.stat()) for path in map(self.paths.get, self._files)
+        }
         self._publish()
         for path, (text, stat) in before.items():
             if path.read_text() == text:
@@ -324,7 +330,9 @@ class ChangingSite:
         if target == "nowhere":
             self.names.pop(name, None)
         else:
-            self.names[name] = ADDRESSES[target] if target in STRANGERS else self.machines[target].address
+            self.names[name] = (
+                ADDRESSES[target] if target in STRANGERS else self.machines[target].address
+            )
 
     def relocate(self, server, renames):
         """Move a server with its state to another address. Its name moves, or it gets a new one."""

@@ -123,4 +123,6 @@ def _list_simpler(steps):
             left = [each for each in options if each != option]
             if "keys" in left or not NEED_KEYS & {*left}:
                 simpler = " ".join([kind, *left])
-                yield [tuple(simpler if each == client else each for each in step) for step in steps]
+                yield [
+                    tuple(simpler if each == client else each for each in step) for step in steps
+                ]

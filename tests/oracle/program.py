@@ -263,7 +263,9 @@ class Program:
 
     def _require(self, what, caller, running, new):
         if running.worth < new.worth:
-            detail = f"'{caller.words}' has {running.text}, a new client {new.worth.name} {new.text}"
+            detail = (
+                f"'{caller.words}' has {running.text}, a new client {new.worth.name} {new.text}"
+            )
             raise BrokenPromise(what, detail)
 
     def _check_leases(self, *, with_trials=False):
@@ -289,9 +291,10 @@ class Program:
             if running.worth < Worth.SUCCESS:
                 self._new_results.clear()
                 self._require(name, caller, running, self._ask_new(caller, name))
-        if name == "borrow" and not (
-            running := self._call(caller, "return", self.world.step_timeout_s)
-        ).worth:
+        if (
+            name == "borrow"
+            and not (running := self._call(caller, "return", self.world.step_timeout_s)).worth
+        ):
             self._require("return", caller, running, self._ask_new(caller, "return"))
 
     def _check_refresh(self, held):

@@ -16,7 +16,13 @@ def test_a_running_program_can_do_what_a_new_one_can(seed):
 
 
 def test_a_failure_is_shrunk_to_the_steps_and_arguments_that_it_needs():
-    steps = [("wait", 1), ("hold", "sync keys named trial", "F"), ("stop", 0), ("stop", 1), ("end",)]
+    steps = [
+        ("wait", 1),
+        ("hold", "sync keys named trial", "F"),
+        ("stop", 0),
+        ("stop", 1),
+        ("end",),
+    ]
 
     def fails(shorter):
         return ("stop", 0) in shorter and any("trial" in str(step) for step in shorter)
