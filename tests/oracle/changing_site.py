@@ -147,7 +147,7 @@ class ChangingSite:
         patch("palclient.environment.list_config_directories", lambda _: tuple(folders))
         look_up = socket.getaddrinfo
 
-        def resolve(host, port, family=0, type=0, proto=0, flags=0):  # noqa: A002 - as in socket
+        def resolve(host, port, family=0, type=0, proto=0, flags=0):  # noqa: A002, PLR0917
             name = os.fsdecode(host)
             with suppress(ValueError):
                 assert ipaddress.ip_address(name).is_loopback

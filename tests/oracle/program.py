@@ -81,6 +81,14 @@ def judge(lease):
     return Result(Worth.TRIAL if lease.is_trial else Worth.SUCCESS, repr(lease), cluster)
 
 
+def _has_tls(arguments):
+    """Return whether the settings that these arguments lead to ask for TLS now."""
+    try:
+        return palclient.find_servername(ini=arguments.get("ini")).tls.wanted
+    except ConfigError:
+        return False
+
+
 class Program:
     """The methods before `compare` are steps; a call that fails there is no fault."""
 
@@ -102,6 +110,8 @@ class Program:
             arguments = {name: value for each in options for name, value in known[each].items()}
             holder = Holder(user=words.replace(" ", "-"), host="pc")
             client = CLASSES[kind](holder=holder, **arguments) if kind in CLASSES else None
+            if client is not None and _has_tls(arguments):
+                self.world.tls_users.add(holder.user)
             # With LICENSE_SITE_SETTINGS, a file of lower rank may bring TLS later.
             had_tls = any(b"CAFILE" in path.read_bytes() for path in self._list_files())
             self.callers[words] = Caller(
@@ -153,8 +163,8 @@ class Program:
             self.world.finish((getattr(client, "aclose", None) or client.close)(timeout=0))
 
     def _refresh(self, held, timeout_s):
-        # From here on the client has not left TLS by itself, if it does.
-        self.world.has_refreshed = True
+        # A refresh may leave TLS, since the user has asked for it.
+        self.world.tls_users.discard(held.caller.words.replace(" ", "-"))
         return self._try(held.lease.refresh, timeout_s)
 
     def _pick(self, index):
@@ -255,11 +265,7 @@ class Program:
 
     def _may_keep_tls(self, caller):
         """Return whether the settings have no TLS now, while the caller may have used it."""
-        try:
-            has_tls = palclient.find_servername(ini=caller.arguments.get("ini")).tls.wanted
-        except ConfigError:
-            has_tls = False
-        return not has_tls and caller.tls_writes != self.site.tls_writes
+        return not _has_tls(caller.arguments) and caller.tls_writes != self.site.tls_writes
 
     def _require(self, what, caller, running, new):
         if running.worth < new.worth:

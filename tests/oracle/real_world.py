@@ -46,7 +46,8 @@ class RealWorld:
         stack.callback(insides.isolate_clients(patch))
         self._loop = stack.enter_context(asyncio.Runner())
         self.port = stack.enter_context(hostile.closed_port())
-        self.faults, self.has_refreshed = [], False
+        # Only the virtual world looks into the requests.
+        self.tls_users, self.faults = set(), []
         self._site, self._servers, self._listeners = None, {}, {}
 
     def __enter__(self):

@@ -43,9 +43,8 @@ class VirtualWorld(Office):
         # The servers of the history replace the one that each office has.
         self.sites.pop().__exit__()
         self.changing, self.streams, self._sites = None, [], {}
-        # The clients that have used TLS, by their holders' names, and what broke a rule of secrecy.
+        # The users of the clients that must keep TLS, and each request that broke a rule of secrecy.
         self.tls_users, self.faults = set(), []
-        self.has_refreshed = False
 
     def _replace_transport(self, patch):
         def submit(exchange, fetch):
@@ -261,8 +260,5 @@ class Stream(httpcore.NetworkStream):
         if key and (key, host) not in self._site.key_hosts:
             self._world.faults.append(BrokenPromise("access key", f"{key} was sent to {host}"))
         user = json.loads(body or "{}").get("holder", {}).get("user", "")
-        if user.startswith(("sync", "async")):
-            if self._has_tls:
-                self._world.tls_users.add(user)
-            elif user in self._world.tls_users and not self._world.has_refreshed:
-                self._world.faults.append(BrokenPromise("TLS", f"{user} has left TLS by itself"))
+        if user in self._world.tls_users and not self._has_tls:
+            self._world.faults.append(BrokenPromise("TLS", f"{user} has left TLS by itself"))
