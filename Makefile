@@ -43,6 +43,7 @@ Test one part; each target installs the tools that it needs
   test-triad            three servers on etcd (15 min)
   test-hosts            three servers on virtual hosts of their own (Linux, root; 5 min)
   test-proxies          checkouts through tinyproxy, nginx and haproxy
+  test-restart          running programs against new ones, with real servers and TLS (Linux; 1 min)
   test-page             the console and the page of the fake triad, in Chromium
   test-dialogs          the license dialogs of Tk and Qt, on a virtual screen
   test-desktop          the dialogs, and the example programs with windows
@@ -409,7 +410,12 @@ test-triad: $(READY) etcd
 	$(BIN)/python -m pytest -n 2 --dist loadfile tests/triad
 	@$(if $(EPISODES),$(BIN)/python -m tests.triad.chaos --episodes $(EPISODES) $(SEED:%=--seed %))
 
-.PHONY: test-proxies test-windows test-windows-system
+.PHONY: test-restart test-proxies test-windows test-windows-system
+
+# HISTORIES=50 SEED=100 adds so many histories. Without --real, the command uses a virtual clock.
+test-restart: $(READY)
+	$(BIN)/python -m pytest -n 2 tests/oracle/test_real_servers.py
+	$(if $(HISTORIES),$(BIN)/python -m tests.oracle --real --histories $(HISTORIES) $(SEED:%=--seed %))
 
 test-proxies: $(READY)
 	@sh tools/install_proxies.sh '$(CURDIR)/build/proxies'

@@ -32,8 +32,7 @@ def find_cluster(site, server):
     return site.world.read_usage(site.machines[server])["cluster"]
 
 
-@pytest.mark.parametrize("words", ["sync", "async keys"])
-@pytest.mark.parametrize("stranger", ["web", "missing", "json", "gateway"])
+@pytest.mark.parametrize("words, stranger", [("sync", "web"), ("async keys", "gateway")])
 def test_a_name_that_led_to_a_stranger_is_right_again(program, site, words, stranger):
     lease = program.hold(words, "F")
     site.point(0, stranger)

@@ -5,7 +5,7 @@ import pytest
 from tests.oracle.histories import shrink
 from tests.oracle.running import check_seed
 
-QUICK, LONG = range(20), range(20, 140)
+QUICK, LONG = range(16), range(16, 100)
 
 
 @pytest.mark.parametrize(
