@@ -306,7 +306,9 @@ class Program:
     def _check_refresh(self, held):
         if (new := self._ask_new_for_seat(held)).worth:
             result = self._refresh(held, self.world.timeout_s)
-            result = judge(held.lease) if result.worth else result
+            # A lease with a seat does not take the trial: it keeps the seat, and refresh raises.
+            if result.worth or new.worth is Worth.TRIAL:
+                result = judge(held.lease)
             self._require("refresh", held.caller, result, new)
 
     def _check_loan(self, held):
@@ -327,11 +329,23 @@ class Program:
         used = Counter(
             (cluster, lease.feature) for lease in leases if (cluster := judge(lease).cluster)
         )
+        # A lost lease keeps asking another publisher's server, whose grants it cannot tell from
+        # lost answers. That server counts the request as a seat.
+        refusing = Counter(
+            each.lease.feature
+            for each in self.held
+            if "publisher_keys" in each.caller.arguments and not each.lease.valid
+        )
         counted = Counter()
         for machine in (each for each in self.site.machines.values() if each.is_on):
             report = self.world.read_usage(machine)
             for pool in report["features"]:
                 holders = [each for each in pool["holders"] if not each.get("borrowed_until")]
-                counted[report["cluster"], pool["feature"]] += len(holders)
+                is_foreign = machine is self.site.machines["foreign"]
+                key = (report["cluster"], pool["feature"])
+                excused = (
+                    min(refusing[key[1]], max(0, len(holders) - used[key])) if is_foreign else 0
+                )
+                counted[key] += len(holders) - excused
         if used != counted:
             raise BrokenPromise("seats", f"leases use {used}, and servers count {+counted}")
