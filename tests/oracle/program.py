@@ -15,6 +15,7 @@ from random import Random
 
 import palclient
 from palclient import AsyncClient, Client, ConfigError, Holder, PalError
+from tests.oracle import insides
 
 PROMISED_S = 30.0
 # A lease on its trial asks for a seat once a minute, with jitter.
@@ -159,7 +160,8 @@ class Program:
         """Return all leases, and close all clients."""
         for held in self.held:
             self.world.finish(held.lease.checkin(wait=False))
-        for client in (each.client for each in self.callers.values() if each.client):
+        own = [each.client for each in self.callers.values() if each.client]
+        for client in (*own, *insides.list_default_clients()):
             self.world.finish((getattr(client, "aclose", None) or client.close)(timeout=0))
 
     def _refresh(self, held, timeout_s):

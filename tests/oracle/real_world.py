@@ -55,8 +55,6 @@ class RealWorld:
 
     def __exit__(self, *_):
         with self._stack:
-            for client in insides.list_default_clients():
-                self.finish((getattr(client, "aclose", None) or client.close)(timeout=0))
             for address in tuple(self._listeners):
                 self.shut(address)
 

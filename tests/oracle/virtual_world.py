@@ -43,7 +43,7 @@ class VirtualWorld(Office):
         # The servers of the history replace the one that each office has.
         self.sites.pop().__exit__()
         self.changing, self.streams, self._sites = None, [], {}
-        # The users of the clients that must keep TLS, and each request that broke a rule of secrecy.
+        # The users of the clients that must keep TLS, and the requests that broke a rule.
         self.tls_users, self.faults = set(), []
 
     def _replace_transport(self, patch):
