@@ -10,11 +10,7 @@ from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
-from palclient.client.arguments import (
-    DEFAULT_TIMEOUT_S,
-    check_listener,
-    check_timeout,
-)
+from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_listener, check_timeout
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.default_clients import list_default_sessions
 from palclient.client.lease_view import BaseLease

@@ -15,12 +15,7 @@ from palclient.client.arguments import CheckoutArguments, make_closed_error, new
 from palclient.client.following import FollowingCall
 from palclient.client.origin import Origin
 from palclient.client.session import Session
-from palclient.core.checkout import (
-    CheckoutProgress,
-    CheckoutResult,
-    WaitLimits,
-    checkout,
-)
+from palclient.core.checkout import CheckoutProgress, CheckoutResult, WaitLimits, checkout
 from palclient.core.flow import Flow
 from palclient.core.lease_record import LeaseOrigin, LeaseRecord
 from palclient.core.protocol import CheckoutRequest
@@ -33,11 +28,7 @@ from palclient.core.source_choice import (
     choose_source,
     read_answer,
 )
-from palclient.errors import (
-    LocalLicenseRefused,
-    PalError,
-    SeatsTaken,
-)
+from palclient.errors import LocalLicenseRefused, PalError, SeatsTaken
 from palclient.events import Listener, Waiting
 from palclient.folders import has_borrowed_files
 from palclient.platforms.clock import monotonic

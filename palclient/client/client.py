@@ -9,15 +9,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Self
 
-from palclient.client.arguments import (
-    check_listener,
-    check_timeout,
-)
+from palclient.client.arguments import check_listener, check_timeout
 from palclient.client.client_base import STATUS_S, BaseClient
-from palclient.client.default_clients import (
-    get_default,
-    list_default_sessions,
-)
+from palclient.client.default_clients import get_default, list_default_sessions
 from palclient.client.lease import Lease
 from palclient.client.lease_view import BaseLease
 from palclient.client.returns import CHECKIN_S

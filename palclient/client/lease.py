@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from typing import Self
 
-from palclient.client.arguments import (
-    DEFAULT_TIMEOUT_S,
-    check_timeout,
-)
+from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_timeout
 from palclient.client.lease_view import BaseLease
 from palclient.models import BorrowedSeat
 from palclient.platforms import MAX_WAIT_S

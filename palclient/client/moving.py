@@ -17,18 +17,11 @@ from palclient.client.origin import Move, Origin
 from palclient.client.route import Route
 from palclient.client.session import Session, open_session
 from palclient.config import TypedServers
-from palclient.core.checkout import (
-    LEAST_POLL_S,
-    WaitLimits,
-    sleep,
-)
+from palclient.core.checkout import LEAST_POLL_S, WaitLimits, sleep
 from palclient.core.flow import Flow
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import CLAIM_AHEAD_S, LeaseRecord
-from palclient.core.source_choice import (
-    Source,
-    read_answer,
-)
+from palclient.core.source_choice import Source, read_answer
 from palclient.errors import (
     CheckoutTimeout,
     ConfigError,
@@ -165,7 +158,7 @@ class _LeaseChoice(Choice):
             if self.allowed.held is Source.LOAN:
                 follow_extension(self.origin.session, record)
             else:
-                move_to_unused_loan(self.origin.session, [record])
+                move_to_unused_loan(self.origin.session, record)
         return record.is_valid(now) and bool(record.grant.borrowed_until)
 
 
@@ -327,12 +320,8 @@ class Refresh(_ChoiceWithRequest):
 
     def _choose_session(self, timeout_s: float) -> Flow[Session]:
         """Return the session for the servers of the settings. Raises PalError."""
-        route, record, session, own = (
-            self._route,
-            self.record,
-            self.origin.session,
-            self.origin.settings,
-        )
+        route, record = self._route, self.record
+        session, own = self.origin.session, self.origin.settings
         if isinstance(route, ConfigError):
             raise copy(route)
         if record.grant.is_local and route is not session.route:

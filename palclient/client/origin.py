@@ -10,7 +10,7 @@ from palclient.client.settings import Settings
 from palclient.core.checkout import CheckoutProgress
 from palclient.core.flow import Flow
 from palclient.core.lease_states import Phase
-from palclient.core.lease_table import LeaseRecord
+from palclient.core.lease_table import LeaseRecord, is_same_seat
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import Served, Unanswered
 from palclient.errors import ConfigError, PalError
@@ -157,7 +157,7 @@ class Move(CheckoutProgress):
             leases = record.origin.session.leases
             if not (leases.has(record.id) and self._is_wanted()):
                 return False
-            same_seat = (grant.cluster, grant.seq) == (record.grant.cluster, record.grant.seq)
+            same_seat = is_same_seat(grant, record.grant)
             former = leases.take_out(record, monotonic(), keeps_id=grant.id == record.grant.id)
             target.leases.hold_granted(record, grant, sent_at)
             record.origin.enter(record, target)

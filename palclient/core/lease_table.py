@@ -11,18 +11,8 @@ from typing import Protocol
 from palclient.core.lease_record import RENEWABLE
 from palclient.core.lease_record import LeaseRecord as LeaseRecord
 from palclient.core.lease_states import LeaseEvent, Phase
-from palclient.core.lease_timing import (
-    renewal_due_at,
-    usual_attempt_s,
-)
-from palclient.core.protocol import (
-    LEAST_TTL_S,
-    MAX_IDS,
-    REMOVED,
-    Granted,
-    Renewed,
-    format_id,
-)
+from palclient.core.lease_timing import renewal_due_at, usual_attempt_s
+from palclient.core.protocol import LEAST_TTL_S, MAX_IDS, REMOVED, Granted, Renewed, format_id
 from palclient.core.retry import JITTER, RandomSource
 from palclient.core.server_selection import Served
 from palclient.errors import PalError
@@ -208,7 +198,7 @@ class LeaseTable:
             if self._pop(record.id) is None and record.id not in self._uses:
                 return None
             before, was_local = record.phase, record.grant.is_local
-            same_seat = before in RENEWABLE and _is_same_seat(grant, record.grant)
+            same_seat = before in RENEWABLE and is_same_seat(grant, record.grant)
             if record.is_asked:
                 self.give_up(record.grant.id, now=max(record.tried_at, record.confirmed_at))
             record.grant, record.valid_until, record.error = grant, until, None
@@ -714,7 +704,7 @@ class LeaseTable:
         """
         grant, local = granted.grant, None
         with self.lock:
-            same_seat = _is_same_seat(grant, record.grant)
+            same_seat = is_same_seat(grant, record.grant)
             is_news = not same_seat or record.phase not in RENEWABLE
             is_tracked = self.has_id(record, grant.id)
             is_served = not (record.grant.is_local or record.grant.borrowed_until)
@@ -811,7 +801,7 @@ class LeaseTable:
             self.wake()
 
 
-def _is_same_seat(one: Grant, other: Grant) -> bool:
+def is_same_seat(one: Grant, other: Grant) -> bool:
     """Return whether two grants have one fencing token, so that nobody had the seat in between."""
     return (one.cluster, one.seq) == (other.cluster, other.seq)
 

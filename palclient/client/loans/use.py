@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -129,28 +129,25 @@ def use_seat(
     return lease
 
 
-def move_to_unused_loan(session: Session, records: Iterable[LeaseRecord]) -> None:
-    """Move leases that are about to be lost to borrowed seats, as far as there are any."""
+def move_to_unused_loan(session: Session, record: LeaseRecord) -> None:
+    """Move a lease that is about to be lost to a borrowed seat, if the user has one that fits."""
     features = {each.content.feature for each in read_seats() if isinstance(each.content, SeatFile)}
-    for record in records:
-        if record.grant.feature not in features or follow_extension(session, record):
-            continue
-        # Otherwise a second thread would find the file locked, and give the lease up.
-        with session.family.loan_lock:
-            use = session.leases.find_use(record.id)
-            has_ended = use is not None and (
-                record.grant.is_local or not record.is_valid(monotonic())
-            )
-            is_due = has_ended or session.leases.is_at_servers(record.id)
-            # A clock that was set back must not let a lease join the loan that has just run out.
-            ended = [use.stored.path] if isinstance(use, BorrowedUse) else []
-            stored = take_seat(session, record.request(), [], besides=ended) if is_due else None
-            if stored is None:
-                continue
-            events = move(session, record, stored)
-            if events is None:
-                stored.release()
-        session.watch_moved(record.id, events or [])
+    if record.grant.feature not in features or follow_extension(session, record):
+        return
+    # Without the lock, a second thread would find the file locked, and give the lease up.
+    with session.family.loan_lock:
+        use = session.leases.find_use(record.id)
+        has_ended = use is not None and (record.grant.is_local or not record.is_valid(monotonic()))
+        is_due = has_ended or session.leases.is_at_servers(record.id)
+        # A clock that was set back must not let a lease join the loan that has just run out.
+        ended = [use.stored.path] if isinstance(use, BorrowedUse) else []
+        stored = take_seat(session, record.request(), [], besides=ended) if is_due else None
+        if stored is None:
+            return
+        events = move(session, record, stored)
+        if events is None:
+            stored.release()
+    session.watch_moved(record.id, events or [])
 
 
 def follow_extension(session: Session, record: LeaseRecord) -> bool:
