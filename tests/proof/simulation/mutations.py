@@ -855,7 +855,7 @@ _ALL = (
     ),
     Mutation(
         rule="B2 a borrowed seat is for one computer and one user",
-        off=_attribute(SeatFile, "foreign", lambda *_: ""),
+        off=_attribute(SeatFile, "explain_other_owner", lambda *_: ""),
         profiles=("borrowed",),
     ),
     Mutation(
