@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 
 from palserver.serving.node import Node
 from palserver.site.changes import Served, count_held
@@ -26,6 +27,7 @@ class ChangeWarnings:
         last = self._memory.last
         self._before_start = last and last._replace(until_s=self._node.agreed_s())
         self._noted: Served | None = None
+        self._names_at_start = ""
 
     def use(self) -> Use:
         """Return how the server is used now."""
@@ -37,11 +39,13 @@ class ChangeWarnings:
         Returns True once after a start whose license or options differ from those of the last run.
         """
         node = self._node
+        self._names_at_start = self._names_at_start or served.servers
         has_new_rules = False
         if self._noted is None and node.state() in {"master", "standby"}:
             has_new_rules = self._judge_start(served)
         elif self._noted is not None and self._noted is not served:
             self._note(None, served)
+        served = self._with_real_name(served)
         alerts = self._memory.alerts(
             self._before_start, served, node.settings, self._node.agreed_s()
         )
@@ -50,6 +54,7 @@ class ChangeWarnings:
 
     def adopt(self, before: Served, served: Served, *, is_forced: bool) -> None:
         """Note that a reread has put other files in force. Call `refresh` next."""
+        before = self._with_real_name(before)
         if is_forced:
             self._memory.unconfirmed = []
             self._before_start = None
@@ -62,7 +67,8 @@ class ChangeWarnings:
     def note_stop(self) -> None:
         """Store what is held, for ``check`` while the server is stopped, and for the next start."""
         if self._noted is not None:
-            self._memory.note(None, self._noted, self.use(), self._node.agreed_s())
+            served = self._with_real_name(self._noted)
+            self._memory.note(None, served, self.use(), self._node.agreed_s())
 
     def _judge_start(self, served: Served) -> bool:
         before, self._before_start = self._before_start, None
@@ -82,4 +88,9 @@ class ChangeWarnings:
 
     def _note(self, change: Earlier | None, served: Served) -> None:
         self._noted = served
-        self._memory.note(change, served, Use(), self._node.agreed_s())
+        self._memory.note(change, self._with_real_name(served), Use(), self._node.agreed_s())
+
+    def _with_real_name(self, served: Served) -> Served:
+        """Undo a new host or port that a single server has reread. Only its restart applies it."""
+        is_triad = self._node.files.license.is_triad
+        return served if is_triad else replace(served, servers=self._names_at_start)

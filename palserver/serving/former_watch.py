@@ -96,6 +96,8 @@ class FormerWatch:
 
     def _with_files(self, files: Files) -> ServerMemory:
         lines = list_lines(files.license.servers, files.server)
+        # A reread does not move the server to the new host or port of its own line.
+        lines[0] = lines[0]._replace(address=self.memory.lines[0].address)
         memory = self.memory.with_lines(lines, clock.wall_s())
         view = self._node.store.view()
         has_changed = memory is not self.memory

@@ -174,6 +174,16 @@ def test_a_new_name_is_warned_of_for_a_day(site, how):
     assert site.warnings("files") == []
 
 
+def test_a_new_name_that_was_only_reread_leaves_no_trace(site):
+    site.start()
+    edit(site, "27000", "27001")
+    assert "redirect --to 27001@127.0.0.1" in " ".join(reread(site)["warnings"])
+    assert "is a new name" not in " ".join(site.warnings("files"))
+    edit(site, "27001", "27000")
+    restart(site)
+    assert (site.warnings("files"), site.admin.former.memory.former) == ([], {})
+
+
 @pytest.mark.usefixtures("_nobody_answers")
 def test_the_way_back_to_the_old_name_is_not_warned_of(site):
     site.start()
