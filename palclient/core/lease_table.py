@@ -591,12 +591,16 @@ class LeaseTable:
         """Return the seats of a lost lease, and prepare it to claim others under a new id."""
         if checkout_id:
             self.give_up(checkout_id, now=now)
-        record.is_asked, record.queues = False, True
+        self._change_id(record)
+        record.queues = True
+        record.returned_id, record.tried_at = checkout_id, now
+        record.claim_at = now + AFTER_RETURN_S
+
+    def _change_id(self, record: LeaseRecord) -> None:
+        record.is_asked = False
         self._keys.pop(record.grant.id, None)
         record.grant = replace(record.grant, id=_draw_id(self.random))
         self._keys[record.grant.id] = record.id
-        record.returned_id, record.tried_at = checkout_id, now
-        record.claim_at = now + AFTER_RETURN_S
 
     def _list_serverless(self) -> list[LeaseRecord]:
         """Return the leases whose loan or local license has not been reported as ended."""
@@ -696,6 +700,13 @@ class LeaseTable:
         """Note that no server holds anything under ``grant.id``, so that it needs no return."""
         with self.lock:
             record.is_asked = False
+
+    def withdraw_claim(self, record: LeaseRecord, now: float) -> None:
+        """Return what a server may hold for a lost lease, and let its next claim have a new id."""
+        with self.lock:
+            if record.phase is Phase.LOST and record.is_asked and self.has(record.id):
+                self.give_up(record.grant.id, now=now)
+                self._change_id(record)
 
     def accept_claim(self, record: LeaseRecord, served: Served, granted: Granted) -> None:
         """Make a lease valid again whose claim was granted, and report that.

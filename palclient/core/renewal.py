@@ -172,6 +172,10 @@ def _claim(
         if ended.may_have_acted and not record.reacquire:
             # Nobody will claim it again, and the seat must not stay taken.
             leases.give_up(request.id, now=ended.now)
+        elif isinstance(ended, Unanswered) and ended.lacks_feature:
+            # A server whose license has lost the feature still has the old seat. Each claim under
+            # its id would renew it, although the lease may not use it.
+            leases.withdraw_claim(record, ended.now)
     elif isinstance(reply, Queued):
         leases.emit(Waiting(lease_id=record.id, position=reply.position, of=reply.of))
         reason = f"all seats are taken; it is at place {reply.position} of {reply.of} in the queue"

@@ -132,6 +132,7 @@ class ChangingSite:
         self.trial_file = folder / "trial.lic"
         # For each intact file: its server, and whether it refers to the site's file.
         self._files, self._numbers = {}, count(1)
+        self._dead_names = []
         self._replace_system(patch)
         world.attach(self)
         self.trust("a")
@@ -184,6 +185,12 @@ class ChangingSite:
         self._write(self.paths[place], texts[how])
         self._note_keys()
 
+    def add_dead_names(self):
+        """Let the files name a triad from now on, of which only the first server exists."""
+        self._dead_names = [f"dead{number}.{DOMAIN}" for number in (1, 2)]
+        self.names |= dict.fromkeys(self._dead_names, "127.0.0.41")
+        self._publish_changed()
+
     def trust(self, authority):
         """Overwrite the CA file with the certificate of an authority; None removes the file."""
         self._write(
@@ -213,7 +220,9 @@ class ChangingSite:
         for place in places or tuple(self._files):
             server, refers = self._files[place]
             machine = self.machines[server]
-            lines = ["[License]", f"SERVERNAME={self.world.port}@{machine.name}"]
+            names = [machine.name, *self._dead_names]
+            value = ",".join(f"{self.world.port}@{name}" for name in names)
+            lines = ["[License]", f"SERVERNAME={value}"]
             lines += ["LICENSE_SITE_SETTINGS=yes"] * refers
             if machine.authority and not refers:
                 lines.append(f"CAFILE={self.ca_file}")
@@ -230,8 +239,8 @@ class ChangingSite:
             with suppress(ConfigError):
                 config = find_servername(ini=ini)
                 if config.access_key:
-                    host = config.servername.endpoints[0].host
-                    self.key_hosts.add((config.access_key.header[1], host))
+                    key, endpoints = config.access_key.header[1], config.servername.endpoints
+                    self.key_hosts |= {(key, each.host) for each in endpoints}
 
     def _write(self, path, text):
         # No clock need move between two writes.

@@ -26,7 +26,8 @@ def draw_history(seed):
         steps += draw.some(rng.randrange(3), draw.use) + draw.change()
     if rng.random() < 0.7:
         steps += [*draw.some(rng.randrange(2), draw.use), ("mend", draw.server)]
-    return [*steps, ("compare", rng.randrange(1000))]
+    steps.append(("compare", rng.randrange(1000)))
+    return [("add_dead_names",)] * (rng.random() < 0.25) + steps
 
 
 class _Draw:

@@ -73,6 +73,17 @@ def test_only_the_module_that_the_new_server_lacks_is_lost(program, site):
     assert (module.valid, main.valid, main.grant.cluster) == (False, True, find_cluster(site, 1))
 
 
+def test_a_lease_does_not_keep_a_seat_of_a_feature_that_the_license_has_lost(program, site):
+    lease = program.hold("sync keys", "M")
+    site.sell(0, "no module")
+    site.wait(site.world.ttl_s + 10)
+    pools = site.world.read_usage(site.machines[0])["features"]
+    assert (lease.valid, sum(each["in_use"] for each in pools)) == (False, 0)
+    site.sell(0, "all")
+    site.wait(10)
+    assert lease.valid
+
+
 def test_a_lease_on_its_trial_does_not_keep_a_checkout_from_a_renamed_server(program, site):
     assert program.hold("sync keys trial", "M").valid
     site.sell(0, "only module")
