@@ -178,7 +178,7 @@ class Choice:
         return call.session.family.tally.time_flow(flow)
 
     def explain_trial(self, source: Source) -> PalError | None:
-        """Return the servers' error if the lease is to use the trial because of it; else None."""
+        """Return the servers' error, as the reason for using the trial; None for other sources."""
         return copy(self.error) if source is Source.TRIAL else None
 
 
@@ -251,7 +251,7 @@ class Checkout(Choice, Generic[NewLease]):
         return self._kind(self.origin.session, record)
 
     def _withdraw(self) -> None:
-        """Return the seats that a master may have granted without its answer arriving."""
+        """Give back any seats that a master has granted to this checkout in a lost answer."""
         if self._may_be_taken:
             self.origin.session.returns.give_up(self.request.id)
         self.origin.session.returns.requested.discard(self.request.id)

@@ -182,7 +182,7 @@ class BaseClient(Generic[Injected]):
         listener: Listener | None,
         **arguments: Any,
     ) -> tuple[Session, Flow[NewLease]]:
-        """Return the flow of a checkout, and the session on whose transport it runs."""
+        """Check the arguments of a checkout; return its session, and the flow to run."""
         session, shared, defaults = self._open_locally(), self._shared, self._defaults
         checked = check_arguments(defaults, shared.holder, **arguments)
         origin = SourceFinder(self._sources, session, shared.settings, defaults.retry, checked)

@@ -112,7 +112,7 @@ def get_default(
 
 
 def read_variables() -> tuple[str | None, ...]:
-    """Return the variables that affect the settings, with absolute paths."""
+    """Return the environment variables that affect the settings, with paths made absolute."""
     values = tuple(map(os.environ.get, VARIABLES))
     if not any(values):
         return values

@@ -125,7 +125,10 @@ def choose_session(
 
 
 def _find_cluster(route: Route, timeout_s: float, since: float) -> Flow[str]:
-    """Return the cluster id of the master at the end of a route. Raises TriadUnavailable."""
+    """Ask the master on a route for its cluster id, or reuse an answer of the last 4 s.
+
+    Raises TriadUnavailable. A failure after the instant ``since`` is raised without asking again.
+    """
     answer, now = route.answer, monotonic()
     if answer is None or not (_is_serving(route) or answer.at > since):
         context = route.new_context(is_isolated=True)
@@ -161,7 +164,7 @@ def take_new_key(record: LeaseRecord) -> Flow[bool]:
 
 
 def ask_for_seats(move: Move, timeout_s: float, *, queues: bool = False) -> Flow[None]:
-    """Ask once for the seats of a move, and let its lease adopt them. Raises as a checkout does."""
+    """Send the checkout of a `Move`, and give its lease the granted seats. Raises PalError."""
     record, target = move.record, move.target
     former = record.origin.session.route
 
@@ -222,7 +225,7 @@ class FollowingCall:
         return self._has_left
 
     def run(self, ask: Callable[[FollowingCall], Flow[Result]]) -> Flow[Result]:
-        """Run ``ask``, and repeat it by the new settings if the servers fail or refuse it."""
+        """Run the request ``ask``. If it fails and the settings have changed, run it again."""
         first, began, limits = self.session.route, monotonic(), self.limits
         # A timeout of 0 asks each server once, however long that takes.
         ends_at = began + limits.timeout_s + limits.wait_s if limits.timeout_s else inf
@@ -358,7 +361,7 @@ class Follower:
                 self._wake = None
 
     def _list_waiting(self) -> dict[Settings, list[LeaseRecord]]:
-        """Return the settings to read, each with its leases that get no seat."""
+        """Return the leases that get no seat, grouped by the settings that are to be read."""
         leases = self._session.leases
         for record in self._waiting:
             if not leases.lacks_seat(record):

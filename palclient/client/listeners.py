@@ -1,4 +1,4 @@
-"""Who hears the events of a client, and the counts that a client reports."""
+"""The callbacks that get a client's events, and the counts behind ``Client.counters``."""
 
 from __future__ import annotations
 

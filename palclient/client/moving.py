@@ -201,7 +201,6 @@ class _ChoiceWithRequest(_LeaseChoice):
     """Moves a running lease to the first source that serves, and may ask servers for that."""
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:  # noqa: ARG002
-        """Return whether the lease may move: not while its loan is being made or returned."""
         return self.record.change is None
 
     def take_seat(self, call: FollowingCall) -> Flow[None]:
@@ -319,7 +318,7 @@ class Refresh(_ChoiceWithRequest):
         return None
 
     def _choose_session(self, timeout_s: float) -> Flow[Session]:
-        """Return the session for the servers of the settings. Raises PalError."""
+        """Return the session for the servers that the settings name now. Raises PalError."""
         route, record = self._route, self.record
         session, own = self.origin.session, self.origin.settings
         if isinstance(route, ConfigError):
@@ -347,7 +346,7 @@ class _LoanEnd(_ChoiceWithRequest):
     """Moves a lease whose loan is about to end to a local license or a seat, if it can get one."""
 
     def flow(self) -> Flow[None]:
-        """Move the lease, unless its loan was extended. Raises nothing."""
+        """Move the lease off its ending loan, unless the loan was extended. Raises nothing."""
         record, session = self.record, self.origin.session
         with suppress(PalError, ImportError, OSError):
             from palclient.client.loans.use import follow_extension

@@ -74,7 +74,7 @@ class Origin:
 
     @property
     def config_error(self) -> ConfigError | None:
-        """Why no servers are set for this lease; None if some are."""
+        """The error that says why no servers are configured for this lease; None if some are."""
         if self.session.has_servers:
             return None
         return self.settings.error or ConfigError("SERVERNAME was not set.", reason="no-server")
@@ -135,7 +135,7 @@ class Move(CheckoutProgress):
 
     @property
     def has_lease_id(self) -> bool:
-        """Whether the lease holds seats under the id of the request, or will claim them."""
+        """Whether the lease itself uses this move's checkout id, which is then not returned."""
         record = self.record
         may_be_held = record.phase is not Phase.LOST or record.reacquire
         return may_be_held and record.origin.session.leases.has_id(record, self.request.id)

@@ -62,7 +62,7 @@ class Returns:
         self._report(Returned(lease_id=lease_id, confirmed=is_confirmed))
 
     def give_up(self, lease_id: str) -> None:
-        """Have the seats returned in the background, until a master confirms it or they expire."""
+        """Queue the return of a checkout id, which the renewal thread sends and repeats."""
         if self._has_servers:
             self._leases.give_up(lease_id, now=monotonic())
             self._keep_trying()

@@ -94,7 +94,7 @@ class Route:
         )
 
     def with_key(self, config: Config) -> Route:
-        """Return a route with the access key of ``config``, and this one's connections."""
+        """Return a copy of this route with the access key of ``config``; both share connections."""
         other = copy(self)
         other.config = config
         return other
@@ -119,7 +119,7 @@ class Route:
 
     @property
     def last_sent(self) -> object:
-        """A token that changes whenever a request may have reached a server."""
+        """A marker that changes whenever a request may have been sent over this route."""
         return None if self._transport is None else self._transport.last_sent
 
     def exchange(self, call: Call, wakeup: Nudged) -> AnyExchange:
@@ -166,7 +166,7 @@ def draw_random() -> float:
 
 
 class Connector:
-    """Makes the transports of one client, as its arguments ``tls`` and ``transport`` say."""
+    """Creates a client's transports, from its arguments ``tls`` and ``transport``."""
 
     def __init__(
         self,

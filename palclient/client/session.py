@@ -281,7 +281,7 @@ class Session:
             self.transport.close()
 
     def return_flow(self, lease_id: str) -> Flow[None]:
-        """Return one lease in at most 2 s; then the renewal thread repeats the request."""
+        """Return a lease's seats. Without an answer in 2 s, the renewal thread goes on trying."""
         self._listeners.bind()
         checkout_id = ""
         try:

@@ -184,7 +184,7 @@ class Settings:
             self._is_reading = False
 
     def _read_again(self) -> None:
-        """Read the files. Raises ConfigError, and changes nothing, if they are not usable."""
+        """Read the INI files again. If they are unusable, raise ConfigError and change nothing."""
         found = find_servername(**self.search, environment=self._environment)
         self._check_not_replaced(found)
         if self._overruled is not None and _is_unchanged(found, self._overruled):

@@ -185,7 +185,7 @@ class LeaseUsers:
         self.wake: Callable[[], None] = lambda: None
 
     def leave(self, user: int) -> None:
-        """Remove a user. Takes no lock."""
+        """Remove one user of the shared lease. Takes no lock, since a finalizer may call it."""
         self.users.pop(user, None)
         self.wake()
 
@@ -276,7 +276,7 @@ class SharedSeat:
         return self.begin(lease, user, call)
 
     def join(self, user: int) -> LeaseUsers | None:
-        """Add a user. Returns the lease with its users, or None if there is none that is valid."""
+        """Add a user to the shared lease, and return that lease; None if no lease is valid."""
         with self._changing.lock:
             shared = self.current
             if shared is None or not shared.lease.valid:
@@ -301,7 +301,7 @@ class SharedSeat:
                 shared.wake()
 
     def _return_unused(self, shared: LeaseUsers) -> Flow[None]:
-        """Return the lease when it has had no user for ``LINGER_S``."""
+        """Wait until the shared lease has had no user for 2 s, and then check it in."""
         unused_since: float | None = None
         while True:
             wake_at = None if unused_since is None else unused_since + LINGER_S
@@ -344,7 +344,7 @@ class SharedLease(Lease):
         self._user = user
 
     def checkin(self, *, wait: bool = True) -> None:  # noqa: ARG002 - as in Lease
-        """End this use. Calling this twice is harmless; ``wait`` has no effect."""
+        """End this caller's use of the seat. A second call is harmless; ``wait`` has no effect."""
         self._first_session, self._record = self._session, self._record.copy_as_returned()
         self._shared.leave(self._user)
 

@@ -1,4 +1,4 @@
-"""A client's first use: it reads the settings and opens a session, and again in a forked child."""
+"""Read the settings and open a session at a client's first use, and again after a fork."""
 
 from __future__ import annotations
 

@@ -438,7 +438,10 @@ def _leave_loan(servers: LoanServers, record: LeaseRecord, only_id: str) -> Flow
 def _take_from_lease(
     session: Session, record: LeaseRecord, stored: StoredSeat, only_id: str
 ) -> None:
-    """Lock a loan for its return, and end the lease's use of it. Raises ConfigError."""
+    """Lock a lease's loan for its return, and let the lease depend on renewals from now on.
+
+    Raises ConfigError if another program uses the loan, or the lease has ended.
+    """
     if only_id and _is_extended(stored, only_id):
         raise ConfigError(f"The loan of {record.grant.feature} was extended meanwhile.")
     with session.family.loan_lock:

@@ -150,7 +150,7 @@ def _settle_file(path: Path, servers: LoanServers) -> Flow[None]:
 
 
 def _tell_leases(servers: LoanServers, path: Path) -> None:
-    """Give the leases of this session that use the loan its new end."""
+    """Update the end of each of the session's leases that uses the loan in this file."""
     for use in servers.session.leases.list_uses():
         if isinstance(use, loans.BorrowedUse) and use.stored.path == path:
             loans.follow_extension(servers.session, use.record)

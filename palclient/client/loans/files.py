@@ -102,7 +102,7 @@ _held_locks: WeakSet[_FileLock] = WeakSet()
 
 
 def _release_in_child() -> None:
-    """Close a forked child's copies of the files, which would keep them locked until it ends."""
+    """In a forked child, close the inherited lock files, or they stay locked until it ends."""
     for lock in tuple(_held_locks):
         lock.release()
 

@@ -125,7 +125,7 @@ class LoanServers:
 
 
 def explain_failure(request: Request, ended: Served | Unanswered) -> PalError:
-    """Return the error for a request that has no answer of the kind that it needs."""
+    """Return the error for a request that got no answer, or an answer of an unexpected kind."""
     if isinstance(ended, Served):
         return error_messages.explain_unexpected(request, ended.reply)
     return error_messages.explain_unavailable(request, ended)

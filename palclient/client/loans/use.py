@@ -67,7 +67,7 @@ def describe(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
 
 
 def find_problem(verifier: Verifier | None, seat: SeatFile) -> str:
-    """Return why a seat cannot be used now; empty if it can."""
+    """Return why a borrowed seat cannot be used now, such as its end; empty if it can."""
     check = None if verifier is None else verifier.explain_untrusted
     return seat.explain_unusable(get_owner(seat), wall_clock.read_clock(), check)
 
@@ -85,7 +85,7 @@ class BorrowedUse:
         self.seat_id = "" if self._is_shared else self.seat.id
 
     def end(self) -> None:
-        """Note until when the seat was used, and let others have it."""
+        """Write the time of last use into the loan's file, and unlock it for other programs."""
         at, has_run_out = wall_clock.read_clock(), self.record.phase is Phase.LOST
 
         def note_use(seat: SeatFile) -> SeatFile:
@@ -187,7 +187,7 @@ def move(session: Session, record: LeaseRecord, stored: StoredSeat) -> list[Even
 def _read_grant(
     session: Session, stored: StoredSeat, request: CheckoutRequest
 ) -> tuple[Grant, float]:
-    """Return the grant for a lease that uses a seat, and the instant of its end."""
+    """Return the grant for a lease that uses a loan, and the loan's end on the lease's clock."""
     seat, now = stored.seat, monotonic()
     left_s = seat.until - wall_clock.read_clock()
     if session.verifier is not None:
@@ -234,7 +234,7 @@ def take_seat(
 
 
 def _lock_for(stored: StoredSeat, request: CheckoutRequest) -> str:
-    """Lock a seat, alone or with the programs of the same DUP_GROUP; else return why not."""
+    """Lock a loan for use, alone or shared under DUP_GROUP. Return why not, or "" on success."""
     seat = stored.seat
     group = seat.sharing_key(request.holder)
     # Twice, since another program may have had the lock only to see whether the seat is in use.
@@ -262,7 +262,7 @@ def is_used_by_group(session: Session, request: CheckoutRequest) -> bool:
 
 
 def _find_misfit(session: Session, stored: StoredSeat, request: CheckoutRequest) -> str:
-    """Return why a request cannot use a seat now; empty if it can."""
+    """Return why a checkout cannot use this loan now; empty if it can."""
     seat = stored.content
     if isinstance(seat, str):
         return seat

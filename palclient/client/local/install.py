@@ -160,7 +160,10 @@ def _write(path: Path, text: str, old: LicenseFile) -> None:
 
 
 def _read_present(path: Path) -> LicenseFile:
-    """Read the file. Raises OSError if it may have licenses that cannot be read just now."""
+    """Read the installed license file; a missing one counts as empty.
+
+    Raises OSError if it exists and cannot be read, since rewriting it would lose its licenses.
+    """
     try:
         return read_license_file(path)
     except LicenseFileError as error:

@@ -81,12 +81,12 @@ class LocalLicense:
 
     @property
     def is_trial(self) -> bool:
-        """Whether it is a trial."""
+        """Whether the line is a trial, and not a bought license."""
         return is_trial(self.line)
 
     @property
     def licensee(self) -> str:
-        """To whom it is licensed, as the publisher has signed it; empty if it does not say."""
+        """The customer's name, from the signed NOTICE or VENDOR_STRING; empty if there is none."""
         return self.line.attribute("NOTICE") or self.line.attribute("VENDOR_STRING") or ""
 
     @property
@@ -223,7 +223,7 @@ def find_license(
 
 
 def _name_trial_file(refusal: LocalLicenseRefused) -> None:
-    """Reword a refusal for ``trial_file``, which the user has neither chosen nor been sent."""
+    """Reword a refusal so that it names the trial file, which came with the program."""
     refusal.args = (refusal.message.replace("the license file", "the trial file", 1),)
     if refusal.cause in _DAMAGED:
         refusal._hint = "trial"  # noqa: SLF001 - not for applications
