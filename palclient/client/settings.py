@@ -23,6 +23,7 @@ from palclient.config import (
     TypedServers,
     check_search,
     find_servername,
+    saved_files,
 )
 from palclient.core.checkout import sleep
 from palclient.core.flow import Flow
@@ -68,7 +69,7 @@ class Settings:
         self.is_fixed = self.is_default = False
         self._environment = get_environment()
         # What the files said when the user typed other servers, which are not saved yet.
-        self._overruled: Config | None = None
+        self._overruled: object = None
         self._is_reading = False
         # When the latest read began, and when the latest one that succeeded ended.
         self._read_at = self._found_at = -inf
@@ -89,7 +90,7 @@ class Settings:
             raise
         if typed is not None:
             with suppress(ConfigError):
-                self._overruled = find_servername(**self.search)
+                self._overruled = _name_version(find_servername(**self.search))
         self._freeze(config, get_environment())
         self._keep(config, route)
         return route
@@ -187,8 +188,9 @@ class Settings:
         """Read the INI files again. If they are unusable, raise ConfigError and change nothing."""
         found = find_servername(**self.search, environment=self._environment)
         self._check_not_replaced(found)
-        if self._overruled is not None and _is_unchanged(found, self._overruled):
+        if self._overruled == _name_version(found):
             return
+        self._overruled = None
         is_first = self.config is None
         route = self.family.find_route(found, self.connector, self.route, checks=not is_first)
         if is_first:
@@ -218,10 +220,9 @@ class Settings:
             raise ConfigError(f"{path} is gone, or names no server; it may be being replaced.")
 
 
-def _is_unchanged(config: Config, former: Config) -> bool:
-    """Return whether two configurations come from files with the same servers, time and size."""
-    names = ("servername", "mtime_ns", "size_bytes", "site_file")
-    return all(getattr(config, name) == getattr(former, name) for name in names)
+def _name_version(config: Config) -> object:
+    """Return a value that changes when a file of this search changes, or this process saves one."""
+    return config.servername, config.mtime_ns, config.size_bytes, config.site_file, len(saved_files)
 
 
 def _find_gone_file(former: Config | None, found: Config) -> str | None:

@@ -23,6 +23,7 @@ from palclient import (
 )
 from palclient.client import family, session, settings
 from palclient.client.choosing import Choice
+from palclient.config import TypedServers
 from palclient.core.flow import Outcome, Step
 from palclient.issuing import Feature, PublisherKey, Server, issue_license, issue_on
 from tests.property.moving_site import Administrator, own_default_clients  # noqa: F401 - a fixture
@@ -942,3 +943,28 @@ def test_a_checkout_does_not_follow_the_file_of_another_that_shares_its_session(
     with pytest.raises(TriadUnavailable):
         day.office.keep(palclient.checkout("F", ini=other_ini, publisher_keys=keys))
     assert day.admin.site.in_use() == 1
+
+
+@pytest.mark.parametrize("end", ["none", "saved", "changed and back"])
+def test_typed_servers_count_until_they_are_saved_or_the_file_changes(day, monkeypatch, end):
+    lease, text = day.checkout(), day.admin.ini.read_text()
+    stamp = day.admin.ini.stat().st_mtime
+
+    def restore():
+        day.admin.write(text)
+        os.utime(day.admin.ini, (0, stamp))
+
+    new = day.admin.move(ONE)
+    restore()
+    typed = TypedServers(servername=palclient.parse_servername(f"27000@{day.admin.names[0]}"))
+    own, flow = lease._begin_refresh(1, 0, typed)
+    day.office._call(flow, own.transport)
+    new.is_off = True
+    if end == "saved":
+        monkeypatch.setattr(settings, "saved_files", ["a file that was deleted again"])
+    elif end == "changed and back":
+        day.admin.write()
+        day.office.wait(TTL_S / 2)
+        restore()
+    day.office.wait(2 * TTL_S)
+    assert (lease.valid, day.old.in_use()) == (end != "none", end != "none")
