@@ -162,7 +162,9 @@ class Node:
         while not self._is_stopping:
             self._leading = asyncio.create_task(self._lead())
             await asyncio.wait([self._leading])
-            if not self._is_stopping and not self._leading.cancelled():
+            if self._leading.cancelled():
+                continue
+            if not self._is_stopping:
                 await self._serve_term(self._leading.result())
 
     async def _lead(self) -> Term:
