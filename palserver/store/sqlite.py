@@ -42,6 +42,10 @@ class SqliteStore:
 
     async def lead(self, features: Mapping[str, int]) -> Term:
         """See `Store`."""
+        if self._is_master and self._retry is None:
+            # The server has ended its last term itself. A term numbers its writes from 1, so the
+            # same term again would take the stored seats for writes that are still under way.
+            self._begin_term()
         table = Table(features, self._file.records(), now=clock.elapsed_s())
         self._is_master = True
         return Term(number=self._view.term, table=table, is_read_only=self._retry is not None)
@@ -77,13 +81,19 @@ class SqliteStore:
 
     def _try_new_term(self) -> None:
         """Test the disk by storing a new term. If that works, end the read-only one."""
+        if self._begin_term():
+            log.info("%s can be written again.", self._file.path)
+            self._is_master = False
+            self.on_change()
+
+    def _begin_term(self) -> bool:
+        """Store a new term, and return whether that has worked. If not, it is tried again later."""
         try:
             self._file.begin_term()
         except sqlite3.Error:
+            self._view = replace(self._view, alerts=(UNWRITABLE,))
             self._retry_later()
-            return
-        log.info("%s can be written again.", self._file.path)
+            return False
         self._view = replace(self._view, term=self._file.term, alerts=())
         self._retry = None
-        self._is_master = False
-        self.on_change()
+        return True

@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import sqlite3
 from contextlib import closing
 from dataclasses import asdict, replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +18,7 @@ from palserver.site.changes import Served
 from palserver.site.former_servers import ELECTION_S, LINGER_S, Hold, Status, sort_answers
 from palserver.site.loaded_files import read_files
 from palserver.site.server_memory import FORGET_S, Line, ServerMemory, read_memory, write_memory
+from palserver.store.seat_file import SeatFile
 from palserver.triad.absent_servers import AbsentServers
 from palserver.triad.lineage import Lineage, TableMeta, WriteId
 from palserver.triad.local_copy import LocalCopy
@@ -199,6 +202,21 @@ def test_it_holds_back_until_they_stop_and_again_when_they_return(site, partners
     partners.answer()
     assert (site.renew("a"), site.warnings("triad")) == (["a"], [])
     assert site.node.about()["term"] > 5000
+
+
+@pytest.mark.parametrize("can_write", [True, False])
+def test_after_holding_back_it_never_repeats_its_term(site, partners, monkeypatch, can_write):
+    """Also if the term of the others is lower. Its stored seats would count as not yet stored."""
+    partners.answers = []
+    assert site.start().take("a") == 201
+    term = site.node.about()["term"]
+    partners.answer(status(B, master=B, term=1))
+    if not can_write:
+        monkeypatch.setattr(SeatFile, "begin_term", Mock(side_effect=sqlite3.OperationalError))
+    partners.answer()
+    expected = ("master", term + 1) if can_write else ("read_only", term)
+    assert (site.health(), site.node.about()["term"]) == expected
+    assert site.renew("a") == ["a"]
 
 
 def test_files_with_which_it_only_held_back_do_not_count_as_served(site, partners):
