@@ -11,7 +11,7 @@ A running program must get as far as a new one, so all that a transport remember
 
     a connection        An error or a timeout; a stranger's answer or a gateway's error
     (`pool`)            (``Answered.disown``); a refusal, if its host's name has moved (`network`);
-                        a sleep of the computer; 200 s without use.
+                        a sleep of the computer; 30 s without use, but 200 s for renewals.
     a host's addresses  10 s; no address connects; a stranger's answer or a gateway's error. After
     (`resolver`)        that they serve only while the name server is late or fails.
     the address to      15 s; another address connects; a stranger's answer or a gateway's error.

@@ -15,6 +15,7 @@ from palclient.core.flow import Outcome
 from palclient.core.gateways import PROXY_MEANINGS
 from palclient.formats.proxy import Proxy
 from palclient.platforms.clock import monotonic
+from palclient.transport import is_urgent
 from palclient.transport.connection import FAILURES, Connection
 from palclient.transport.dial import Dial
 from palclient.transport.failures import TransportError
@@ -32,6 +33,9 @@ from palclient.transport.tls_errors import describe_other_name
 NAME_CHECK_S = 15.0
 # The longest that a refusal is held back for that look-up.
 NAME_CHECK_WAIT_S = 0.5
+# The application's calls use no connection that was idle for this long. A router may have dropped
+# it, as during a sleep, and a short timeout leaves no second attempt. Renewals have the time.
+CALLER_IDLE_S = 30.0
 
 _parse_origin = lru_cache(maxsize=64)(httpx.URL)
 
@@ -95,8 +99,12 @@ class NetworkTransport(httpx.BaseTransport):
         """Send the request on an idle connection or a new one; return that connection too."""
         proxy = None if self._proxies is None else self._proxies.select(exchange.key)
         exchange.proxy = "" if proxy is None else str(proxy)
-        idle = self._pool.take(exchange.key, monotonic())
-        if idle is not None and (exchange.call.may_be_held or idle.proxy != proxy):
+        idle = self._pool.take(exchange.key, now := monotonic())
+        if idle is not None and now - idle.idle_since >= CALLER_IDLE_S and not is_urgent.get():
+            # The connections that were idle for longer are no better.
+            self._pool.close(idle)
+            self._pool.close_idle_to(exchange.key)
+        elif idle is not None and (exchange.call.may_be_held or idle.proxy != proxy):
             # A dead connection would look like a node that holds the call. A new one replaces it.
             self._pool.close(idle)
         elif idle is not None:

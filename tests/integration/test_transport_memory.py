@@ -19,7 +19,7 @@ from palclient.core.signatures import _reject
 from palclient.formats.proxy import Proxy
 from palclient.issuing import PublisherKey
 from palclient.platforms.clock import monotonic
-from palclient.transport import network, proxies, resolver, tls
+from palclient.transport import is_urgent, network, proxies, resolver, tls
 from palclient.transport.exchange import Transport
 from palclient.transport.resolver import AddressSearch, Resolver
 from palclient.transport.signed import SignedExchange
@@ -151,6 +151,16 @@ def test_a_server_of_the_publisher_that_lacks_a_feature_keeps_its_connection():
     verifier = Mock(**{"checked.return_value": _reject(answer, "", lacks_feature=True)})
     SignedExchange(Mock(**{"advance.return_value": answer}), verifier, "").advance(0)
     answer.disown.assert_not_called()
+
+
+@pytest.mark.parametrize("is_renewal, idle_s, count", [(0, 29, 1), (0, 31, 2), (1, 31, 1)])
+def test_only_renewals_use_a_connection_that_was_long_idle(stack, clock, is_renewal, idle_s, count):
+    server, transport = stack.enter_context(hostile.Server(hostile.answers)), connect(stack)
+    stack.callback(is_urgent.reset, is_urgent.set(bool(is_renewal)))
+    answered(transport, call_to(server.port))
+    clock.now += idle_s
+    answered(transport, call_to(server.port, answer_s=100))
+    assert len(server.visits) == count
 
 
 # --- refusals ---

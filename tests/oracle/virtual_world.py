@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 import httpcore
 
+from palclient.transport import is_urgent
 from palserver.model.requests import Usage
 from palserver.web.protocol import encoded
 from palserver.wire import codec
@@ -42,19 +43,30 @@ class VirtualWorld(Office):
         self.running = Program(Computer("pc", folder / "pc"))
         # The servers of the history replace the one that each office has.
         self.sites.pop().__exit__()
+        self._callers_flow, self._is_in_background = None, False
         self.changing, self.streams, self._sites = None, [], {}
         # The users of the clients that must keep TLS, and the requests that broke a rule.
         self.tls_users, self.faults = set(), []
 
     def _replace_transport(self, patch):
         def submit(exchange, fetch):
-            self.in_flight.append((self.now + LATENCY_S, exchange, fetch, copy_context()))
+            context = copy_context()
+            context.run(is_urgent.set, self._is_in_background)
+            self.in_flight.append((self.now + LATENCY_S, exchange, fetch, context))
 
         async def call(flow, transport, *_):
             return self._call(flow, transport)
 
         insides.replace_threads(patch, now=lambda: self.now, submit=submit, run_on_loop=call)
         patch(httpcore.SyncBackend, "connect_tcp", lambda _, host, *__: Stream(self, host))
+
+    def _call(self, flow, *rest):
+        self._callers_flow = flow
+        return super()._call(flow, *rest)
+
+    def _advance(self, task, error=None):
+        self._is_in_background = task.run._flow is not self._callers_flow
+        super()._advance(task, error)
 
     def _serve(self, exchange, fetch, context):
         if not exchange.is_cancelled and not isinstance(end := context.run(fetch), Silence):
