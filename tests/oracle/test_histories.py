@@ -5,7 +5,9 @@ import pytest
 from tests.oracle.histories import shrink
 from tests.oracle.running import check_seed
 
-QUICK, LONG = range(16), range(16, 100)
+# The histories of these seeds have found faults.
+QUICK = (13, 27, 29, 38, 68, 72, 73, 79, 87, 91, 93, 98, 183, 276)
+LONG = [seed for seed in range(90) if seed not in QUICK]
 
 
 @pytest.mark.parametrize(
