@@ -290,3 +290,33 @@ def test_servers_that_the_user_has_typed_are_the_only_source_of_refresh(desk):
     with pytest.raises(TriadUnavailable):
         refresh_as_the_dialog()
     assert source_of(lease) == "file"
+
+
+def test_refresh_takes_no_other_lease_to_the_servers_of_a_new_variable(desk, monkeypatch):
+    monkeypatch.setenv("PALCLIENT_INI", str(desk.day.admin.ini))
+    client = Client(publisher_keys=[desk.office.key.public])
+    moved, other = desk.day.checkout(client), desk.day.checkout(client)
+    new = desk.office.add_site(desk.day.folder / "new", "new.invalid", ONE).start()
+    assert new.take("theirs") == 201
+    (ini := desk.day.folder / "new.ini").write_text("[License]\nSERVERNAME=27000@new.invalid\n")
+    monkeypatch.setenv("PALCLIENT_INI", str(ini))
+    with pytest.raises(SeatsTaken):
+        moved.refresh(wait=0)
+    new.give("theirs")
+    desk.site.is_off = True
+    desk.office.wait(TTL_S + 10)
+    assert (other.valid, new.in_use()) == (False, 0)
+
+
+def test_a_lease_that_is_returned_after_an_unanswered_refresh_leaves_no_seat(desk):
+    lease, computer = desk.checkout(reacquire="never"), desk.office.running.computer
+    computer.trouble, computer.trouble_until = "away", inf
+    desk.office.wait(3 * TTL_S)
+    computer.trouble = "deaf"
+    with pytest.raises(TriadUnavailable):
+        lease.refresh(timeout=1)
+    assert desk.site.in_use() == 1
+    computer.trouble = ""
+    lease.checkin()
+    desk.office.wait(5)
+    assert desk.site.in_use() == 0

@@ -7,9 +7,9 @@ from palclient import ActivationRefused, ConfigError
 from palclient.keys import kept_keys, keyring
 from palclient.keys.kept_keys import changing_keys, read_keys
 from palclient.keys.model import Outcome
-from palclient.keys.shop import hide_key
+from palclient.keys.shop import free_place, hide_key
 from tests.dialogs import environ, set_site  # noqa: F401
-from tests.subscribers import DAY, computer  # noqa: F401
+from tests.subscribers import DAY, HOUR, computer  # noqa: F401
 
 
 @pytest.fixture
@@ -85,3 +85,23 @@ def test_the_license_of_a_key_that_was_deactivated_during_the_call_is_not_instal
 )
 def test_a_key_is_hidden_unless_it_is_so_short_that_words_would_be(key, text, shown):
     assert hide_key(text, key) == shown
+
+
+@pytest.mark.parametrize("is_on_trial, calls", [(False, 1), (True, 3)])
+def test_only_a_program_without_its_license_asks_hourly_after_a_refusal(user, is_on_trial, calls):
+    user.fail(ActivationRefused("Your card was declined."))
+    if is_on_trial:
+        user.local.write_trial("F", shipped=True, version="9.0")
+    user.start(version="2.0" if is_on_trial else "0")
+    user.wait(2.5 * HOUR, step=HOUR / 4)
+    assert len(user.calls) == calls
+
+
+@pytest.mark.parametrize("words", ["KEY-12345 is unknown.", "(KEY-12345)"])
+def test_a_refused_deactivation_does_not_show_the_key(computer, words):
+    def refuse(*_):
+        raise ActivationRefused(words)
+
+    with pytest.raises(ActivationRefused) as caught:
+        free_place(computer.make_product(deactivate=refuse), "KEY-12345")
+    assert caught.value.user_message == words.replace("KEY-12345", "***")
