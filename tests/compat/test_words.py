@@ -12,7 +12,9 @@ import pytest
 from tests.compat.releases import DESKTOP_RELEASES, RELEASES, ROOT, TODAY, Source, released
 from tests.compat.words import PACKAGES, documented, message_ids, texts_in
 
-INCIDENTAL = {package: set() for package in PACKAGES} | {"palclient": {"keeper"}}  # a private slot
+INCIDENTAL = {package: set() for package in PACKAGES} | {
+    "palclient": {"keeper", "leases"}  # the names of private attributes
+}
 """Strings that only happen to be spelled like a word of the manual: no user could see or type them.
 
 Add a string here only if that is so, or if the package still gives or reads it in another way.
