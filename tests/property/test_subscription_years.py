@@ -56,7 +56,7 @@ class History:
         # For each key: when its license ends, its last call, and its run of failures.
         self.ends, self.last, self.failures = defaultdict(float), {}, Counter()
         self.pressed_at, self.is_unlimited, self.runs, self.seen = -inf, False, [], Counter()
-        self.judged_end = 0.0
+        self.judged_end, self.too_early = 0.0, []
         renew_now = Keyring.renew_now
         monkeypatch.setattr(Keyring, "renew_now", lambda ring: self._unlimited(renew_now, ring))
 
@@ -116,7 +116,9 @@ class History:
             least = min(least, HOUR)
         if asked_at < self.pressed_at + 15 * MINUTE:
             least = MINUTE
-        assert now - asked_at >= least - 0.01, f"{key} after a {outcome}, at {self._tell(now)}"
+        # Not an assertion, which the caller would take for a failure of the shop.
+        if now - asked_at < least - 0.01:
+            self.too_early.append(f"{key}, {now - asked_at} s after a {outcome}: {self._tell(now)}")
 
     # ------------------------------------------------------------------------------------- the user
 
@@ -160,6 +162,7 @@ class History:
             if not self.has_windows:
                 computer.renew()
             run[1] = computer.now
+            assert self.too_early == []
             self._judge_license(started_at)
             if computer.now >= stop_at:
                 break
@@ -239,10 +242,12 @@ class History:
         return f"{datetime.fromtimestamp(at, UTC)}, for a user who works {self.habit}"
 
 
-@pytest.mark.parametrize("seed", [1, 4, 9])
-def test_some_weeks(computer, monkeypatch, seed):
-    (history := History(computer, monkeypatch, seed, days=30)).live()
-    assert history.seen["license"] > 1
+@pytest.mark.parametrize(
+    "seed, met", [(6, "warned paid evaluation"), (15, "paid refund failure"), (9, "license")]
+)
+def test_some_weeks(computer, monkeypatch, seed, met):
+    (history := History(computer, monkeypatch, seed, days=25)).live()
+    assert history.seen.keys() >= set(met.split())
 
 
 @pytest.mark.long

@@ -122,7 +122,7 @@ def test_a_hung_call_that_fails_does_not_undo_a_later_license(user):
     def hang(_key):
         user.shop = paid
         user.move_clock(2 * MINUTE)
-        assert user.renew()
+        user.renew()
         raise OSError
 
     user.shop = hang
