@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from palserver import clock
 from palserver.triad.etcd import Etcd, EtcdError
 from palserver.triad.health import TWO_LOST, Health
 from palserver.triad.member_config import members_of
@@ -66,6 +67,16 @@ def test_a_member_votes_if_it_answers_a_read_in_the_cluster_of_the_triad(answer,
     assert not vote.counts
     asyncio.run(vote.check("7", does_etcd_work=True))
     assert vote.counts is counts
+
+
+@pytest.mark.parametrize("does_etcd_work", [True, False])
+def test_a_member_is_blamed_only_after_a_while_in_which_etcd_works(monkeypatch, does_etcd_work):
+    vote = OwnVote(answering(REFUSED), URLS[0])
+    monkeypatch.setattr(clock, "elapsed_s", lambda: 100.0)
+    asyncio.run(vote.check("7", does_etcd_work=does_etcd_work))
+    assert not vote.is_overdue
+    monkeypatch.setattr(clock, "elapsed_s", lambda: 104.0)
+    assert vote.is_overdue is does_etcd_work
 
 
 @pytest.mark.parametrize(

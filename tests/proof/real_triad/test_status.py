@@ -136,6 +136,7 @@ def test_a_secondary_whose_license_lacks_the_running_tertiary_is_no_standby():
         secondary.node.store.absent_servers.lines = {}
         wait(history, 3)
         assert states(history) == ["master", "starting", "standby"]
+        assert not secondary.inspect(secondary.node.store.view).is_ready
         assert readiness.NO_PARTNER in warnings(secondary)
 
 
@@ -203,6 +204,15 @@ def test_the_clock_of_a_lost_master_still_counts_against_its_successor():
         primary.crash()
         run_until(history.world, lambda: secondary.may_serve)
         assert take(history, secondary) == 201
+
+
+def test_the_clocks_are_compared_before_a_new_master_serves_its_parked_requests():
+    with serving() as history:
+        secondary = history.nodes[1]
+        wait(history, 1)
+        secondary.skew_s = 20 * YEAR_S
+        secondary.inspect(secondary.node.follow_roster)
+        assert secondary.node.trust.majority_against(secondary.node.trust.own.wall_s)
 
 
 def test_a_master_that_restarts_with_a_wrong_clock_denies_nobody():
