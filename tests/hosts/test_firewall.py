@@ -26,13 +26,14 @@ from palclient.transport import pool
 
 servers, held, connections, ttl_s = sys.argv[1], *map(int, sys.argv[2:4]), float(sys.argv[4])
 events = []
+# Otherwise a renewal before the fault would close the idle connections on a slow machine.
+pool.SURPLUS_S = float("inf")
 
 def open_connections():
     return sum(line.split()[3] == "01" for line in Path("/proc/net/tcp").open())
 
-# Each request gets a new connection, and none expires. A burst of threads would leave as many
-# only if no answer came before its last request.
-@patch.object(pool, "SURPLUS_S", float("inf"))
+# Each request gets a new connection. A burst of threads would leave as many only if no answer
+# came before its last request.
 @patch.object(pool.ConnectionPool, "take", lambda *_: None)
 def open_idle_connections():
     for _ in range(2 * connections):

@@ -170,6 +170,8 @@ def try_area(name, count, luck, reached):
         Path("selected.txt").write_text("\n".join(tests), encoding="utf-8")
         command = [*PYTEST, "-x", "--timeout=60", "@selected.txt"] if tests else ["true"]
         result = mutate_and_test([mutation], shlex.join(command), LIMIT_S)
+        if "no tests ran" in (result.output or ""):
+            sys.exit(f"pytest does not find a test of {COPY}/selected.txt. Is its id random?")
         if not result.is_killed:
             survivors += 1
             changed = [each for each in result.diff.splitlines()[3:] if each.startswith(("-", "+"))]

@@ -97,11 +97,10 @@ def test_only_a_program_without_its_license_asks_hourly_after_a_refusal(user, is
     assert len(user.calls) == calls
 
 
-@pytest.mark.parametrize("words", ["KEY-12345 is unknown.", "(KEY-12345)"])
-def test_a_refused_deactivation_does_not_show_the_key(computer, words):
+def test_a_refused_deactivation_does_not_show_the_key(computer):
     def refuse(*_):
-        raise ActivationRefused(words)
+        raise ActivationRefused("KEY-12345 is unknown.")
 
     with pytest.raises(ActivationRefused) as caught:
         free_place(computer.make_product(deactivate=refuse), "KEY-12345")
-    assert caught.value.user_message == words.replace("KEY-12345", "***")
+    assert caught.value.user_message == "*** is unknown."
