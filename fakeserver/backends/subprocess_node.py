@@ -255,8 +255,9 @@ class SubprocessNode:
         limit_s = STOP_LIMIT_S + self.settings.failover_s
         self._write_line(self._process, "stop")
         # The timeout of Popen.wait never comes while freezegun stops the time.
+        process = self._process
         deadline = now_s() + limit_s
-        while self.is_running:
+        while process.poll() is None:
             if now_s() > deadline:
                 self.kill()
                 raise failure(self.settings, f"was killed: it did not stop within {limit_s:g} s.")

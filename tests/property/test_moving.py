@@ -320,3 +320,14 @@ def test_a_lease_that_is_returned_after_an_unanswered_refresh_leaves_no_seat(des
     lease.checkin()
     desk.office.wait(5)
     assert desk.site.in_use() == 0
+
+
+@pytest.mark.parametrize("later_s", [0, 1, 2, 3])
+def test_a_caller_does_not_wait_for_the_next_look_of_a_lease_without_a_seat(desk, later_s):
+    desk.day.checkout()
+    desk.site.is_off = True
+    desk.office.wait(TTL_S + 5)
+    desk.day.later(later_s + 0.1, lambda: desk.day.admin.move(TWO))
+    began = desk.office.now
+    assert desk.day.checkout(timeout=30).valid
+    assert desk.office.now - began < later_s + 1.5
